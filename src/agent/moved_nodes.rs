@@ -20,7 +20,7 @@ pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
         let place = state.node(&node.name).and_then(NodeRecord::place);
         place.is_some_and(|place| place != DataPlace::of(node)) && !is_renewed(state, node)
     };
-    let keys = spec.entry_version();
+    let keys = spec.entry_version;
     if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
 }
 

@@ -48,6 +48,8 @@ pub struct ClusterSpec {
     pub pki: Option<PathBuf>,
     /// The file that this was read from.
     pub source: PathBuf,
+    /// The version of control entries with which the newest of its tables and keys came: earlier builds refuse the file.
+    pub entry_version: u32,
 }
 
 impl ClusterSpec {
@@ -55,24 +57,6 @@ impl ClusterSpec {
     #[must_use]
     pub fn log_path(&self, node: &str) -> PathBuf {
         self.log.dir.join(format!("{node}.log"))
-    }
-
-    /// The version of control entries with which the newest of its keys came: a build that does not understand that
-    /// refuses the spec.
-    #[must_use]
-    pub fn entry_version(&self) -> u32 {
-        let has_jitter = |backup: &BackupSpec| !backup.jitter.most.is_zero();
-        if self.space.is_given || self.backup.as_ref().is_some_and(has_jitter) {
-            10
-        } else if self.backup.is_some() {
-            9
-        } else if self.recovery.is_given {
-            7
-        } else if self.auth.is_some() {
-            4
-        } else {
-            1
-        }
     }
 
     /// The node of this name.
@@ -221,8 +205,6 @@ pub struct Update {
 /// `[recovery]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverySpec {
-    /// Whether the file has the table: builds before it refuse such a file.
-    pub is_given: bool,
     /// Who may begin one.
     pub mode: RecoveryMode,
     /// How long no quorum must have been able to come back.
@@ -253,8 +235,6 @@ pub enum RecoveryMode {
 /// `[space]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpaceSpec {
-    /// Whether the file has the table: builds before it refuse such a file.
-    pub is_given: bool,
     /// Whether agents defragment members and cure a full quota.
     pub auto: bool,
     /// So many percent of a database must be free for that.

@@ -96,6 +96,11 @@ impl RawSpec {
     pub(crate) fn section(&self, table: Table) -> &Section {
         self.sections.get(&table).unwrap_or(&self.none)
     }
+
+    /// Whether the file has the table, be it empty.
+    pub(crate) fn has(&self, table: Table) -> bool {
+        self.sections.contains_key(&table)
+    }
 }
 
 /// Reads what can be read of a spec and reports all else.

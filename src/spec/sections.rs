@@ -92,7 +92,20 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         auth: read_auth(raw.section(Table::Auth), base, report),
         pki: tls.managed,
         source: source.to_owned(),
+        entry_version: entry_version(raw),
     })
+}
+
+/// By what is written, not by what it means: a build that does not know a table refuses an empty one too.
+fn entry_version(raw: &RawSpec) -> u32 {
+    let added = [
+        (4, raw.has(Table::Auth)),
+        (7, raw.has(Table::Recovery)),
+        (9, raw.has(Table::Backup)),
+        (10, raw.has(Table::Space)),
+        (10, raw.section(Table::Backup).given("jitter").is_some()),
+    ];
+    added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)
 }
 
 fn required_name(raw: &RawSpec, cluster: &Section, report: &mut Report<'_>) -> Option<String> {
@@ -254,20 +267,9 @@ fn check_update(section: &Section, raw: &RawSpec, nodes: &[&NodeSpec], report: &
 fn read_recovery(section: &Section, base: &Path, report: &mut Report<'_>) -> RecoverySpec {
     let duration = |key: &str| section.duration(key).map(|given| *given.value);
     let whole = |key: &str| section.whole(key).map(|given| *given.value);
-    let keys = [
-        "mode",
-        "after",
-        "max-loss",
-        "cool-down",
-        "per-day",
-        "fence",
-        "fence-timeout",
-        "boot-check",
-    ];
     let timeout = duration("fence-timeout").unwrap_or(FENCE_TIMEOUT);
     let fence = path(section, "fence", base);
     RecoverySpec {
-        is_given: keys.iter().any(|key| section.given(key).is_some()),
         mode: recovery_mode(section, report),
         after: duration("after").unwrap_or(RECOVERY_AFTER),
         loss_max: whole("max-loss")
@@ -299,10 +301,8 @@ fn recovery_mode(section: &Section, report: &mut Report<'_>) -> RecoveryMode {
 fn read_space(section: &Section) -> SpaceSpec {
     let auto = section.switch("auto").map(|on| *on.value);
     let whole = |key: &str| section.whole(key).and_then(|given| u64::try_from(*given.value).ok());
-    let keys = ["auto", "defrag-percent", "defrag-bytes", "ballast"];
     let ballast = if auto == Some(true) { BALLAST } else { 0 };
     SpaceSpec {
-        is_given: keys.iter().any(|key| section.given(key).is_some()),
         auto: auto == Some(true),
         defrag_percent: whole("defrag-percent").unwrap_or(45),
         defrag_bytes: whole("defrag-bytes").unwrap_or(100 << 20),
@@ -374,14 +374,14 @@ mod tests {
     fn a_user_comes_with_the_file_of_its_password() {
         let text = format!("{SPEC}[auth]\nuser = \"root\"\npassword-file = \"secret/root\"\n");
         let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
-        assert_eq!(spec.entry_version(), 4, "an earlier build does not know it");
+        assert_eq!(spec.entry_version, 4, "an earlier build does not know it");
         let auth = spec.auth.unwrap();
         assert_eq!(
             (auth.user.as_str(), auth.password_file.to_str()),
             ("root", Some("/c/secret/root"))
         );
         let plain = parse("/c/cluster.toml".as_ref(), SPEC).unwrap().spec;
-        assert_eq!((plain.entry_version(), plain.auth), (1, None));
+        assert_eq!((plain.entry_version, plain.auth), (1, None));
         for half in ["user = \"root\"", "password-file = \"x\""] {
             let text = format!("{SPEC}[auth]\n{half}\n");
             let errors = parse("/c/cluster.toml".as_ref(), &text).unwrap_err();

@@ -227,12 +227,27 @@ fn the_documented_defaults_are_the_real_ones() {
     let bare = format!("[cluster]\nname = \"c\"\n[backup]\nto = \"/b\"\n{node}");
     let bare = parse(Path::new("/etc/c.toml"), &bare);
     let spelled = parse(Path::new("/etc/c.toml"), &(spelled + node)).expect("a good spec");
-    let mut spelled = spelled.spec;
-    // Only that it was written: builds that do not know the table refuse it.
-    assert!(std::mem::take(&mut spelled.recovery.is_given));
-    assert!(std::mem::take(&mut spelled.space.is_given));
-    assert_eq!(bare.expect("a good spec").spec, spelled);
+    let (bare, mut spelled) = (bare.expect("a good spec").spec, spelled.spec);
+    // That alone depends on which tables are written.
+    spelled.entry_version = bare.entry_version;
+    assert_eq!(bare, spelled);
     assert!(count >= 13, "{count} defaults are literals");
+}
+
+#[test]
+fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
+    for (table, version) in [
+        ("[log]", 1),
+        ("[auth]", 4),
+        ("[recovery]", 7),
+        ("[space]\n# auto = true", 10),
+        ("[backup]\nto = \"/b\"\njitter = \"1s\"", 10),
+    ] {
+        let node = "[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n";
+        let text = format!("[cluster]\nname = \"c\"\n{table}\n{node}");
+        let spec = parse(Path::new("/etc/c.toml"), &text).expect("a good spec").spec;
+        assert_eq!(spec.entry_version, version, "{table}");
+    }
 }
 
 /// Lines of which specs, good and bad, may be made.

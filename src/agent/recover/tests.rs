@@ -98,7 +98,6 @@ fn a_member_that_runs_is_not_lost_whatever_lies_in_its_dir() {
 
 fn spec(mode: RecoveryMode) -> RecoverySpec {
     RecoverySpec {
-        is_given: true,
         mode,
         after: Duration::from_secs(60),
         loss_max: 0,

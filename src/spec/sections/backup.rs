@@ -128,7 +128,7 @@ mod tests {
             "{SPEC}[backup]\nto = [\"backups\", \"/mnt/nas\"]\nevery = \"6h\"\nkeep-last = 9\n"
         );
         let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
-        assert_eq!(spec.entry_version(), 9);
+        assert_eq!(spec.entry_version, 9);
         let backup = spec.backup.unwrap();
         assert_eq!(backup.to, ["/c/backups", "/mnt/nas"].map(PathBuf::from));
         assert_eq!(backup.scratch, None);
@@ -137,7 +137,7 @@ mod tests {
         assert!(backup.verify);
         assert_eq!(backup.deltas, Some(Duration::from_secs(10)));
         let plain = parse("/c/cluster.toml".as_ref(), SPEC).unwrap().spec;
-        assert_eq!((plain.entry_version(), plain.backup), (1, None));
+        assert_eq!((plain.entry_version, plain.backup), (1, None));
     }
 
     #[test]
