@@ -198,7 +198,8 @@ async fn from_backup(
     restore::restore(&restore, environment, screen).await
 }
 
-/// Whether the data of all voters is lost, and nobody says what is to take its place. Programs are told as before.
+/// Whether the data of all voters is lost, and nobody says what is to take its place. With JSON the evidence is the answer; an agent
+/// that is named may have another cluster than this machine, whose backups and agent a restore would use.
 fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
     /// What is needed of the evidence here.
     #[derive(Deserialize)]
@@ -211,6 +212,7 @@ fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
     }
     let is_asked = arguments.from_snapshot.is_none()
         && arguments.confirm_lost.is_empty()
+        && arguments.reach.agent.is_none()
         && arguments.output == Output::Text;
     let is_possible = evidence.has_majority && evidence.refused.is_empty();
     is_asked

@@ -230,6 +230,11 @@ fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     let said = managed.ended(&["recover", "--dry-run"], 0)?;
     ensure!(said.contains("no log is left") && said.contains("revision "), "{said}");
+    // An agent that is named need not be the one whose backups are here.
+    let socket = managed.root().join("data/agent/agent.sock").display().to_string();
+    let said =
+        managed.ended(&["recover", "--yes", "--accept-loss", "any", "--agent", &socket], 5)?;
+    ensure!(said.contains("etcd-manager restore"), "{said}");
     managed.ended(&["recover", "--yes", "--accept-loss", "any"], 0)?;
     Ok(())
 }
