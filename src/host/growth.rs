@@ -41,7 +41,7 @@ impl Growth {
         }
     }
 
-    /// How long until so many bytes are in use, by the line through all looks.
+    /// How long until so many bytes are in use, by a least-squares line through the samples.
     pub(crate) fn reaches(&self, quota: u64) -> Option<Duration> {
         let ((first, _), (last, newest)) = self.0.front().zip(self.0.back())?;
         if last.duration_since(*first) < LEAST {
@@ -50,17 +50,17 @@ impl Growth {
         let points: Vec<(f64, f64)> = self
             .0
             .iter()
-            .map(|(at, sample)| (at.duration_since(*first).as_secs_f64(), float(sample.in_use)))
+            .map(|(at, sample)| (at.duration_since(*first).as_secs_f64(), sample.in_use as f64))
             .collect();
-        let count = float(u64::try_from(points.len()).ok()?);
+        let count = points.len() as f64;
         let (sum_x, sum_y) = points.iter().fold((0.0, 0.0), |(x, y), it| (x + it.0, y + it.1));
         let (mean_x, mean_y) = (sum_x / count, sum_y / count);
-        let (mut over, mut under) = (0.0, 0.0);
+        let (mut covariance, mut variance) = (0.0, 0.0);
         for (x, y) in points {
-            over += (x - mean_x) * (y - mean_y);
-            under += (x - mean_x) * (x - mean_x);
+            covariance += (x - mean_x) * (y - mean_y);
+            variance += (x - mean_x) * (x - mean_x);
         }
-        let seconds = float(quota.saturating_sub(newest.in_use)) / (over / under);
+        let seconds = quota.saturating_sub(newest.in_use) as f64 / (covariance / variance);
         let left = Duration::try_from_secs_f64(seconds).ok()?;
         (left <= FURTHEST).then_some(left)
     }
@@ -71,15 +71,8 @@ impl Growth {
         let is_idle = last.duration_since(*first) >= DAY - PACE
             && oldest.compacted == newest.compacted
             && oldest.revision < newest.revision;
-        is_idle.then(|| newest.revision - newest.compacted)
+        is_idle.then(|| newest.revision.saturating_sub(newest.compacted))
     }
-}
-
-/// Exact up to 2^53, which is more than any database has.
-fn float(number: u64) -> f64 {
-    let (high, low) = (number >> 32, number & u64::from(u32::MAX));
-    f64::from(u32::try_from(high).unwrap_or(u32::MAX)) * 4_294_967_296.0
-        + f64::from(u32::try_from(low).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]

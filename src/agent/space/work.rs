@@ -237,7 +237,7 @@ impl Work<'_> {
         let (name, needed) = (&member.name, member.in_use + SPARE);
         if let Some(free) = member.disk_free.filter(|free| *free < needed) {
             return Err(format!(
-                "{name} is not defragmented: that takes {} of its disk for a while, and {} are free",
+                "{name} is not defragmented: that takes {} of its disk for a while, and {} are free; make room, or drop old revisions with `etcd-manager defrag --compact`",
                 shown_bytes(needed),
                 shown_bytes(free)
             ));
