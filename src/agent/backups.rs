@@ -85,7 +85,7 @@ impl Schedule {
         let state = cluster.control.state();
         let spec = cluster.spec().ok().flatten();
         let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-        let Some((lineage, wanted)) = state.formed_lineage().zip(wanted) else { return false };
+        let Some((lineage, wanted)) = state.serving_lineage().zip(wanted) else { return false };
         let now = (Instant::now(), cluster.host.settings.clock.wall());
         let record = state.backup.clone().unwrap_or_default();
         cluster.leader_term().is_some() && self.is_due(&record, (lineage.epoch.get(), wanted), now)
@@ -194,7 +194,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let state = cluster.control.state();
         // A recovery stops all nodes, and changes what a backup is of.
         let is_free = state.recovery.is_none() && cluster.superseded().is_none();
-        if !is_free || state.formed_lineage().is_none() {
+        if !is_free || state.serving_lineage().is_none() {
             continue;
         }
         match Places::of(&cluster).await {
@@ -229,7 +229,9 @@ pub(crate) async fn take_first(
     progress: &ProgressSender,
 ) -> Result<(), String> {
     let Some(spec) = cluster.spec()?.filter(|spec| spec.backup.is_some()) else { return Ok(()) };
-    if hosts::observe(cluster, &spec).await.members.known().is_none() {
+    if cluster.control.state().awaits_restore
+        || hosts::observe(cluster, &spec).await.members.known().is_none()
+    {
         return Ok(());
     }
     cluster.watchdog.extend(FIRST_MAX);

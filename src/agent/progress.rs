@@ -19,6 +19,9 @@ use wire::agentpb::{
     progress::{Kind, Outcome},
 };
 
+/// What is said of a cluster that was formed for a restore which has not come to its end.
+pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` has put a backup into it; to begin without any, `etcd-manager destroy` it and apply again";
+
 /// Lines waiting for a slow reader; more `WAITING` lines are dropped.
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
 /// Marks a request that another agent has forwarded: it goes no further.

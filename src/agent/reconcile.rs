@@ -55,6 +55,8 @@ pub(crate) struct GoalRequest {
     pub(crate) spec: Option<Loaded>,
     /// Revision that the wanted spec must have.
     pub(crate) expect: Option<u64>,
+    /// Whether the cluster is formed only to have a backup restored into it.
+    pub(crate) for_restore: bool,
     pub(crate) timeout: Duration,
     pub(crate) progress: ProgressSender,
 }

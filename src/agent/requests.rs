@@ -1,6 +1,7 @@
 //! Where requests that change something enter: they go to the agent that leads, and who asked is told
 //! the end by the committed state, whoever leads by then.
 
+mod call;
 mod follow;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -11,12 +12,13 @@ use plan::{Fact, Process};
 use spec::{ApplyOptions, ClusterSpec, Goal, Loaded};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 use wire::agentpb::{
-    AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, InterruptRequest, PauseRequest,
-    Progress, RecoverRequest, RestartRequest, StartRequest, StopRequest, progress::Outcome,
+    AdoptRequest, ApplyRequest, DestroyRequest, InterruptRequest, Progress, RestartRequest,
+    progress::Outcome,
 };
 
+pub(crate) use self::call::{Call, Origin};
 use crate::{
     adopt, backups,
     cluster::Cluster,
@@ -26,8 +28,7 @@ use crate::{
     group::AgentGroup,
     hosts, moved_nodes, pause,
     progress::{
-        FORWARDED, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, TELLS_INTERRUPTS,
-        commit_failure, ended, forwarded,
+        PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, commit_failure, ended, forwarded,
     },
     reconcile::GoalRequest,
     recover,
@@ -35,88 +36,17 @@ use crate::{
     space,
 };
 
-/// What a request may take if it does not say.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// How long an agent that leads is looked for: an election and some.
 const LEADER_MAX: Duration = Duration::from_secs(10);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two attempts to form the group.
 const FORMING_PAUSE: Duration = Duration::from_secs(1);
 
-/// A request that changes something.
-#[derive(Debug, Clone)]
-pub(crate) enum Call {
-    Apply(ApplyRequest),
-    Adopt(AdoptRequest),
-    Stop(StopRequest),
-    Destroy(DestroyRequest),
-    Start(StartRequest),
-    Restart(RestartRequest),
-    Pause(PauseRequest),
-    Recover(RecoverRequest),
-    Defragment(DefragmentRequest),
-}
-
 /// Brings each request to the agent that leads. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestRouter {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) requests: mpsc::Sender<GoalRequest>,
-}
-
-/// Where a request comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Operator,
-    /// An agent has forwarded it, and tells when the operator interrupts.
-    Agent,
-    /// An agent of an earlier build, which hangs up then.
-    EarlierAgent,
-}
-
-impl Origin {
-    pub(crate) fn of<T>(request: &Request<T>) -> Self {
-        match request.metadata().get(FORWARDED) {
-            None => Self::Operator,
-            Some(value) if value == TELLS_INTERRUPTS => Self::Agent,
-            Some(_) => Self::EarlierAgent,
-        }
-    }
-}
-
-impl Call {
-    /// Whether it does no harm if the agent that was lost had begun it.
-    pub(crate) fn is_repeatable(&self) -> bool {
-        matches!(
-            self,
-            Self::Apply(_) | Self::Adopt(_) | Self::Stop(_) | Self::Start(_) | Self::Defragment(_)
-        )
-    }
-
-    fn timeout(&self) -> Duration {
-        let timeout_ms = match self {
-            Self::Apply(request) => request.timeout_ms,
-            Self::Adopt(request) => request.timeout_ms,
-            Self::Stop(request) => request.timeout_ms,
-            Self::Destroy(request) => request.timeout_ms,
-            Self::Start(request) => request.timeout_ms,
-            Self::Restart(request) => request.timeout_ms,
-            Self::Pause(request) => request.timeout_ms,
-            Self::Recover(request) => request.timeout_ms,
-            // It takes as long as its calls do.
-            Self::Defragment(_) => 0,
-        };
-        if timeout_ms == 0 { TIMEOUT_DEFAULT } else { Duration::from_millis(timeout_ms) }
-    }
-
-    /// Source and text of the spec that comes with it.
-    fn spec(&self) -> Option<(&str, &str)> {
-        match self {
-            Self::Apply(request) => Some((&request.source, &request.text)),
-            Self::Adopt(request) if !request.release => Some((&request.source, &request.text)),
-            _ => None,
-        }
-    }
 }
 
 impl RequestRouter {
@@ -286,6 +216,7 @@ impl RequestRouter {
         let mut agent = group.peers.agent(target).map_err(Status::unavailable)?;
         let lines = match call {
             Call::Apply(request) => agent.apply(forwarded(request)).await?,
+            Call::PrepareRestore(request) => agent.prepare_restore(forwarded(request)).await?,
             Call::Adopt(request) => agent.adopt(forwarded(request)).await?,
             Call::Stop(request) => agent.stop(forwarded(request)).await?,
             Call::Destroy(request) => agent.destroy(forwarded(request)).await?,
@@ -303,8 +234,9 @@ impl RequestRouter {
         let timeout = call.timeout();
         let sender =
             if origin == Origin::Agent { ProgressSender::to_relay } else { ProgressSender::to };
+        let for_restore = matches!(call, Call::PrepareRestore(_));
         let (goal, spec, expect) = match call {
-            Call::Apply(request) => {
+            Call::Apply(request) | Call::PrepareRestore(request) => {
                 let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
                     Ok(loaded) => loaded,
                     Err((outcome, text)) => return Ok(ended(outcome, text)),
@@ -359,7 +291,8 @@ impl RequestRouter {
             Call::Defragment(request) => return Ok(space::begin(&self.cluster, request)),
         };
         let (listener, lines) = mpsc::channel(PROGRESS_QUEUE_MAX);
-        let request = GoalRequest { goal, spec, expect, timeout, progress: sender(listener) };
+        let request =
+            GoalRequest { goal, spec, expect, for_restore, timeout, progress: sender(listener) };
         let busy = || Status::unavailable("the agent is ending or busy with other requests");
         self.requests.try_send(request).or(Err(busy()))?;
         Ok(Box::pin(ReceiverStream::new(lines).map(Ok)))

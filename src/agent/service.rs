@@ -49,6 +49,7 @@ type LogStream = Pin<Box<dyn Stream<Item = Result<LogChunk, Status>> + Send>>;
 #[tonic::async_trait]
 impl Agent for Service {
     type ApplyStream = ProgressStream;
+    type PrepareRestoreStream = ProgressStream;
     type AdoptStream = ProgressStream;
     type StopStream = ProgressStream;
     type DestroyStream = ProgressStream;
@@ -67,6 +68,14 @@ impl Agent for Service {
     ) -> Result<Response<Self::ApplyStream>, Status> {
         let origin = Origin::of(&request);
         self.router.route(Call::Apply(request.into_inner()), origin).await
+    }
+
+    async fn prepare_restore(
+        &self,
+        request: Request<ApplyRequest>,
+    ) -> Result<Response<Self::PrepareRestoreStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::PrepareRestore(request.into_inner()), origin).await
     }
 
     async fn adopt(

@@ -15,7 +15,7 @@ use wire::agentpb::{DefragmentRequest, progress::Outcome};
 
 use crate::{
     cluster::Cluster,
-    progress::{ProgressSender, ProgressStream, in_task},
+    progress::{AWAITS_RESTORE, ProgressSender, ProgressStream, in_task},
     space::{
         members::Member,
         work::{Uncured, Work},
@@ -151,7 +151,7 @@ impl Memory {
 }
 
 impl Incurable {
-    /// Whether a quota is another, or keys were deleted: a tenth of them, or any of them some time ago.
+    /// Whether a quota is another, or enough keys were deleted.
     async fn may_be_over(
         &mut self,
         work: &Work<'_>,
@@ -165,8 +165,13 @@ impl Incurable {
         }
         self.counted = Instant::now();
         let (revision, keys) = work.keys(members).await?;
-        let is_late = self.since.elapsed() > RETRY.1;
-        Ok(revision != self.revision && (is_late || keys < self.keys - self.keys / 10))
+        Ok(self.has_shrunk(revision, keys, self.counted))
+    }
+
+    /// A tenth of the keys were deleted, or any of them and the last try is long ago. Nothing else counts the revision up on a full quota.
+    fn has_shrunk(&self, revision: Revision, keys: u64, now: Instant) -> bool {
+        let is_late = now.duration_since(self.since) > RETRY.1;
+        revision != self.revision && (is_late || keys < self.keys - self.keys / 10)
     }
 }
 
@@ -207,6 +212,9 @@ fn engaged(state: &ControlState) -> Option<String> {
     if state.formed_lineage().is_none() {
         return Some(NO_CLUSTER.to_owned());
     }
+    if state.awaits_restore {
+        return Some(AWAITS_RESTORE.to_owned());
+    }
     if let Some(pause) = &state.paused {
         return Some(format!(
             "{pause}, so members are left as they are: etcd-manager resume first"
@@ -215,4 +223,20 @@ fn engaged(state: &ControlState) -> Option<String> {
     let request = state.goal.as_ref().map(Goal::word);
     let request = request.or_else(|| state.recovery.as_ref().map(|_| "recovery"));
     request.map(|word| format!("a request is under way ({word}): ask again when it is over"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_full_of_keys_is_worked_on_again_only_after_deletions() {
+        let (since, revision, later) = (Instant::now(), Revision::new(7), Revision::new(8));
+        let (quotas, why) = (Vec::new(), String::new());
+        let full = Incurable { since, counted: since, revision, keys: 100, quotas, why };
+        assert!(!full.has_shrunk(revision, 100, since + REST), "nothing was deleted");
+        assert!(!full.has_shrunk(later, 99, since + COUNT));
+        assert!(full.has_shrunk(later, 99, since + REST));
+        assert!(full.has_shrunk(later, 89, since + COUNT));
+    }
 }

@@ -28,6 +28,9 @@ pub struct StatusReport {
     pub uuid: Option<String>,
     /// How far the bootstrap came: `prepared`, `started`, `formed`.
     pub bootstrap: Option<String>,
+    /// Whether it serves no keys until a backup is restored into it.
+    #[serde(default)]
+    pub awaits_restore: bool,
     /// Number of the wanted spec; 0 before the first apply.
     pub spec_revision: u64,
     /// File of the wanted spec.

@@ -32,16 +32,6 @@ impl Which {
     }
 }
 
-impl Which {
-    /// The same as it is typed.
-    pub(crate) fn as_options(&self) -> String {
-        let id = self.id.as_ref().map(|id| format!(" --id {id}"));
-        let at = self.at.map(|at| format!(" --at {}", humantime::format_rfc3339_seconds(at)));
-        let revision = self.revision.map(|revision| format!(" --revision {revision}"));
-        [id, at, revision].into_iter().flatten().collect()
-    }
-}
-
 /// A time as people write it; UTC, if it does not say.
 fn moment(text: &str) -> Result<SystemTime, String> {
     let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());

@@ -79,7 +79,7 @@ pub(crate) async fn listed_of_one(
     if place.from.is_none() {
         record(&spec_of(&place.spec).await?, &means).await;
     }
-    let mut all = listed(place, environment, screen).await?;
+    let all = listed(place, environment, screen).await?;
     if place.from.is_none() {
         let spec = spec_of(&place.spec).await?;
         if let Some(lineage) = variables::lineage_on_record(&spec, means, environment).await? {
@@ -93,10 +93,14 @@ pub(crate) async fn listed_of_one(
                 );
                 screen.error(&text);
             }
-            all = own;
-            return Ok(all);
+            return Ok(own);
         }
     }
+    only_cluster(all)
+}
+
+/// The same backups, if all are of one cluster.
+pub(crate) fn only_cluster(all: Vec<Listed>) -> Result<Vec<Listed>, Failure> {
     let names: BTreeSet<_> = all.iter().filter_map(|it| it.store.folder().file_name()).collect();
     if names.len() > 1 {
         let folders = all.iter().map(|it| it.store.folder().display().to_string());

@@ -265,6 +265,7 @@ fn agents_tell_each_other_no_less() {
 #[test]
 fn programs_are_told_no_less() {
     let more = [
+        ".awaits_restore",
         ".backup",
         ".builds",
         ".hosts.certificate",

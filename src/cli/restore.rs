@@ -13,7 +13,7 @@ use clap::Args;
 use disk::Open;
 use serde::Deserialize;
 use spec::{ClusterSpec, Lineage};
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 use wire::agentpb::{
     EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
     progress::Outcome as Verdict,
@@ -30,6 +30,8 @@ use crate::{
 };
 
 const HAS_LATEST: &str = "nothing was touched: the cluster serves, and has the latest state: say which one it is to go back to, with --at, --revision or --id";
+const UNDER_WAY: &str =
+    "nothing was touched: a restore is under way, and `etcd-manager recover` follows it";
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
@@ -66,8 +68,13 @@ pub(crate) async fn restore(
 ) -> Result<Outcome, Failure> {
     let loaded = spec::load(&arguments.place.spec.file)?;
     let spec = loaded.spec.clone();
+    // The backup is on this machine, and so is the agent that reads it.
+    let reach = AgentOption { agent: None, means: arguments.means.clone() };
+    let is_new = form::is_new((&spec, &reach), environment).await?;
     let listed = if arguments.from_snapshot.is_some() {
         Vec::new()
+    } else if is_new {
+        listed::only_cluster(listed::listed(&arguments.place, environment, screen).await?)?
     } else {
         let place = (&arguments.place, arguments.means.clone());
         listed::listed_of_one(place, environment, screen).await?
@@ -78,15 +85,12 @@ pub(crate) async fn restore(
         let now = environment.clock.wall();
         Source::Backup(choose(&listed, (&arguments.which, true), now)?)
     };
-    // The backup is on this machine, and so is the agent that reads it.
-    let reach = AgentOption { agent: None, means: arguments.means.clone() };
     let Some(mut agent) = form::find_agent((&spec, &reach), arguments.dry_run, environment).await?
     else {
         let lines = announcement(&source, (&spec, true, true), environment);
         lines.iter().for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
     };
-    let is_new = !form::is_formed(&mut agent).await?;
     let lineage = connect::lineage(&mut agent).await?.filter(|_| !is_new);
     let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
     if let (Source::Backup(chosen), None, Some(lineage)) =
@@ -100,6 +104,9 @@ pub(crate) async fn restore(
     }
     if is_new {
         form::is_possible(&spec)?;
+        if is_needed(&mut agent).await {
+            return Err(Failure::new(REFUSED, UNDER_WAY));
+        }
     } else {
         let found = may_begin(&mut agent, source.bytes()).await?;
         if found.serves && is_latest && matches!(source, Source::Backup(_)) {
@@ -116,24 +123,18 @@ pub(crate) async fn restore(
     let request = RecoverRequest {
         timeout_ms: base::millis(arguments.timeout),
         restores: true,
-        no_backup: arguments.no_backup || is_new,
+        no_backup: arguments.no_backup,
         ..RecoverRequest::default()
     };
+    if is_new {
+        let formed = form::form(&mut agent, loaded, arguments, screen).await;
+        if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged))) {
+            screen.error("the backup is not restored yet: the same command goes on");
+            return file.remove(environment).and(formed);
+        }
+    }
     let file = (file, source.bytes());
-    if !is_new {
-        return put_back((&mut agent, request), (file, arguments.output), (environment, screen))
-            .await;
-    }
-    let formed = form::form(loaded, (arguments, &reach), environment, screen).await;
-    let done = if matches!(formed, Ok(Outcome::Verdict(Verdict::Converged))) {
-        put_back((&mut agent, request), (file, arguments.output), (environment, screen)).await
-    } else {
-        file.0.remove(environment).and(formed)
-    };
-    if !matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
-        screen.error(&form::how_to_go_on(arguments, &listed));
-    }
-    done
+    put_back((&mut agent, request), (file, arguments.output), (environment, screen)).await
 }
 
 /// Has the agents restore a snapshot, and follows them.
@@ -229,7 +230,7 @@ fn announcement(
     if is_new {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let (name, nodes) = (&spec.name, nodes.join(", "));
-        lines.push(format!("There is no cluster {name} yet: it is formed first, of {nodes}."));
+        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, and serves clients once the keys are there."));
         return lines;
     }
     let before = if spec.backup.is_some() && !no_backup {
@@ -308,7 +309,8 @@ async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
     match agent.report(ReportRequest { id: 0 }).await {
         Ok(told) => serde_json::from_str::<Shown>(&told.into_inner().json)
             .map_or(true, |shown| matches!(shown.phase.as_str(), "gathering" | "chosen")),
-        Err(status) => status.code() != tonic::Code::FailedPrecondition,
+        // There was none, or the agent knows of no recoveries.
+        Err(status) => !matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented),
     }
 }
 

@@ -82,6 +82,8 @@ pub enum Entry {
         /// Its name.
         cluster: String,
     },
+    /// The next cluster is formed only to have a backup restored into it. Refused once one was started otherwise. Since version 10.
+    RestoreAwaited,
     /// Its first node is about to be started.
     LineageStarted,
     /// The cluster answered: `new` is never used again (R2).
@@ -421,6 +423,7 @@ impl Entry {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { question, .. }) if question.restores() => 9,
             Self::Adopted { .. } | Self::Released { .. } => 8,

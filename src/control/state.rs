@@ -52,6 +52,9 @@ pub struct ControlState {
     pub settled: Option<Settled>,
     /// The cluster's lineage and how far its bootstrap came.
     pub lineage: Option<LineageRecord>,
+    /// Whether its nodes serve no keys, and no backups are taken, until one was restored. Since version 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     /// The step that was begun and whose outcome is not known.
     pub intent: Option<String>,
     /// Whether the agent that led did that step itself: a call of it may still be under way.
@@ -323,6 +326,12 @@ impl ControlState {
         self.lineage.as_ref().filter(is_formed).map(|record| &record.lineage)
     }
 
+    /// The same once clients are served: only then is there anything to back up.
+    #[must_use]
+    pub fn serving_lineage(&self) -> Option<&Lineage> {
+        self.formed_lineage().filter(|_| !self.awaits_restore)
+    }
+
     /// What is recorded of a node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeRecord> {
@@ -371,9 +380,8 @@ impl ControlState {
             Entry::LineagePrepared { .. }
             | Entry::Adopted { .. }
             | Entry::LineageStarted
-            | Entry::LineageFormed => {
-                self.advance_bootstrap(&envelope.entry)?;
-            }
+            | Entry::LineageFormed => self.advance_bootstrap(&envelope.entry)?,
+            Entry::RestoreAwaited => self.await_restore()?,
             Entry::Intent { step, reason, direct } => {
                 self.intent = Some(step.clone());
                 self.intent_reason.clone_from(reason);

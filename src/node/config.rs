@@ -147,7 +147,14 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         notes.push(format!("loaded server configuration from {path}, other configuration command line flags and environment variables will be ignored if provided"));
         notes.extend(more);
     }
-    let config = Config::build(&given, &mut notes)?;
+    let mut config = Config::build(&given, &mut notes)?;
+    if let Some((name, value)) = environment.iter().find(|(name, _)| name == flags::AWAITS_RESTORE)
+    {
+        let invalid =
+            |error| Refusal::invalid(format!("invalid value {value:?} for {name}: {error}"));
+        config.settings.awaits_restore = Some(value.parse().map_err(invalid)?);
+        notes.push(format!("{name}: no keys are served as a member of cluster {value}"));
+    }
     refuse_to_force_a_managed_dir(&config)?;
     notes.extend(disposition::judge(&given)?);
     notes.extend(config.tls.notes(&config.listen));
@@ -274,6 +281,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         auth: auth(given, notes)?,
         peer_timeouts: peer_timeouts(given, notes),
         peer_tls: None,
+        awaits_restore: None,
     })
 }
 

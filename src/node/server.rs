@@ -164,6 +164,11 @@ impl Server {
         self.cluster
     }
 
+    /// Whether a backup is about to replace the key space, so that no client may see it or write to it.
+    pub fn awaits_restore(&self) -> bool {
+        self.settings.awaits_restore == Some(self.cluster)
+    }
+
     /// The key space.
     pub fn kv(&self) -> &Arc<Kv> {
         &self.kv

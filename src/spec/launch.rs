@@ -16,9 +16,13 @@ use crate::{
     lineage::Lineage,
 };
 
-/// Variables that etcd reads only when it has no data yet: their change is no reason to restart.
-const BOOTSTRAP_ONLY: [&str; 3] =
-    ["ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_STATE", "ETCD_INITIAL_CLUSTER_TOKEN"];
+/// Variables that only concern the forming of a cluster: their change is no reason to restart.
+const BOOTSTRAP_ONLY: [&str; 4] = [
+    "ETCD_INITIAL_CLUSTER",
+    "ETCD_INITIAL_CLUSTER_STATE",
+    "ETCD_INITIAL_CLUSTER_TOKEN",
+    base::flags::AWAITS_RESTORE,
+];
 /// Where a node's data and its peers' way to it are: with others it is not what it was.
 const PLACES: [&str; 4] =
     ["ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_INITIAL_ADVERTISE_PEER_URLS", "ETCD_LISTEN_PEER_URLS"];

@@ -90,7 +90,7 @@ pub(crate) fn is_harmless(name: &str) -> bool {
 
 /// Whether it is one of etcd's own or of the manager's own: made from checked keys and flags, never given as it is.
 pub(crate) fn is_generated(name: &str) -> bool {
-    name.starts_with("ETCD_") || is_managers(name)
+    name.starts_with("ETCD_") || name == base::flags::AWAITS_RESTORE || is_managers(name)
 }
 
 /// Whether the manager finds its own files by it in a node's environment.

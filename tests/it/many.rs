@@ -39,9 +39,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    hosts::{Hosts, joined},
+    hosts::{Hosts, OPERATOR, joined},
     manager::pids_or_null as pids,
-    netns, soak, wait,
+    netns,
+    oracle::{self, Version},
+    soak, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -53,6 +55,15 @@ fn flags(count: u32) -> String {
 /// Where a host's agent is asked.
 fn agent(number: u8) -> String {
     format!("{}:2378", netns::address(number))
+}
+
+/// What `etcdctl` prints on the operator's machine, which must succeed.
+fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<String> {
+    let endpoints = format!("--endpoints={}", hosts.urls().join(","));
+    let program = oracle::tool(Version::V35, "etcdctl")?;
+    let said = joined(hosts.run_on(OPERATOR, program, &[&[&*endpoints], arguments].concat()))?;
+    ensure!(said.code == 0, "{arguments:?}: {said:?}");
+    Ok(said.out)
 }
 
 #[test]

@@ -189,8 +189,7 @@ async fn a_full_disk_gets_its_ballast_and_makes_a_new_one_once_there_is_room() -
 }
 
 #[tokio::test]
-async fn keys_that_fill_the_quota_are_told_once_and_the_rest_is_done_when_they_are_gone()
--> Result<()> {
+async fn keys_that_fill_the_quota_are_told_and_the_rest_is_done_when_they_are_gone() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours, "[space]\nauto = true\nballast = 0")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
@@ -200,9 +199,6 @@ async fn keys_that_fill_the_quota_are_told_once_and_the_rest_is_done_when_they_a
         Ok::<_, anyhow::Error>(())
     };
     wait::until_blocking(SOON, "somebody is told", told)?;
-    // Some rounds later nothing was tried again.
-    tokio::time::sleep(Duration::from_secs(16)).await;
-    told()?;
     let tried = texts(&managed)?.iter().filter(|it| it.contains("old revisions up to")).count();
     assert_eq!(tried, 1);
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k9".into(), prev_kv: false };

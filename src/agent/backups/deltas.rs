@@ -95,7 +95,7 @@ async fn wanted(cluster: &Arc<Cluster>) -> Option<Result<Places, String>> {
     spec.backup.as_ref()?.deltas?;
     let state = cluster.control.state();
     let is_free = state.recovery.is_none() && cluster.superseded().is_none();
-    state.formed_lineage().filter(|_| is_free)?;
+    state.serving_lineage().filter(|_| is_free)?;
     Some(Places::of(cluster).await)
 }
 

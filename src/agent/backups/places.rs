@@ -15,7 +15,7 @@ use futures::future::join_all;
 use spec::{BackupSpec, ClusterSpec};
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, progress::AWAITS_RESTORE};
 
 /// A folder that does not answer for so long is on a machine that does not.
 const LOOK_MAX: Duration = Duration::from_secs(5);
@@ -58,7 +58,8 @@ impl Places {
         let none = "the spec has no [backup]: add it with `to`, a folder on each host, and apply (docs/backups.md)";
         let wanted = spec.backup.clone().ok_or(none)?;
         let state = cluster.control.state();
-        let lineage = state.formed_lineage().ok_or("no cluster was formed yet")?;
+        let none = if state.awaits_restore { AWAITS_RESTORE } else { "no cluster was formed yet" };
+        let lineage = state.serving_lineage().ok_or(none)?;
         let (uuid, disk) = (lineage.uuid.to_string(), &cluster.host.settings.disk);
         let judged = wanted.to.iter().map(|to| async {
             let store = Store::new(disk.clone(), to, (&spec.name, &uuid));

@@ -11,7 +11,7 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     hosts, moved_nodes,
-    progress::{commit_failure, superseded_by, waits_for_window},
+    progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
 };
 
@@ -40,7 +40,8 @@ impl Reconciler {
             return Ok(());
         }
         let goal = request.goal.clone();
-        let state = match self.put_on_record(request.goal, request.spec).await {
+        let state = match self.put_on_record(request.goal, request.spec, request.for_restore).await
+        {
             Ok(state) => state,
             Err(error) if error.is_astray() => {
                 let text = base::ErrorChain(&error).to_string();
@@ -57,6 +58,9 @@ impl Reconciler {
             before.progress.end(Outcome::Held, superseded(&goal, &state)).await;
         }
         request.progress.is_goal(state.goal_number);
+        if state.awaits_restore && !request.for_restore && matches!(goal, Goal::Converge(_)) {
+            request.progress.note(AWAITS_RESTORE.to_owned()).await;
+        }
         self.follow_committed().await;
         self.moves_tried = 0;
         let deadline = Instant::now() + request.timeout;
@@ -111,7 +115,12 @@ impl Reconciler {
         &self,
         goal: Goal,
         spec: Option<Loaded>,
+        for_restore: bool,
     ) -> Result<Arc<ControlState>, ControlError> {
+        // Before the spec: whoever leads next carries that out unasked.
+        if for_restore {
+            self.cluster.commit_as_leader(Entry::RestoreAwaited).await?;
+        }
         if let Some(loaded) = spec {
             let state = self.cluster.control.state();
             let known = state.spec.as_ref();

@@ -56,6 +56,10 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     let is_whole = !spec.nodes.iter().any(|node| state.lost.get(&node.name) == Some(&node.host));
     report.converged = plan.is_converged() && is_whole && state.goal.is_none() && current.is_ok();
     report.notes = notes(&plan, current.is_ok());
+    if state.awaits_restore {
+        report.converged = false;
+        report.notes.insert(0, progress::AWAITS_RESTORE.to_owned());
+    }
     let is_open =
         matches!(state.goal.as_ref().or(state.deferred.as_ref()), Some(Goal::Converge(_)));
     let when = (&*spec.running.windows, cluster.host.settings.clock.wall());
@@ -109,6 +113,7 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         cluster_id: None,
         uuid: state.lineage().map(|lineage| lineage.uuid.to_string()),
         bootstrap: state.lineage.as_ref().map(|record| serde_word(&record.phase)),
+        awaits_restore: state.awaits_restore,
         spec_revision: state.spec_revision(),
         spec_source: state.spec.as_ref().map(|spec| spec.source.clone()),
         converged: false,

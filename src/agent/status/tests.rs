@@ -71,6 +71,7 @@ pub(crate) fn report() -> StatusReport {
         cluster_id: Some("f39784fca07c9c3c".to_owned()),
         uuid: None,
         bootstrap: Some("formed".to_owned()),
+        awaits_restore: false,
         spec_revision: 1,
         spec_source: None,
         converged: false,

@@ -1,43 +1,48 @@
-//! A cluster that begins with a backup: it is formed without any key, and from then on restored as every other.
+//! A cluster that begins with a backup: it is formed without any key, serves no client, and is then restored as every other.
 
-use host::remote_hosts;
-use serde::Deserialize;
+use host::{remote_hosts, serde_word};
 use spec::{Binary, ClusterSpec, Loaded};
-use tonic::transport::Channel;
-use wire::agentpb::{StatusRequest, agent_client::AgentClient};
+use tonic::{Code, Status, transport::Channel};
+use wire::agentpb::{ApplyRequest, agent_client::AgentClient};
 
 use super::Restore;
 use crate::{
-    connect,
-    listed::Listed,
+    connect, offline,
     options::{AgentOption, Environment},
     outcome::{Failure, Outcome, REFUSED},
-    requests::{self, HowToApply},
-    screen::Screen,
+    screen::{self, Screen},
     variables,
 };
 
-/// Whether the agent has a cluster that was ever whole.
-pub(super) async fn is_formed(agent: &mut AgentClient<Channel>) -> Result<bool, Failure> {
-    /// What is needed of the status here.
-    #[derive(Deserialize)]
-    struct Shown {
-        bootstrap: Option<String>,
+const HALF_FORMED: &str = "nothing was touched: an apply has begun to form a cluster, which may have served clients: finish that with `etcd-manager apply`, or `etcd-manager destroy` it, and then restore";
+
+/// Whether no cluster has served clients yet: as the agent of this machine says, else by its records.
+pub(super) async fn is_new(
+    (spec, reach): (&ClusterSpec, &AgentOption),
+    environment: &Environment,
+) -> Result<bool, Failure> {
+    let (awaits_restore, bootstrap) =
+        if let Ok(mut agent) = connect::running_agent_here(spec, reach).await {
+            let status = connect::status(&mut agent).await?;
+            (status.awaits_restore, status.bootstrap)
+        } else {
+            let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
+            (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
+        };
+    match bootstrap.as_deref().filter(|_| !awaits_restore) {
+        Some("formed") => Ok(false),
+        Some("started") => Err(Failure::new(REFUSED, HALF_FORMED)),
+        _ => Ok(true),
     }
-    let told = agent.status(StatusRequest {}).await?.into_inner().json;
-    let shown: Shown = serde_json::from_str(&told).map_err(|error| {
-        Failure::failed(format!("the agent's status is not understood: {error}"))
-    })?;
-    Ok(shown.bootstrap.as_deref() == Some("formed"))
 }
 
-/// The agent of this machine. `looks`: none is started, and none is needed where there is no cluster that one would find.
+/// The agent of this machine. `is_dry_run`: none is started, and none is needed where there is no cluster that one would find.
 pub(super) async fn find_agent(
     (spec, reach): (&ClusterSpec, &AgentOption),
-    looks: bool,
+    is_dry_run: bool,
     environment: &Environment,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
-    if !looks {
+    if !is_dry_run {
         return connect::agent_here(spec, reach, environment).await.map(Some);
     }
     let none = match connect::running_agent_here(spec, reach).await {
@@ -52,7 +57,7 @@ pub(super) async fn find_agent(
     is_possible(spec).map(|()| None)
 }
 
-/// Only what knows of promises goes on from another lineage, and a cluster that was formed in vain is in the way.
+/// Only clusters of `etcd-node` can be restored, which is told before another is formed in vain.
 pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
     let Some(node) = spec.nodes.iter().find(|node| node.binary != Binary::InTree) else {
         return Ok(());
@@ -64,33 +69,27 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
     Err(Failure::new(REFUSED, text))
 }
 
+/// Has the agents form the cluster, and follows them.
 pub(super) async fn form(
+    agent: &mut AgentClient<Channel>,
     loaded: Loaded,
-    (arguments, reach): (&Restore, &AgentOption),
-    environment: &Environment,
+    arguments: &Restore,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let how = HowToApply {
-        timeout: arguments.timeout,
-        output: arguments.output,
-        reach,
-        expect: None,
-        deadline: None,
+    let request = ApplyRequest {
+        source: loaded.spec.source.to_string_lossy().into_owned(),
+        text: loaded.text,
+        timeout_ms: base::millis(arguments.timeout),
         now: true,
+        ..ApplyRequest::default()
     };
-    requests::apply_loaded(loaded, how, environment, screen).await
-}
-
-/// What to do if it ends before its keys are there. Backups of its own, which the next command would look for, it has none of.
-pub(super) fn how_to_go_on(arguments: &Restore, listed: &[Listed]) -> String {
-    let folder = listed.first().map(|listed| listed.store.folder());
-    let source = match (&arguments.from_snapshot, folder) {
-        (Some(file), _) => format!(" --from-snapshot {}", file.display()),
-        (None, Some(folder)) => format!(" --from {}", folder.display()),
-        (None, None) => String::new(),
+    let refused = |status: Status| match status.code() {
+        Code::Unimplemented => Failure::new(
+            REFUSED,
+            "nothing was touched: the agent is of an earlier build: upgrade it first",
+        ),
+        _ => status.into(),
     };
-    let which = arguments.which.as_options();
-    format!(
-        "the cluster has no keys yet: once it is formed (`etcd-manager apply`), `etcd-manager restore{source}{which}` puts them there"
-    )
+    let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
+    screen::follow_saying("interrupted", lines, arguments.output, screen).await
 }

@@ -77,6 +77,7 @@ impl ControlState {
             Entry::Released { .. } => {
                 ("lineage", "the cluster is kept without this manager again".to_owned(), "done")
             }
+            Entry::RestoreAwaited => ("lineage", "a restore is awaited".to_owned(), "done"),
             Entry::LineageStarted => ("lineage", "its first node may start".to_owned(), "done"),
             Entry::LineageFormed => ("lineage", "the cluster is formed".to_owned(), "done"),
             Entry::Joined { member, .. } => {
@@ -91,12 +92,7 @@ impl ControlState {
             Entry::Resumed => ("pause", "resumed".to_owned(), "done"),
             Entry::Trial { .. } => ("node", "is on trial".to_owned(), "begun"),
             Entry::TrialEnded { end, .. } => {
-                let (what, outcome) = match end {
-                    TrialEnd::Kept => ("keeps what it was tried with", "done"),
-                    TrialEnd::Failed { .. } => ("goes back to what ran before", "begun"),
-                    TrialEnd::TakenBack { .. } => ("went back to what ran before", "failed"),
-                    TrialEnd::Void => ("was not tried", "done"),
-                };
+                let (what, outcome) = trial_end(end);
                 ("node", what.to_owned(), outcome)
             }
             Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
@@ -175,6 +171,16 @@ fn wanted(goal: &Goal) -> String {
         Goal::Stop { nodes } | Goal::Start { nodes } => format!("{} {}", goal.word(), list(nodes)),
         Goal::Restart { node, .. } => format!("{} {node}", goal.word()),
         Goal::Destroy { cluster } => format!("{} {cluster}", goal.word()),
+    }
+}
+
+/// What is told of it, and its outcome.
+const fn trial_end(end: &TrialEnd) -> (&'static str, &'static str) {
+    match end {
+        TrialEnd::Kept => ("keeps what it was tried with", "done"),
+        TrialEnd::Failed { .. } => ("goes back to what ran before", "begun"),
+        TrialEnd::TakenBack { .. } => ("went back to what ran before", "failed"),
+        TrialEnd::Void => ("was not tried", "done"),
     }
 }
 

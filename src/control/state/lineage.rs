@@ -29,6 +29,7 @@ impl ControlState {
             let is_adopted = matches!(entry, Entry::Adopted { .. });
             let phase = if is_adopted { BootstrapPhase::Formed } else { BootstrapPhase::Prepared };
             self.lineage = Some(LineageRecord { lineage: lineage.clone(), phase });
+            self.awaits_restore &= !is_adopted;
             return Ok(());
         }
         let record = self.lineage.as_mut().ok_or(Rejected::NotPrepared)?;
@@ -40,6 +41,24 @@ impl ControlState {
         if record.phase == BootstrapPhase::Formed {
             record.lineage = record.lineage.sealed();
         }
+        Ok(())
+    }
+
+    /// Only before any node was started without it: that one may have served clients.
+    pub(crate) fn await_restore(&mut self) -> Result<(), Rejected> {
+        let is_started = |record: &&LineageRecord| record.phase >= BootstrapPhase::Started;
+        if let Some(record) = self.lineage.as_ref().filter(is_started)
+            && !self.awaits_restore
+        {
+            return Err(Rejected::AlreadyFormed(record.lineage.uuid));
+        }
+        if let Some(recovery) = &self.recovery {
+            return Err(Rejected::NotNow(format!(
+                "recovery {} is under way, and `etcd-manager recover` follows it",
+                recovery.id
+            )));
+        }
+        self.awaits_restore = true;
         Ok(())
     }
 }
@@ -101,7 +120,7 @@ impl ControlState {
             Some(Destroyed { cluster, lineage, epoch, at_ms, spec_revision, is_released });
         let last = self.spec.take();
         self.remember(last);
-        (self.deferred, self.backup) = (None, None);
+        (self.deferred, self.backup, self.awaits_restore) = (None, None, false);
         if is_released {
             self.nodes.clear();
         }

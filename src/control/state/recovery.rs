@@ -73,6 +73,7 @@ impl ControlState {
         let lost = lost.filter_map(|member| recovery.question.voters.get(member));
         let lost: BTreeMap<String, String> =
             lost.map(|asked| (asked.node.clone(), asked.host.clone())).collect();
+        let is_of_snapshot = recovery.choice().is_some_and(lineage::Choice::is_of_snapshot);
         if recovery.phase.is_over() {
             recovery.ended_ms = Some(envelope.at_ms);
             if self.recoveries.len() == PAST_MAX {
@@ -81,6 +82,7 @@ impl ControlState {
             self.recoveries.extend(self.recovery.take());
         }
         if let RecoveryEntry::Open { lineage, .. } = entry {
+            self.awaits_restore &= !is_of_snapshot;
             self.open_lineage(lineage, lost);
         }
         Ok(())

@@ -12,7 +12,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{
-    guard::{OnLearner, admit, credentials, only_admin, only_somebody},
+    guard::{OnLearner, admit_management, credentials, only_admin, only_somebody},
     status::refuse,
 };
 use crate::server::{Server, Standing, parse_peer_urls};
@@ -58,7 +58,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         let caller = credentials(&request);
         if request.get_ref().linearizable {
             self.server.linearizable_read().await.map_err(|error| refuse(&error))?;
@@ -72,7 +72,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
         let urls = checked_urls(&peer_ur_ls)?;
@@ -90,7 +90,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let id = MemberId::new(request.get_ref().id);
         let left = self.server.remove_member(id).await.map_err(|error| refuse(&error))?;
@@ -102,7 +102,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         checked_urls(&peer_ur_ls)?;
@@ -117,7 +117,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let id = MemberId::new(request.get_ref().id);
         let promoted = self.server.promote_member(id).await;

@@ -15,12 +15,30 @@ pub(super) enum OnLearner {
     Refuses,
 }
 
+/// What a member says of itself until a backup is restored into its cluster.
+pub(super) const AWAITS_RESTORE: &str = "the cluster is waiting for a backup to be restored";
+
 /// Lets a call in, or says why not.
+///
+/// # Errors
+/// `Unavailable`, on which clients try again, while a restore is awaited; else as [`admit_management`].
+pub(super) fn admit<T>(
+    server: &Server,
+    request: &Request<T>,
+    on_learner: OnLearner,
+) -> Result<(), Status> {
+    if server.awaits_restore() {
+        return Err(Status::unavailable(format!("etcdserver: {AWAITS_RESTORE}")));
+    }
+    admit_management(server, request, on_learner)
+}
+
+/// Lets in a call that the manager needs to form a cluster and to probe it, also while a restore is awaited.
 ///
 /// # Errors
 /// `no leader` where the metadata says `hasleader: true` and none is known;
 /// `rpc not supported for learner` on a learner.
-pub(super) fn admit<T>(
+pub(super) fn admit_management<T>(
     server: &Server,
     request: &Request<T>,
     on_learner: OnLearner,

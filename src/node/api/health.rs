@@ -10,7 +10,7 @@ use axum::{
 use state::ApiError;
 use wire::etcdserverpb::{AlarmType, RangeRequest};
 
-use super::http::refuse_method;
+use super::{guard::AWAITS_RESTORE, http::refuse_method};
 use crate::server::Server;
 
 /// What the query asks for.
@@ -67,6 +67,9 @@ async fn reason(server: &Server, query: &Query) -> Option<String> {
         }
     }
     if !query.serializable {
+        if server.awaits_restore() {
+            return Some(format!("RANGE ERROR:{AWAITS_RESTORE}"));
+        }
         if server.raft_status().leader.is_none() {
             return Some("RAFT NO LEADER".to_owned());
         }

@@ -11,7 +11,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{
-    guard::{OnLearner, admit, credentials, only_admin},
+    guard::{OnLearner, admit, admit_management, credentials, only_admin},
     status::{mismatch, refuse},
 };
 use crate::{auth::Credentials, server::Server};
@@ -78,6 +78,11 @@ impl KvService {
     }
 }
 
+/// The read by which the manager sees that a quorum answers. That of `etcdctl endpoint health` asks for the value too.
+fn is_health_probe(range: &RangeRequest) -> bool {
+    range.keys_only && range.limit == 1 && range.range_end.is_empty() && *range.key == *b"health"
+}
+
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(
@@ -86,7 +91,11 @@ impl Kv for KvService {
     ) -> Result<Response<RangeResponse>, Status> {
         let on_learner =
             if request.get_ref().serializable { OnLearner::Answers } else { OnLearner::Refuses };
-        admit(&self.server, &request, on_learner)?;
+        if is_health_probe(request.get_ref()) {
+            admit_management(&self.server, &request, on_learner)?;
+        } else {
+            admit(&self.server, &request, on_learner)?;
+        }
         let caller = credentials(&request);
         let range = request.into_inner();
         validate::range(&range).map_err(|error| refuse(&error))?;

@@ -17,7 +17,8 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{
-        OnLearner, admit, credentials, only_admin, only_admin_with_store_errors, only_somebody,
+        OnLearner, admit, admit_management, credentials, only_admin, only_admin_with_store_errors,
+        only_somebody,
     },
     status::{mismatch, refuse},
 };
@@ -82,7 +83,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         let caller = credentials(&request);
         // Looking is for everybody known; raising and disarming is not.
         if request.get_ref().action == i32::from(AlarmAction::Get) {
@@ -105,7 +106,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Answers)?;
+        admit_management(&self.server, &request, OnLearner::Answers)?;
         only_somebody(&self.server, &credentials(&request)).await?;
         Ok(Response::new(self.status_now()))
     }
@@ -121,7 +122,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin_with_store_errors(&self.server, &credentials(&request)).await?;
         let revision = request.into_inner().revision;
         let hash = self.server.hash_kv(revision).await.map_err(|error| refuse(&error))?;
@@ -138,7 +139,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        admit(&self.server, &request, OnLearner::Refuses)?;
+        admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let target = MemberId::new(request.into_inner().target_id);
         self.server.move_leader(target).await.map_err(|error| refuse(&error))?;

@@ -10,6 +10,7 @@ use axum::{
 use wire::etcdserverpb::AlarmType;
 
 use super::{
+    guard::AWAITS_RESTORE,
     health::read,
     http::{plain, refuse_method},
 };
@@ -48,6 +49,7 @@ impl Check {
             }
             Self::DataCorruption | Self::NonLearner => Ok(()),
             Self::SerializableRead => read(server).map_err(|error| error.to_string()),
+            Self::LinearizableRead if server.awaits_restore() => Err(AWAITS_RESTORE.to_owned()),
             Self::LinearizableRead => {
                 let ready = server.linearizable_read().await;
                 ready.and_then(|()| read(server)).map_err(|error| error.to_string())

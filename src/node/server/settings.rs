@@ -89,6 +89,8 @@ pub struct Settings {
     pub peer_timeouts: Timeouts,
     /// TLS towards peers with `https` URLs.
     pub peer_tls: Option<tls::ClientTls>,
+    /// [`base::flags::AWAITS_RESTORE`].
+    pub awaits_restore: Option<base::ClusterId>,
 }
 
 impl Settings {

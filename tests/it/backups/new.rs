@@ -3,11 +3,14 @@
 use std::net::TcpListener;
 
 use anyhow::{Context, Result, ensure};
+use tonic::Code;
+use wire::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotRequest};
 
 use super::put;
 use crate::harness::{
+    api::Api,
     cluster::Cluster,
-    ctl,
+    ctl, http,
     manager::Managed,
     oracle::{Kind, Version},
 };
@@ -72,22 +75,75 @@ async fn the_dir_of_a_member_that_was_killed_is_taken_with_its_log() -> Result<(
     Ok(())
 }
 
-/// A cluster that could not be formed is in the way of no second try.
-#[test]
-fn forming_may_fail_and_the_same_command_goes_on() -> Result<()> {
+/// A cluster of one with a backup of 20 keys, and a new one whose restore of it has failed for want of a port.
+fn failed_restore() -> Result<(Managed, Managed)> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
     old.ended(&["apply"], 0)?;
     put(&old, 0..20)?;
     old.ended(&["backup", "create"], 0)?;
-    let from = old.root().join("backups").display().to_string();
-    let new = Managed::new(1, "[supervise]\nready-timeout = \"3s\"\n")?;
+    old.ended(&["stop", "--agent"], 0)?;
+    let to = old.root().join("backups").display().to_string();
+    let new = Managed::new(1, &format!("[backup]\nto = \"{to}\"\n"))?;
     let (_, peer) = new.ports.first().context("a node")?;
-    let taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
-    let begin = ["restore", "--from", &from, "--confirm", "it", "--timeout", "5s"];
-    let said = new.ended(&begin, 1)?;
-    ensure!(said.contains("the cluster has no keys yet") && said.contains("--from "), "{said}");
-    drop(taken);
-    new.ended(&["restore", "--from", &from, "--confirm", "it"], 0)?;
+    let _taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
+    let said = new.ended(&["restore", "--confirm", "it", "--timeout", "3s"], 1)?;
+    ensure!(said.contains("the same command goes on"), "{said}");
+    Ok((old, new))
+}
+
+/// Clients that saw it empty would act on that, and what they wrote would be lost.
+#[tokio::test]
+async fn a_new_cluster_serves_nobody_until_the_same_command_has_restored_it() -> Result<()> {
+    let (_old, new) = failed_restore()?;
+    new.ended(&["stop", "--agent"], 0)?;
+    let said = new.ended(&["apply"], 0)?;
+    ensure!(said.contains("serves no keys until"), "{said}");
+    let status = new.status()?;
+    ensure!(status["awaits_restore"] == true && status["converged"] == false, "{status:#}");
+    let url = &new.urls()[0];
+    let mut api = Api::lazy(url)?;
+    let refusals = [
+        api.get("k1").await.err(),
+        api.get("health").await.err(),
+        api.put("k1", "lost").await.err(),
+        api.watch.watch(tokio_stream::empty()).await.err(),
+        api.lease.lease_time_to_live(LeaseTimeToLiveRequest::default()).await.err(),
+        api.maintenance.snapshot(SnapshotRequest {}).await.err(),
+    ];
+    for (call, refusal) in refusals.into_iter().enumerate() {
+        let refusal = refusal.with_context(|| format!("call {call} is refused"))?;
+        assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+        ensure!(refusal.message().contains("waiting for a backup"), "{refusal}");
+    }
+    for (path, code) in [("/health", 503), ("/readyz", 503), ("/livez", 200)] {
+        assert_eq!(http::request("GET", url, path)?.code, code, "{path}");
+    }
+    let said = new.run(&["backup", "create"])?;
+    ensure!(said.code != 0 && said.err.contains("serves no keys until"), "{said:?}");
+    new.ended(&["restore", "--confirm", "it"], 0)?;
     assert_eq!(kept(&new)?, 20);
+    assert_eq!(new.status()?["awaits_restore"], false);
+    new.ended(&["backup", "create"], 0).map(drop)
+}
+
+#[test]
+fn a_restore_is_given_up_for_an_empty_cluster_by_destroy() -> Result<()> {
+    let (_old, new) = failed_restore()?;
+    new.ended(&["destroy", "--confirm", "it"], 0)?;
+    new.ended(&["apply"], 0)?;
+    put(&new, 0..1)?;
+    assert_eq!(kept(&new)?, 1);
+    Ok(())
+}
+
+/// After a crash a node may be started on its restored data with the environment that it had before.
+#[test]
+fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()> {
+    let managed = Managed::new(1, "[defaults.environment]\nEM_AWAITS_RESTORE = \"c0ffee\"\n")?;
+    managed.ended(&["apply"], 0)?;
+    let log = managed.ended(&["logs", "n1"], 0)?;
+    ensure!(log.contains("as a member of cluster c0ffee"), "{log}");
+    put(&managed, 0..1)?;
+    assert_eq!(kept(&managed)?, 1);
     Ok(())
 }

@@ -5,11 +5,12 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{SOON, flags};
+use super::{SOON, etcdctl, flags};
 use crate::harness::{
-    hosts::{Hosts, OPERATOR, joined},
-    oracle::{self, Version},
-    wait,
+    ctl,
+    hosts::{Hosts, joined},
+    manager::Managed,
+    oracle, wait,
 };
 
 /// The backups on a host's own disk.
@@ -63,13 +64,6 @@ fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
 fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Result<()> {
     let backup = "[backup]\nto = \"data/backups\"\n";
     let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
-    let etcdctl = |hosts: &Hosts, arguments: &[&str]| {
-        let endpoints = format!("--endpoints={}", hosts.urls().join(","));
-        let program = oracle::tool(Version::V35, "etcdctl")?;
-        let said = joined(hosts.run_on(OPERATOR, program, &[&[&*endpoints], arguments].concat()))?;
-        ensure!(said.code == 0, "{arguments:?}: {said:?}");
-        anyhow::Ok(said.out)
-    };
     etcdctl(&hosts, &["put", "kept", "yes"])?;
     let first = everywhere(&hosts, &hosts.numbers, "")?;
     let said = hosts.run(&["backup", "create"])?;
@@ -93,5 +87,34 @@ fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Resul
     ensure!([5, 9].contains(&said.code), "{said:?}");
     let node = hosts.node_pid(15)?;
     ensure!(fs::exists(format!("/proc/{node}"))?, "its node was not stopped");
+    Ok(())
+}
+
+/// All hosts are lost: nothing is left but a folder.
+#[test]
+fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
+    let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
+    old.ended(&["apply"], 0)?;
+    ctl::ok(oracle::Version::V35, &old.endpoints(), &["put", "kept", "yes"])?;
+    old.ended(&["backup", "create"], 0)?;
+    old.ended(&["stop", "--agent"], 0)?;
+    let mut hosts = Hosts::apart(3, 0)?;
+    hosts.write_spec("[backup]\nto = \"data/backups\"\n")?;
+    for number in hosts.numbers.clone() {
+        hosts.start_agent(number)?;
+    }
+    let from = old.root().join("backups").display().to_string();
+    let arguments = ["restore", "--from", &from, "--confirm", "many", "--timeout", "90s"];
+    let restore = hosts.run_on(16, oracle::manager(), &arguments);
+    // A client has been trying all the time.
+    let first = wait::until_blocking(2 * SOON, "an answer", || {
+        etcdctl(&hosts, &["get", "kept", "--command-timeout=500ms"])
+    });
+    let said = joined(restore)?;
+    ensure!(said.code == 0, "{said:?}");
+    assert_eq!(first?, "kept\nyes\n");
+    everywhere(&hosts, &hosts.numbers, "")?;
+    let backups = on(&hosts, 16)?;
+    ensure!(backups.iter().all(|it| it["keys"] == 1), "none is of an empty cluster: {backups:#?}");
     Ok(())
 }

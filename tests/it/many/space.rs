@@ -3,20 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{SOON, agent};
-use crate::harness::{
-    hosts::{Hosts, OPERATOR, joined},
-    oracle::{self, Version},
-    wait,
-};
-
-fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<String> {
-    let endpoints = format!("--endpoints={}", hosts.urls().join(","));
-    let program = oracle::tool(Version::V35, "etcdctl")?;
-    let said = joined(hosts.run_on(OPERATOR, program, &[&[&*endpoints], arguments].concat()))?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(said.out)
-}
+use super::{SOON, agent, etcdctl};
+use crate::harness::{hosts::Hosts, wait};
 
 /// Old revisions of one key, which take some megabytes.
 fn overwrite(hosts: &Hosts) -> Result<()> {

@@ -4,20 +4,8 @@ use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt};
 
 use anyhow::{Result, ensure};
 
-use super::{SOON, flags};
-use crate::harness::{
-    hosts::{Hosts, OPERATOR, joined},
-    oracle::{self, Version},
-    wait,
-};
-
-fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<()> {
-    let endpoints = format!("--endpoints={}", hosts.urls().join(","));
-    let program = oracle::tool(Version::V35, "etcdctl")?;
-    let said = joined(hosts.run_on(OPERATOR, program, &[&[&*endpoints], arguments].concat()))?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(())
-}
+use super::{SOON, etcdctl, flags};
+use crate::harness::{hosts::Hosts, wait};
 
 /// A learner lets nobody log in, and the agent of a new host has no token yet.
 #[test]

@@ -225,3 +225,34 @@ fn a_confirmation_comes_with_the_voters_of_the_managers_record() {
     assert_eq!(evidence.class(member), lineage::Class::Fenced);
     assert_eq!(evidence.listed.unwrap().voters.len(), 3);
 }
+
+#[test]
+fn only_a_backup_ends_the_wait_for_one() {
+    let mut state = ControlState::default();
+    let prepared = Entry::LineagePrepared { lineage: lineage(1, &["n1", "n2", "n3"]) };
+    for entry in [Entry::RestoreAwaited, prepared, Entry::LineageFormed, Entry::RestoreAwaited] {
+        add(&mut state, entry).unwrap();
+    }
+    let of_a_log = EntryId { term: Term::new(1), index: Index::new(9) };
+    for (epoch, image_end, serves) in [(2, of_a_log, false), (3, EntryId::default(), true)] {
+        begin(&mut state, epoch).unwrap();
+        assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("is under way"));
+        let (attempt, lineage) = (attempt(epoch), lineage(epoch, &["n1", "n2", "n3"]));
+        let choice = Choice { lineage: lineage.identity(), seed: MemberId::new(1), image_end };
+        let (loss, is_adopted) = (Loss::Unknown, false);
+        step(&mut state, RecoveryEntry::Chosen { attempt, choice, loss, is_adopted }).unwrap();
+        assert_eq!(state.serving_lineage(), None, "it may still be given up");
+        step(&mut state, RecoveryEntry::Open { attempt, lineage }).unwrap();
+        assert_eq!(state.serving_lineage().is_some(), serves, "epoch {epoch}");
+        step(&mut state, RecoveryEntry::Closed { attempt, text: String::new() }).unwrap();
+    }
+    assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("formed already"));
+}
+
+#[test]
+fn a_cluster_whose_nodes_may_have_served_awaits_no_restore() {
+    let mut state = ControlState::default();
+    add(&mut state, Entry::LineagePrepared { lineage: lineage(1, &["n1"]) }).unwrap();
+    add(&mut state, Entry::LineageStarted).unwrap();
+    assert_eq!(add(&mut state, Entry::RestoreAwaited), Err(Rejected::AlreadyFormed(CLUSTER)));
+}
