@@ -368,7 +368,8 @@ enum Served {
 async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     let Ok(Some(spec)) = cluster.spec() else { return Served::NotYet };
     let observation = hosts::observe(cluster, &spec).await;
-    if observation.members.known().is_none() {
+    // Not by the list of members: a backup may bring users with it, of whom the manager is none.
+    if !observation.nodes.iter().any(plan::NodeObservation::is_healthy) {
         return Served::NotYet;
     }
     let state = cluster.control.state();

@@ -188,6 +188,7 @@ async fn from_backup(
         which: Which::default(),
         from_snapshot: None,
         no_backup: true,
+        again: true,
         dry_run: arguments.dry_run,
         confirm: accepts.then(|| cluster.to_owned()),
         timeout: arguments.timeout,

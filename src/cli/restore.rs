@@ -10,9 +10,10 @@ use std::{
 
 use backup::{BackupId, Manifest, SnapshotFacts};
 use clap::Args;
+use control::recovery::{Phase, Recovery};
 use disk::Open;
-use serde::Deserialize;
 use spec::{ClusterSpec, Lineage};
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
     EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
@@ -23,17 +24,19 @@ use self::source::{Readable, Source};
 use crate::{
     chosen::{Chosen, Which, choose},
     connect,
-    listed::{self, Where},
+    listed::{self, Listed, Where},
     options::{AgentOption, Environment, Output, TlsOption},
-    outcome::{Failure, NO_QUORUM, Outcome, REFUSED, USAGE},
+    outcome::{Failure, HELD, NO_QUORUM, Outcome, REFUSED, USAGE},
     screen::{self, Screen},
 };
 
 const HAS_LATEST: &str = "nothing was touched: the cluster serves, and has the latest state: say which one it is to go back to, with --at, --revision or --id";
+const INTERRUPTED: &str = "interrupted: nothing is restored yet, and the same command goes on";
 const UNDER_WAY: &str =
     "nothing was touched: a restore is under way, and `etcd-manager recover` follows it";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) which: Which,
@@ -43,6 +46,9 @@ pub(crate) struct Restore {
     /// Do not take a backup of what is there now first
     #[arg(long)]
     pub(crate) no_backup: bool,
+    /// Restore it although the last restore was of the very same state
+    #[arg(long)]
+    pub(crate) again: bool,
     /// Show what would be restored and what is in the way, and change nothing
     #[arg(long, conflicts_with = "confirm")]
     pub(crate) dry_run: bool,
@@ -71,14 +77,7 @@ pub(crate) async fn restore(
     // The backup is on this machine, and so is the agent that reads it.
     let reach = AgentOption { agent: None, means: arguments.means.clone() };
     let is_new = form::is_new((&spec, &reach), environment).await?;
-    let listed = if arguments.from_snapshot.is_some() {
-        Vec::new()
-    } else if is_new {
-        listed::only_cluster(listed::listed(&arguments.place, environment, screen).await?)?
-    } else {
-        let place = (&arguments.place, arguments.means.clone());
-        listed::listed_of_one(place, environment, screen).await?
-    };
+    let listed = backups(arguments, is_new, (environment, screen)).await?;
     let source = if let Some(file) = &arguments.from_snapshot {
         Source::saved(&*environment.disk, file)?
     } else {
@@ -120,44 +119,95 @@ pub(crate) async fn restore(
     screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore")?;
     // What finds no room is told before anything begins.
     let file = source.as_file(&listed, (&spec, environment))?;
+    // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    if is_new {
+        let formed =
+            form::form((&mut agent, &reach), (loaded, arguments), (environment, screen)).await;
+        if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged))) {
+            return file.remove(environment).and(formed);
+        }
+    }
+    let found = tokio::select! {
+        biased;
+        _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+        found = last_check(&mut agent, (&file.file, source.bytes()), arguments, environment) => found,
+    };
+    match found {
+        Ok(found) => {
+            put_back((&mut agent, found.host), (file, arguments), (environment, screen)).await
+        }
+        Err(failure) => file.remove(environment).and(Err(failure)),
+    }
+}
+
+/// The backups that one is chosen from. A new cluster has none of its own.
+async fn backups(
+    arguments: &Restore,
+    is_new: bool,
+    (environment, screen): (&Environment, &mut Screen),
+) -> Result<Vec<Listed>, Failure> {
+    if arguments.from_snapshot.is_some() {
+        Ok(Vec::new())
+    } else if is_new {
+        listed::only_cluster(listed::listed(&arguments.place, environment, screen).await?)
+    } else {
+        let place = (&arguments.place, arguments.means.clone());
+        listed::listed_of_one(place, environment, screen).await
+    }
+}
+
+/// Whether anything is in the way, now that the snapshot is a file.
+async fn last_check(
+    agent: &mut AgentClient<Channel>,
+    (file, bytes): (&Path, u64),
+    arguments: &Restore,
+    environment: &Environment,
+) -> Result<EvidenceResponse, Failure> {
+    if !arguments.again {
+        refuse_repetition(agent, file, environment).await?;
+    }
+    may_begin(agent, bytes).await
+}
+
+/// The agents finish a restore whose command was interrupted. Whoever types it again must not lose what was written since.
+async fn refuse_repetition(
+    agent: &mut AgentClient<Channel>,
+    file: &Path,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let in_force = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
+    let last = last_recovery(agent).await?;
+    let last = last.filter(|last| last.question.restores() && Some(last.attempt.epoch) == in_force);
+    let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
+    if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was touched: this state is restored already (`etcd-manager report {id}`); `--again` restores it once more, and drops what was written since"
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
+/// Has the agents restore a snapshot that is on this host, and follows them.
+async fn put_back(
+    (agent, host): (&mut AgentClient<Channel>, String),
+    (Readable { file, is_made }, arguments): (Readable, &Restore),
+    (environment, screen): (&Environment, &mut Screen),
+) -> Result<Outcome, Failure> {
     let request = RecoverRequest {
         timeout_ms: base::millis(arguments.timeout),
         restores: true,
         no_backup: arguments.no_backup,
-        ..RecoverRequest::default()
-    };
-    if is_new {
-        let formed = form::form(&mut agent, loaded, arguments, screen).await;
-        if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged))) {
-            screen.error("the backup is not restored yet: the same command goes on");
-            return file.remove(environment).and(formed);
-        }
-    }
-    let file = (file, source.bytes());
-    put_back((&mut agent, request), (file, arguments.output), (environment, screen)).await
-}
-
-/// Has the agents restore a snapshot, and follows them.
-async fn put_back(
-    (agent, request): (&mut AgentClient<Channel>, RecoverRequest),
-    ((readable, bytes), output): ((Readable, u64), Output),
-    (environment, screen): (&Environment, &mut Screen),
-) -> Result<Outcome, Failure> {
-    let found = match may_begin(agent, bytes).await {
-        Ok(found) => found,
-        Err(refused) => return readable.remove(environment).and(Err(refused)),
-    };
-    let Readable { file, is_made } = readable;
-    let request = RecoverRequest {
         snapshot: file.display().to_string(),
-        snapshot_host: found.host,
+        snapshot_host: host,
         snapshot_bytes: environment.disk.open(&file, Open::Read)?.len()?,
-        ..request
+        ..RecoverRequest::default()
     };
     let done = match agent.recover(request).await {
         Ok(lines) => {
             let goes_on = "interrupted: if nodes were stopped already it goes on, and `etcd-manager recover` follows it; else nothing was touched";
-            screen::follow_saying(goes_on, lines.into_inner(), output, screen).await
+            screen::follow_saying(goes_on, lines.into_inner(), arguments.output, screen).await
         }
         Err(status) => Err(status.into()),
     };
@@ -301,16 +351,21 @@ async fn may_begin(
 
 /// Whether a recovery may still read the file. An agent that does not say is taken for one that may.
 async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
-    /// What is needed of the report here.
-    #[derive(Deserialize)]
-    struct Shown {
-        phase: String,
-    }
+    let reads = |last: Recovery| matches!(last.phase, Phase::Gathering | Phase::Chosen);
+    last_recovery(agent).await.map_or(true, |last| last.is_some_and(reads))
+}
+
+/// The one that is under way, else the last one.
+async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
     match agent.report(ReportRequest { id: 0 }).await {
-        Ok(told) => serde_json::from_str::<Shown>(&told.into_inner().json)
-            .map_or(true, |shown| matches!(shown.phase.as_str(), "gathering" | "chosen")),
+        Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
+            Failure::failed(format!("the agent's report is not understood: {error}"))
+        }),
         // There was none, or the agent knows of no recoveries.
-        Err(status) => !matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented),
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => {
+            Ok(None)
+        }
+        Err(status) => Err(status.into()),
     }
 }
 

@@ -58,7 +58,10 @@ impl Reconciler {
             before.progress.end(Outcome::Held, superseded(&goal, &state)).await;
         }
         request.progress.is_goal(state.goal_number);
-        if state.awaits_restore && !request.for_restore && matches!(goal, Goal::Converge(_)) {
+        if state.awaits_restore
+            && !request.for_restore
+            && matches!(goal, Goal::Converge(_) | Goal::Start { .. })
+        {
             request.progress.note(AWAITS_RESTORE.to_owned()).await;
         }
         self.follow_committed().await;

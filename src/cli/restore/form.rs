@@ -3,7 +3,7 @@
 use host::{remote_hosts, serde_word};
 use spec::{Binary, ClusterSpec, Loaded};
 use tonic::{Code, Status, transport::Channel};
-use wire::agentpb::{ApplyRequest, agent_client::AgentClient};
+use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome as Verdict};
 
 use super::Restore;
 use crate::{
@@ -71,10 +71,9 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
 
 /// Has the agents form the cluster, and follows them.
 pub(super) async fn form(
-    agent: &mut AgentClient<Channel>,
-    loaded: Loaded,
-    arguments: &Restore,
-    screen: &mut Screen,
+    (agent, reach): (&mut AgentClient<Channel>, &AgentOption),
+    (loaded, arguments): (Loaded, &Restore),
+    (environment, screen): (&Environment, &mut Screen),
 ) -> Result<Outcome, Failure> {
     let request = ApplyRequest {
         source: loaded.spec.source.to_string_lossy().into_owned(),
@@ -91,5 +90,12 @@ pub(super) async fn form(
         _ => status.into(),
     };
     let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
-    screen::follow_saying("interrupted", lines, arguments.output, screen).await
+    let formed = screen::follow_saying("interrupted", lines, arguments.output, screen).await;
+    // It also fails where the agents have finished an earlier restore meanwhile.
+    if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
+        && is_new((&loaded.spec, reach), environment).await.unwrap_or(false)
+    {
+        screen.error("the backup is not restored yet: the same command goes on");
+    }
+    formed
 }

@@ -20,7 +20,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{
-    guard::{OnLearner, admit, admit_management, credentials},
+    guard::{OnLearner, admit, credentials},
     status::{mismatch, refuse},
 };
 use crate::{auth::Credentials, server::Server};
@@ -105,7 +105,7 @@ macro_rules! changes {
                 &self,
                 request: Request<AuthenticateRequest>,
             ) -> Result<Response<AuthenticateResponse>, Status> {
-                admit_management(&self.server, &request, OnLearner::Refuses)?;
+                admit(&self.server, &request, OnLearner::Refuses)?;
                 let answer = self.server.authenticate(request.into_inner()).await;
                 answer.map(Response::new).map_err(|error| refuse(&error))
             }

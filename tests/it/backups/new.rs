@@ -4,15 +4,16 @@ use std::net::TcpListener;
 
 use anyhow::{Context, Result, ensure};
 use tonic::Code;
-use wire::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotRequest};
+use wire::etcdserverpb::{AuthenticateRequest, LeaseTimeToLiveRequest, SnapshotRequest};
 
-use super::put;
+use super::{SOON, list, put};
 use crate::harness::{
     api::Api,
     cluster::Cluster,
     ctl, http,
     manager::Managed,
     oracle::{Kind, Version},
+    wait,
 };
 
 fn kept(managed: &Managed) -> Result<usize> {
@@ -103,6 +104,7 @@ async fn a_new_cluster_serves_nobody_until_the_same_command_has_restored_it() ->
     let url = &new.urls()[0];
     let mut api = Api::lazy(url)?;
     let refusals = [
+        api.auth.authenticate(AuthenticateRequest::default()).await.err(),
         api.get("k1").await.err(),
         api.get("health").await.err(),
         api.put("k1", "lost").await.err(),
@@ -145,5 +147,52 @@ fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()>
     ensure!(log.contains("as a member of cluster c0ffee"), "{log}");
     put(&managed, 0..1)?;
     assert_eq!(kept(&managed)?, 1);
+    Ok(())
+}
+
+/// Who has lost the command does not know whether the agents came to its end.
+#[test]
+fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
+    let old = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;
+    old.ended(&["apply"], 0)?;
+    old.ended(&["backup", "create"], 0)?;
+    put(&old, 0..20)?;
+    wait::until_blocking(SOON, "deltas have the keys", || {
+        let last = list(&old)?.into_iter().next().context("a backup")?;
+        ensure!(last["reaches_revision"] == 21, "{last:#}");
+        anyhow::Ok(())
+    })?;
+    old.ended(&["stop", "--agent"], 0)?;
+    let from = old.root().join("backups").display().to_string();
+    let restore = ["restore", "--from", &from, "--confirm", "it"];
+    let new = Managed::new(1, "")?;
+    new.ended(&restore, 0)?;
+    put(&new, 20..25)?;
+    let said = new.ended(&restore, 5)?;
+    ensure!(said.contains("restored already"), "{said}");
+    assert_eq!(kept(&new)?, 25);
+    new.ended(&[&restore[..], &["--again"]].concat(), 0)?;
+    assert_eq!(kept(&new)?, 20);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restore_comes_to_its_end_though_the_manager_is_no_user_of_the_backup() -> Result<()> {
+    let old = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let new = Managed::new(1, "")?;
+    let file = new.root().join("saved.db").display().to_string();
+    for arguments in [
+        &["put", "k", "kept"][..],
+        &["user", "add", "root:secret"],
+        &["user", "grant-role", "root", "root"],
+        &["auth", "enable"],
+        &["--user=root:secret", "snapshot", "save", &file],
+    ] {
+        ctl::ok(Version::V35, &old.endpoints(), arguments)?;
+    }
+    new.ended(&["restore", "--from-snapshot", &file, "--confirm", "it", "--timeout", "60s"], 0)?;
+    let found = ctl::ok(Version::V35, &new.endpoints(), &["--user=root:secret", "get", "k"])?;
+    ensure!(found.contains("kept"), "{found}");
+    ensure!(kept(&new).is_err(), "authentication is on");
     Ok(())
 }
