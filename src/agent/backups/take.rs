@@ -124,9 +124,8 @@ async fn receive(
     (node, launch): (&str, &Launch),
     progress: &ProgressSender,
 ) -> Result<Received, String> {
-    let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let cluster = &places.cluster;
-    let client = host::client_of(&cluster.host, std::slice::from_ref(launch), options)?;
+    let client = client(cluster, launch)?;
     let (disk, scratch) = (places.disk(), places.scratch.clone());
     let room = places.work(&places.scratch, move || room(&*disk, &scratch)).await?;
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
@@ -149,7 +148,10 @@ async fn receive(
     let scratch = (&*places.scratch, reception.bytes);
     let read = places.work_on(scratch, move || read_snapshot(&*disk, &path)).await;
     let (facts, content) = read.map_err(|error| format!("its snapshot is not whole: {error}"))?;
-    let (keys, hash) = ask(&client, facts.revision).await;
+    let (keys, hash) = match ask(&client, facts.revision).await {
+        (Some(keys), Some(hash)) => (Some(keys), Some(hash)),
+        partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
+    };
     // A member that answers a linearizable read has all that was written before it.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
@@ -166,6 +168,27 @@ async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) 
     let hash =
         hash.map(|hash| KeysHash { hash: hash.hash, compact_revision: hash.compact_revision });
     (keys.ok(), hash.ok())
+}
+
+/// The same of the first other node that tells both: the one that sent the snapshot may have left since.
+async fn ask_others(
+    cluster: &Arc<Cluster>,
+    sender: &str,
+    revision: i64,
+) -> Option<(Option<u64>, Option<KeysHash>)> {
+    let nodes = sources(cluster).await.ok()?;
+    for (_, launch) in nodes.iter().filter(|(node, _)| node != sender) {
+        let Ok(client) = client(cluster, launch) else { continue };
+        if let answer @ (Some(_), Some(_)) = ask(&client, revision).await {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, String> {
+    let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
+    host::client_of(&cluster.host, std::slice::from_ref(launch), options)
 }
 
 /// How far it is.
