@@ -1,11 +1,14 @@
 //! Backups, as the spec's `[backup]` says: the agent that leads takes one when it is due and has it verified, every other fetches a copy,
 //! and each thins out its own folders. That one was taken is committed; the folders themselves need no agent.
 
+mod check;
 mod copy;
 mod deltas;
 mod places;
+mod remote;
 mod sources;
 mod take;
+mod upload;
 mod verify;
 
 use std::{
@@ -13,7 +16,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{Backup, BackupId, Verdict, Verified};
+use backup::{Backup, BackupId, Keyring, Verdict, Verified};
 use control::{BackupEntry, BackupRecord, ControlError, Entry};
 use spec::{BackupSpec, Retention};
 use tokio::time::{Instant, timeout};
@@ -21,15 +24,16 @@ use tonic::Status;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    backups::{places::Places, take::Taken},
+    backups::{places::Places, take::Taken, upload::await_uploads, verify::Copies},
     cluster::Cluster,
     hosts,
     progress::{ProgressSender, ProgressStream, in_task},
 };
 
+pub(crate) use check::check;
 pub(crate) use copy::chunks;
 pub(crate) use deltas::{record_deltas, record_now};
-pub(crate) use places::check;
+pub(crate) use upload::upload;
 
 /// Between two looks at what is due.
 const PACE: Duration = Duration::from_secs(1);
@@ -52,8 +56,10 @@ struct Schedule {
     failed: Option<(Instant, Duration)>,
     /// The last backup that this agent has tried to verify, and when.
     verified: Option<(String, Instant)>,
-    /// By which record and rules this host's folders are in order.
-    thinned: Option<(BackupRecord, Retention)>,
+    /// By which record, rules and keys this host's folders are in order.
+    thinned: Option<(BackupRecord, Retention, Keyring)>,
+    /// Whether the last backup is not encrypted as the next would be.
+    has_other_keys: bool,
     /// When they could not be brought in order.
     troubled: Option<Instant>,
     /// When one was taken last because deltas had a gap.
@@ -63,7 +69,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Whether one is due: by its time, or because the last one is of an earlier lineage, or was taken by a clock that was put back
+    /// Whether one is due: by its time, or because the last one is of an earlier lineage or of other keys, or was taken by a clock that was put back
     /// since.
     fn is_due(
         &self,
@@ -77,7 +83,10 @@ impl Schedule {
         let Some((taken, at_ms)) = &record.taken else { return true };
         let last = UNIX_EPOCH + Duration::from_millis(*at_ms);
         let is_earlier = taken.id.parse::<BackupId>().is_ok_and(|id| id.epoch < epoch);
-        is_earlier || last > wall + CLOCKS_DIFFER || spec.next_after(last) <= wall
+        is_earlier
+            || self.has_other_keys
+            || last > wall + CLOCKS_DIFFER
+            || spec.next_after(last) <= wall
     }
 
     /// Whether this agent should take one now, and has no folder for it.
@@ -128,7 +137,7 @@ impl Schedule {
         }
         // First the last one: the next may be due at once.
         if let Some(id) = self.next_unverified(&record).filter(|_| places.spec.verify) {
-            match verify::verify(cluster, id.parse().ok(), &progress).await {
+            match verify::verify(cluster, (id.parse().ok(), Copies::InFolders), &progress).await {
                 Ok(_) => {}
                 Err(reason) => tracing::warn!("backups: {reason}"),
             }
@@ -138,7 +147,9 @@ impl Schedule {
         if self.is_due(&record, (places.epoch, &places.spec), now)
             || self.ends_gap(cluster, GAP_MIN)
         {
-            match take::take(cluster, false, &progress).await.and_then(Taken::everywhere) {
+            let taken = take::take(cluster, false, &progress).await;
+            self.has_other_keys &= taken.is_err();
+            match taken.and_then(Taken::everywhere) {
                 Ok(_) => self.failed = None,
                 Err(reason) => {
                     self.has_failed(Instant::now());
@@ -150,7 +161,7 @@ impl Schedule {
 
     /// Thins out the folders, has the last backup in each, and tells what is in the way.
     async fn bring_in_order(&mut self, places: &Places, record: &BackupRecord) {
-        let rules = (record.clone(), places.spec.keep.clone());
+        let rules = (record.clone(), places.spec.keep.clone(), places.keyring.clone());
         let is_waiting = self.troubled.is_some_and(|at| at.elapsed() < RETRY_MIN);
         if is_waiting || self.troubled.is_none() && self.thinned.as_ref() == Some(&rules) {
             return;
@@ -165,6 +176,11 @@ impl Schedule {
         }
         self.troubled = (!faults.is_empty()).then(Instant::now);
         self.thinned = Some(rules);
+        let kept = places.manifests().await;
+        let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
+        let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
+        self.has_other_keys = last.is_some_and(|it| it.recipients != places.keyring.recipients());
+        faults.extend(places.keyring.missing_key(&kept));
         has_trouble(&places.cluster, (!faults.is_empty()).then(|| faults.join("; ")));
     }
 
@@ -242,6 +258,16 @@ pub(crate) async fn take_first(
     Ok(())
 }
 
+/// Waits for the last backup to be in the object stores: nothing is uploaded once the cluster has ended.
+pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
+    cluster.watchdog.extend(FIRST_MAX);
+    let uploaded = timeout(FIRST_MAX, await_uploads(cluster, false, progress)).await;
+    let late = |_elapsed| Err(format!("the last backup is not uploaded after {FIRST_MAX:?}"));
+    if let Err(why) = uploaded.unwrap_or_else(late) {
+        progress.note(why).await;
+    }
+}
+
 /// Takes one now, for an operator.
 pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Status> {
     let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
@@ -254,11 +280,16 @@ pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Stat
             }
         };
         let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
-        let Some((last, _)) = record.filter(|_| places.spec.verify) else {
-            return progress.end(Outcome::Converged, taken).await;
+        let done = async {
+            let mut text = taken;
+            if let Some((last, _)) = record.filter(|_| places.spec.verify) {
+                progress.note(text).await;
+                let which = (last.id.parse().ok(), Copies::InFolders);
+                text = verify::verify(&cluster, which, &progress).await?;
+            }
+            await_uploads(&cluster, places.spec.verify, &progress).await.map(|()| text)
         };
-        progress.note(taken).await;
-        match verify::verify(&cluster, last.id.parse().ok(), &progress).await {
+        match done.await {
             Ok(text) => progress.end(Outcome::Converged, text).await,
             Err(reason) => progress.end(Outcome::Failed, reason).await,
         }
@@ -270,20 +301,27 @@ pub(crate) async fn verify(cluster: Arc<Cluster>, name: String) -> Result<Progre
     let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
     let id = find(&places, &name).await?;
     Ok(in_task(move |progress| async move {
-        match verify::verify(&cluster, Some(id), &progress).await {
+        match verify::verify(&cluster, (Some(id), Copies::All), &progress).await {
             Ok(text) => progress.end(Outcome::Converged, text).await,
             Err(reason) => progress.end(Outcome::Failed, reason).await,
         }
     }))
 }
 
-/// The backup of this host that is called so, or begins so; the last one if no name is given.
+/// The backup of this host, or of an object store, that is called so, or begins so; the last one if no name is given.
 async fn find(places: &Places, name: &str) -> Result<BackupId, Status> {
     let mut ids = Vec::new();
     for store in places.stores.clone() {
         let folder = store.folder().to_owned();
         let listed = places.work(&folder, move || store.list()).await.map_err(Status::unknown)?;
         ids.extend(listed.into_iter().map(|backup| backup.id));
+    }
+    if ids.is_empty() || !name.is_empty() {
+        // A store that fails is told when its copy is verified.
+        for store in remote::stores(places).await.0 {
+            let url = store.folder().to_owned();
+            ids.extend(places.work(&url, move || store.list_ids()).await.unwrap_or_default());
+        }
     }
     match ids.iter().max() {
         Some(last) if name.is_empty() => Ok(*last),
@@ -315,7 +353,7 @@ async fn thin_out(places: &Places, record: &BackupRecord) -> Result<(), String> 
     let now_s = base::unix_ms(places.cluster.host.settings.clock.wall()) / 1000;
     let mut faults = Vec::new();
     for store in places.stores.clone() {
-        let (wanted, verified) = (places.spec.clone(), record.verified.clone());
+        let (wanted, verified) = (places.spec.for_folders(), record.verified.clone());
         let folder = store.folder().to_owned();
         let work = move || {
             let mut listed = store.list()?;

@@ -56,6 +56,7 @@ impl Cluster {
         control: Control,
         group: Option<Arc<AgentGroup>>,
         events: mpsc::Sender<NodeEvent>,
+        variables: bucket::Variables,
     ) -> Arc<Self> {
         let others = group.clone().map(|group| (group.file.clone(), group as Arc<dyn OtherHosts>));
         Arc::new(Self {
@@ -67,7 +68,7 @@ impl Cluster {
             interrupted: AtomicU64::new(0),
             learners: Learners::default(),
             clocks: Clocks::default(),
-            backups: Backups::default(),
+            backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
         })
     }
@@ -175,6 +176,10 @@ pub(crate) struct Backups {
     pub(crate) deltas: Mutex<DeltaState>,
     /// Asks for the next delta now.
     pub(crate) next_delta: Notify,
+    /// What this agent knows of each object store.
+    pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
+    /// What its environment says of them.
+    pub(crate) variables: bucket::Variables,
 }
 
 /// What is done about the room that databases take.

@@ -72,6 +72,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
         facts.certificate = upkeep::certificate(group, cluster.host.settings.clock.wall());
     }
     facts.takes_backup = cluster.backups.turn.try_lock().is_err();
+    facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.trouble.extend(cluster.backups.deltas.lock().trouble.clone());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
@@ -351,6 +352,7 @@ mod tests {
 
     fn facts(scene: &Scene) -> HostFacts {
         HostFacts {
+            uploads: Vec::new(),
             manager: MANAGER.into(),
             nodes: scene.observation.nodes.clone(),
             members: scene.observation.members.clone(),

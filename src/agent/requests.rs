@@ -94,7 +94,9 @@ impl RequestRouter {
     /// for a mistake.
     async fn check(&self, (source, text): (&str, &str)) -> Result<(), (Outcome, String)> {
         let loaded = load_draft(&self.cluster, source, text)?;
-        backups::check(&self.cluster, &loaded.spec).await.map_err(|why| (Outcome::Refused, why))?;
+        backups::check(&self.cluster, &loaded.spec, true)
+            .await
+            .map_err(|why| (Outcome::Refused, why))?;
         let version = moved_nodes::check(&self.cluster, &loaded).await;
         let version = version.map_err(|reason| (Outcome::Refused, reason))?;
         let known = self.cluster.control.all_understand(version).await;

@@ -58,6 +58,8 @@ pub struct AgentOptions {
     pub disk: Arc<dyn Disk>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
+    /// What the environment says of object stores.
+    pub variables: bucket::Variables,
     /// Where to write a pid file once it is up.
     pub pid_file: Option<PathBuf>,
     /// What `agent.toml` says; none for the embedded agent of a single machine.
@@ -89,7 +91,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
     let (shutdown, ending) = watch::channel(false);
-    let cluster = Cluster::new(settings, control, group, events_in);
+    let cluster = Cluster::new(settings, control, group, events_in, options.variables);
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     let mut tasks = JoinSet::new();
     beside_the_loop(&mut tasks, &router);
@@ -142,6 +144,7 @@ fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &Request
     tasks.spawn(never_over(metrics::run(cluster.clone())));
     tasks.spawn(never_over(upkeep::run(cluster.clone())));
     tasks.spawn(never_over(backups::run(cluster.clone())));
+    tasks.spawn(never_over(backups::upload(cluster.clone())));
     tasks.spawn(never_over(backups::record_deltas(cluster.clone())));
     tasks.spawn(never_over(space::run(cluster.clone())));
     tasks.spawn(never_over(space::ballast::run(cluster.clone())));

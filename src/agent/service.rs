@@ -110,7 +110,7 @@ impl Agent for Service {
                 Outcome::BadSpec => Status::invalid_argument(text),
                 _ => Status::failed_precondition(text),
             })?;
-        let backups = backups::check(cluster, &loaded.spec).await;
+        let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
         backups.map_err(Status::failed_precondition)?;
         let version = moved_nodes::check(cluster, &loaded).await;
         let version = version.map_err(Status::failed_precondition)?;

@@ -1,6 +1,6 @@
 //! What `status` says: a stable JSON document (docs/status-json.md), and a table of it for people.
 
-mod backups;
+pub(crate) mod backups;
 pub(crate) mod gather;
 mod space;
 pub(crate) mod table;
@@ -129,6 +129,9 @@ pub struct BackupReport {
     /// are not wanted, or have a gap.
     #[serde(default)]
     pub recorded_ms: Option<u64>,
+    /// Each object store, as the agent that leads knows it.
+    #[serde(default)]
+    pub uploads: Vec<host::UploadReport>,
     /// What went wrong last, unless it went well since.
     pub failure: Option<String>,
 }

@@ -44,6 +44,25 @@ pub(crate) fn reach(from: BackupId, deltas: &[DeltaId]) -> BackupId {
     })
 }
 
+/// Those of `local` that have revisions which `remote` lacks, each with the revision after which the first of them comes; both in order.
+pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i64)> {
+    // Runs without a gap.
+    let mut runs: Vec<DeltaId> = Vec::new();
+    for mut delta in remote.iter().copied() {
+        while let Some(run) =
+            runs.pop_if(|run| run.end.epoch == delta.end.epoch && delta.after <= run.end.revision)
+        {
+            delta.after = delta.after.min(run.after);
+        }
+        runs.push(delta);
+    }
+    let lacking = local.iter().map(|delta| {
+        let begun = runs.iter().find(|run| run.overlaps(delta) && run.after <= delta.after);
+        (*delta, begun.map_or(delta.after, |run| run.end.revision))
+    });
+    lacking.filter(|(delta, after)| *after < delta.end.revision).collect()
+}
+
 /// The first small deltas that follow one another and are enough to be made one; `deltas` in order, with what each takes.
 pub(crate) fn to_merge(deltas: &[(DeltaId, u64)]) -> &[(DeltaId, u64)] {
     // Two writers of a shared folder may have written some of it twice.
@@ -68,7 +87,11 @@ mod tests {
     use super::*;
 
     fn delta(after: i64, revision: i64) -> DeltaId {
-        DeltaId { end: BackupId { epoch: 1, revision, at_s: revision.unsigned_abs() }, after }
+        DeltaId {
+            end: BackupId { epoch: 1, revision, at_s: revision.unsigned_abs() },
+            after,
+            is_encrypted: false,
+        }
     }
 
     fn backup(revision: i64) -> BackupId {
@@ -77,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_chain_begins_anywhere_and_ends_where_a_delta_is_missing() {
-        let other = DeltaId { end: BackupId { epoch: 2, ..delta(60, 90).end }, after: 60 };
+        let other = DeltaId { end: BackupId { epoch: 2, ..delta(60, 90).end }, ..delta(60, 90) };
         let all = [delta(1, 20), delta(20, 25), delta(20, 40), delta(40, 60), delta(61, 80), other];
         assert_eq!(chain(backup(10), &all, i64::MAX), [all[0], all[2], all[3]]);
         assert_eq!(chain(backup(10), &all, 30), [all[0], all[2]]);
@@ -85,6 +108,13 @@ mod tests {
         assert_eq!(chain(backup(60), &all, i64::MAX), []);
         assert_eq!(reach(backup(60), &all), backup(60));
         assert_eq!(reach(backup(70), &all).revision, 80);
+    }
+
+    #[test]
+    fn what_is_missing_goes_by_revisions_wherever_the_files_end() {
+        let local = [delta(1, 15), delta(15, 25), delta(25, 35), delta(35, 40), delta(40, 50)];
+        let remote = [delta(1, 10), delta(10, 20), delta(30, 40)];
+        assert_eq!(missing(&local, &remote), [(local[1], 20), (local[2], 25), (local[4], 40)]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use wire::{
     mvccpb::{Event, KeyValue, event::EventType},
 };
 
-use crate::{id::BackupId, snapshot::damaged};
+use crate::{id::BackupId, keyring::ENCRYPTED, snapshot::damaged};
 
 /// Between the name of the last revision and that before the first.
 const AFTER: &str = ".after-";
@@ -24,11 +24,23 @@ pub struct DeltaId {
     pub end: BackupId,
     /// The revision before its first.
     pub after: i64,
+    /// Then `.age` ends the name.
+    pub is_encrypted: bool,
+}
+
+impl DeltaId {
+    /// Whether the two have a revision in common.
+    pub(crate) const fn overlaps(&self, other: &Self) -> bool {
+        self.end.epoch == other.end.epoch
+            && self.after < other.end.revision
+            && other.after < self.end.revision
+    }
 }
 
 impl fmt::Display for DeltaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{AFTER}{}{ENDING}", self.end, self.after)
+        let age = if self.is_encrypted { ENCRYPTED } else { "" };
+        write!(f, "{}{AFTER}{}{ENDING}{age}", self.end, self.after)
     }
 }
 
@@ -36,9 +48,15 @@ impl FromStr for DeltaId {
     type Err = ();
 
     fn from_str(name: &str) -> Result<Self, ()> {
+        let is_encrypted = name.ends_with(ENCRYPTED);
+        let name = name.strip_suffix(ENCRYPTED).unwrap_or(name);
         let (end, after) =
             name.strip_suffix(ENDING).and_then(|it| it.split_once(AFTER)).ok_or(())?;
-        let id = Self { end: end.parse().map_err(drop)?, after: after.parse().map_err(drop)? };
+        let id = Self {
+            end: end.parse().map_err(drop)?,
+            after: after.parse().map_err(drop)?,
+            is_encrypted,
+        };
         if id.after < id.end.revision { Ok(id) } else { Err(()) }
     }
 }
@@ -109,12 +127,16 @@ impl Delta {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Its name.
+    /// Its name, if it is not encrypted.
     #[must_use]
     pub fn id(&self, epoch: u64) -> DeltaId {
         let at_ms = self.parts.last().map_or(0, |part| part.at_ms);
         let (revision, at_s) = (self.end().revision, at_ms.div_ceil(1000));
-        DeltaId { end: BackupId { epoch, revision, at_s }, after: self.after.revision }
+        DeltaId {
+            end: BackupId { epoch, revision, at_s },
+            after: self.after.revision,
+            is_encrypted: false,
+        }
     }
 
     /// What of it comes after a revision; none if nothing does.

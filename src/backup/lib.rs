@@ -1,22 +1,29 @@
-//! Backups in a folder: what a snapshot holds, how it is packed, which backups are there, and which of them stay. The folder says all:
-//! neither an agent nor a catalogue is needed.
+//! Backups in a folder or an object store: what a snapshot holds, how it is packed and encrypted, which backups are there, and which of
+//! them stay. The files say all: neither an agent nor a catalogue is needed.
 
 mod chain;
 mod compose;
 mod delta;
+#[cfg(test)]
+mod fixture;
 mod id;
+mod keyring;
 mod manifest;
+mod packing;
 mod retention;
 mod room;
 mod snapshot;
 mod store;
+mod upload;
 
 pub use chain::chain_bytes;
 pub use compose::History;
 pub use delta::{Delta, DeltaId, Position, Recording};
 pub use id::{BackupId, find};
+pub use keyring::{Keyring, generate_key};
 pub use manifest::{Content, KeysHash, Manifest, Verified};
 pub use retention::{Candidate, Judged, Verdict, judge};
 pub use room::{has_room, no_room, room};
 pub use snapshot::{SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_snapshot};
-pub use store::{Backup, StateAt, Store, stores_in};
+pub use store::{Backup, StateAt, Store, stores_at, stores_in};
+pub use upload::{Step, Uploaded, Uploader};

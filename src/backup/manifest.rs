@@ -6,11 +6,13 @@ use crate::{id::BackupId, snapshot::SnapshotFacts};
 
 /// Version of both documents.
 pub(crate) const SCHEMA: u32 = 1;
+/// Version of the manifest of an encrypted backup.
+pub(crate) const SCHEMA_ENCRYPTED: u32 = 2;
 
 /// What a backup holds, and how to know that it is whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// 1
+    /// 1, or 2 if it has recipients.
     pub schema: u32,
     /// Its name.
     pub id: BackupId,
@@ -28,13 +30,16 @@ pub struct Manifest {
     pub hash: Option<KeysHash>,
     /// The snapshot: the file as `etcdctl snapshot save` writes it.
     pub snapshot: Content,
-    /// The same, compressed, as it lies in the folder.
+    /// The same, compressed and maybe encrypted, as it lies in the folder.
     pub stored: Content,
     /// The build that took it.
     pub build: String,
     /// Whether a person asked for it, or a restore.
     #[serde(default)]
     pub by_hand: bool,
+    /// The public keys that it is encrypted to; none if it is not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
 }
 
 /// A hash of the key space, by etcd's own rules.

@@ -73,7 +73,7 @@ pub fn judge(
     now_s: u64,
 ) -> Judged {
     let whole = backups.iter().filter_map(|backup| {
-        let manifest = backup.manifest.as_ref().ok().filter(|_| backup.fault.is_none())?;
+        let manifest = backup.whole()?;
         let (bytes, by_hand) = (manifest.stored.bytes, manifest.by_hand);
         Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), by_hand })
     });
@@ -284,7 +284,14 @@ mod tests {
 
     fn delta(after: i64) -> (DeltaId, u64) {
         let at_s = (after.unsigned_abs() + 10) * HOUR;
-        (DeltaId { end: BackupId { epoch: 1, revision: after + 10, at_s }, after }, 5)
+        (
+            DeltaId {
+                end: BackupId { epoch: 1, revision: after + 10, at_s },
+                after,
+                is_encrypted: false,
+            },
+            5,
+        )
     }
 
     #[test]
@@ -374,7 +381,7 @@ mod tests {
             // And what leads on from it.
             let deltas: Vec<_> = (0..60).map(|after| {
                 let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };
-                (DeltaId { end, after }, 9)
+                (DeltaId { end, after, is_encrypted: false }, 9)
             }).collect();
             let gone: Vec<_> = judge_deltas(&deltas, &judged, (&rules, true, now)).into_iter().map(|(id, _)| id).collect();
             let left: Vec<_> = deltas.iter().map(|(id, _)| *id).filter(|id| !gone.contains(id)).collect();

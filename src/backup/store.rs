@@ -1,28 +1,33 @@
-//! A folder with the backups of one cluster. Of each there are `ID.db.zst`, the snapshot as `zstd` packs it, and `ID.json`, its
+//! The backups of one cluster in a folder, or below a prefix of an object store.
+//!
+//! Of each there are `ID.db.zst`, the snapshot as `zstd` packs it, and `ID.json`, its
 //! manifest, which is written last: what has none is no backup. `ID.verified.json` comes once a member was made of it.
 
 mod deltas;
+mod files;
 
 pub use deltas::StateAt;
+pub(crate) use deltas::{deltas_in, set_aside_in};
+pub(crate) use files::{NOT_READ_BACK, if_found};
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, ErrorKind, Read, Write},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use base::{ErrorChain, hex};
+use bucket::{Bucket, StoreError};
 use disk::{Disk, DiskFile, Open};
 use serde::{Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 
 use crate::{
     chain::reach,
     delta::DeltaId,
     id::BackupId,
-    manifest::{Content, Manifest, SCHEMA, Verified},
-    snapshot::damaged,
+    keyring::{ENCRYPTED, Keyring},
+    manifest::{Manifest, SCHEMA, SCHEMA_ENCRYPTED, Verified},
+    packing::{Sequential, pack, unpack},
 };
 
 const MANIFEST: &str = ".json";
@@ -30,19 +35,18 @@ const VERIFIED: &str = ".verified.json";
 const PACKED: &str = ".db.zst";
 /// Ends the name of a file that is not whole, before the name of the host that writes it.
 const PART: &str = ".part-";
-/// Below this the files hardly get smaller, and it keeps up with any disk.
-const LEVEL: i32 = 3;
-const CHUNK_BYTES: usize = 1 << 20;
 /// So many digits of a cluster's UUID tell two clusters of one name apart.
 const UUID_DIGITS: usize = 8;
 /// What a crash left of a backup goes once it is so much older than the newest one.
 const LEFT_OVER_S: u64 = 24 * 60 * 60;
 
-/// A folder of backups.
+/// The backups of one cluster in one place. They are taken into folders, and get into object stores by an [`crate::Uploader`].
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     folder: PathBuf,
+    bucket: Option<Bucket>,
+    keyring: Keyring,
 }
 
 /// One backup as its folder tells of it.
@@ -59,6 +63,12 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Its manifest, unless anything is known to be wrong with it.
+    #[must_use]
+    pub fn whole(&self) -> Option<&Manifest> {
+        self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
+    }
+
     /// The state that it and the deltas of its folder lead to.
     #[must_use]
     pub fn reach(&self, deltas: &[DeltaId]) -> BackupId {
@@ -74,19 +84,64 @@ impl Backup {
 pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     let below = disk.list(to)?.into_iter().filter(|item| item.is_dir).map(|item| item.path);
     let folders = std::iter::once(to.to_owned()).chain(below);
-    let stores = folders.map(|folder| Store { disk: disk.clone(), folder });
+    let stores = folders.map(|folder| Store::in_folder(disk.clone(), folder));
     // Others may have folders here that nobody else may read.
     Ok(stores.filter(|store| store.names().is_ok_and(|names| !names.is_empty())).collect())
+}
+
+/// The same in an object store. Of the prefixes below only those are taken that are named as a cluster's; they are not looked into.
+///
+/// # Errors
+/// The store's.
+pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<Vec<Store>> {
+    let listing = to.list()?;
+    let itself = listing.objects.keys().any(|name| id_of(name).is_some()).then(|| to.clone());
+    let below = listing.folders.iter().filter(|name| cluster_of(name).is_some());
+    let all = itself.into_iter().chain(below.map(|name| to.join(name)));
+    Ok(all.map(|bucket| Store::in_bucket(disk.clone(), bucket)).collect())
 }
 
 impl Store {
     /// Where the backups of a cluster lie below `to`; the folder need not be there.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, to: &Path, (cluster, uuid): (&str, &str)) -> Self {
-        Self { disk, folder: to.join(folder_name(cluster, uuid)) }
+        Self::in_folder(disk, to.join(folder_name(cluster, uuid)))
     }
 
-    /// The folder.
+    /// The same in an object store; `disk` is where snapshots are unpacked to.
+    #[must_use]
+    pub fn remote(disk: Arc<dyn Disk>, to: &Bucket, (cluster, uuid): (&str, &str)) -> Self {
+        Self::in_bucket(disk, to.join(&folder_name(cluster, uuid)))
+    }
+
+    fn in_folder(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
+        Self { disk, folder, bucket: None, keyring: Keyring::default() }
+    }
+
+    fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {
+        let url = bucket.url().to_string();
+        Self { bucket: Some(bucket), ..Self::in_folder(disk, url.into()) }
+    }
+
+    /// With the keys by which it writes and reads.
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    /// Those keys.
+    #[must_use]
+    pub const fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// None if it is a folder.
+    #[must_use]
+    pub const fn bucket(&self) -> Option<&Bucket> {
+        self.bucket.as_ref()
+    }
+
+    /// The folder, or the URL in an object store.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
@@ -96,8 +151,7 @@ impl Store {
     #[must_use]
     pub fn is_named(&self, cluster: &str) -> bool {
         let name = self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let digits = name.strip_prefix(cluster).and_then(|rest| rest.strip_prefix('-'));
-        digits.is_some_and(|digits| digits.len() == UUID_DIGITS && !digits.contains('-'))
+        cluster_of(name) == Some(cluster)
     }
 
     /// Whether it is of this very cluster.
@@ -106,18 +160,11 @@ impl Store {
         self.folder.file_name() == Some(folder_name(cluster, uuid).as_ref())
     }
 
-    fn at(&self, id: BackupId, ending: &str) -> PathBuf {
-        self.folder.join(format!("{id}{ending}"))
-    }
-
-    /// The names of its files.
+    /// The names of the files of its backups.
     fn names(&self) -> io::Result<BTreeMap<String, u64>> {
-        let items = match self.disk.list(&self.folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            items => items?,
-        };
-        let files = items.into_iter().filter(|item| !item.is_dir && id_of(&item.name).is_some());
-        Ok(files.map(|file| (file.name, file.len)).collect())
+        let mut files = self.files()?;
+        files.retain(|name, _| id_of(name).is_some());
+        Ok(files)
     }
 
     /// All backups, the one with the latest state first.
@@ -126,7 +173,7 @@ impl Store {
     /// The folder cannot be read. What is wrong with a backup is told with it.
     pub fn list(&self) -> io::Result<Vec<Backup>> {
         let names = self.names()?;
-        Ok(ids(&names).into_iter().rev().map(|id| self.backup(id, &names)).collect())
+        ids(&names).into_iter().rev().filter_map(|id| self.backup(id, &names).transpose()).collect()
     }
 
     /// The names of all backups, the one with the latest state last.
@@ -142,39 +189,69 @@ impl Store {
     /// # Errors
     /// As [`Store::list`].
     pub fn find(&self, id: BackupId) -> io::Result<Option<Backup>> {
-        let names = self.names()?;
-        Ok(names.contains_key(&format!("{id}{MANIFEST}")).then(|| self.backup(id, &names)))
+        // A folder that cannot be read is no damage of a backup.
+        let names = if self.bucket.is_some() { BTreeMap::new() } else { self.names()? };
+        self.backup(id, &names)
     }
 
-    fn backup(&self, id: BackupId, names: &BTreeMap<String, u64>) -> Backup {
-        let manifest = self.read::<Manifest>(id, MANIFEST).and_then(|manifest| {
-            let manifest = manifest.ok_or("its manifest is gone")?;
-            let there = names.get(&format!("{id}{PACKED}"));
-            match there {
-                _ if manifest.id != id => Err(format!("its manifest is that of {}", manifest.id)),
-                None => Err("its data is gone".to_owned()),
-                Some(bytes) if *bytes != manifest.stored.bytes => {
-                    Err(format!("{bytes} of its {} bytes are there", manifest.stored.bytes))
+    /// `listed` only saves a call: where it disagrees with the manifest the file itself is asked.
+    pub(crate) fn backup(
+        &self,
+        id: BackupId,
+        listed: &BTreeMap<String, u64>,
+    ) -> io::Result<Option<Backup>> {
+        let Some(mut manifest) = self.read::<Manifest>(id, MANIFEST)? else { return Ok(None) };
+        if let Ok(found) = &manifest {
+            let (name, whole) = (data_name(found), found.stored.bytes);
+            if found.id != id {
+                manifest = Err(format!("its manifest is that of {}", found.id));
+            } else if listed.get(&name) != Some(&whole) {
+                match self.file_size(&name)? {
+                    None => manifest = Err("its data is gone".to_owned()),
+                    Some(bytes) if bytes == whole => {}
+                    Some(bytes) => {
+                        manifest = Err(format!("{bytes} of its {whole} bytes are there"));
+                    }
                 }
-                Some(_) => Ok(manifest),
             }
-        });
-        let verified = self.read::<Verified>(id, VERIFIED).ok().flatten();
+        }
+        let verified = self.read::<Verified>(id, VERIFIED)?.and_then(Result::ok);
         let fault = verified.as_ref().and_then(|verified| verified.fault.clone());
-        Backup { id, manifest, verified: verified.filter(|_| fault.is_none()), fault }
+        Ok(Some(Backup { id, manifest, verified: verified.filter(|_| fault.is_none()), fault }))
     }
 
-    fn read<T: DeserializeOwned>(&self, id: BackupId, ending: &str) -> Result<Option<T>, String> {
-        let path = self.at(id, ending);
-        let content = disk::read_checked(&*self.disk, &path);
-        let content = content.map_err(|error| ErrorChain(&error).to_string())?;
-        let document = content.map(|content| serde_json::from_slice(&content)).transpose();
-        document.map_err(|error| format!("{}: {error}", path.display()))
+    /// A document, or what is wrong with it. An object store that fails is an error: nothing is judged by that.
+    fn read<T: DeserializeOwned>(
+        &self,
+        id: BackupId,
+        ending: &str,
+    ) -> io::Result<Option<Result<T, String>>> {
+        let name = format!("{id}{ending}");
+        let path = self.folder.join(&name);
+        let told = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
+        match if_found(self.read_file(&name)) {
+            Err(error) if StoreError::caused(&error) => Err(error),
+            Err(error) => Ok(Some(Err(told(&error)))),
+            Ok(framed) => Ok(framed.map(|framed| {
+                let content = disk::without_checksum(framed, &path).map_err(|it| it.to_string())?;
+                serde_json::from_slice(&content).map_err(|error| told(&error))
+            })),
+        }
     }
 
     fn write<T: Serialize>(&self, id: BackupId, ending: &str, document: &T) -> io::Result<()> {
         let content = serde_json::to_vec_pretty(document).map_err(io::Error::other)?;
-        disk::replace_checked(&*self.disk, &self.at(id, ending), &content)
+        self.replace_file(&format!("{id}{ending}"), disk::with_checksum(&content))
+    }
+
+    /// Makes a backup of data that is there.
+    pub(crate) fn publish(&self, manifest: &Manifest) -> io::Result<()> {
+        self.write(manifest.id, MANIFEST, manifest)
+    }
+
+    /// Takes back what came of making a member of a backup.
+    pub(crate) fn forget_verified(&self, id: BackupId) -> io::Result<()> {
+        self.remove_file(&format!("{id}{VERIFIED}"))
     }
 
     /// Packs a snapshot file into the folder, reads it back, and writes its manifest, which `draft` is but for what is stored.
@@ -186,9 +263,12 @@ impl Store {
         let part = self.begin(draft.id, host)?;
         let packed = || -> io::Result<Manifest> {
             let from = self.disk.open(snapshot, Open::Read)?;
-            let stored = pack(&*from, &*self.disk.open(&part, Open::Create)?)?;
-            let manifest = Manifest { schema: SCHEMA, stored, ..draft };
-            unpack(&*self.disk.open(&part, Open::Read)?, &manifest, None)?;
+            let stored = pack(from, self.disk.open(&part, Open::Create)?, &self.keyring)?;
+            let schema = if self.keyring.encrypts() { SCHEMA_ENCRYPTED } else { SCHEMA };
+            let recipients = self.keyring.recipients().to_vec();
+            let manifest = Manifest { schema, stored, recipients, ..draft };
+            let written = Sequential::new(self.disk.open(&part, Open::Read)?);
+            unpack(written, (&manifest, &self.keyring), None)?;
             Ok(manifest)
         };
         let packed = packed();
@@ -206,12 +286,12 @@ impl Store {
     /// # Errors
     /// The system's.
     pub fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {
-        self.disk.create_dir_all(&self.folder)?;
+        self.disk.create_dir_all(self.on_disk()?)?;
         let own = format!("{PART}{host}");
         for name in self.names()?.into_keys().filter(|name| name.ends_with(&own)) {
-            self.disk.remove_file(&self.folder.join(name))?;
+            self.remove_file(&name)?;
         }
-        Ok(self.at(id, &format!("{PACKED}{own}")))
+        self.path(&format!("{id}{PACKED}{own}"))
     }
 
     /// Gives a file that is whole its name, and makes it a backup.
@@ -219,16 +299,16 @@ impl Store {
     /// # Errors
     /// The system's; then there is no such backup.
     pub fn finish(&self, part: &Path, manifest: &Manifest) -> io::Result<()> {
-        self.disk.rename(part, &self.at(manifest.id, PACKED))?;
-        self.write(manifest.id, MANIFEST, manifest)
+        self.disk.rename(part, &self.path(&data_name(manifest))?)?;
+        self.publish(manifest)
     }
 
-    /// The packed snapshot of a backup, as it lies there.
+    /// The packed snapshot of a backup, as it lies in the folder.
     ///
     /// # Errors
     /// The system's.
-    pub fn open(&self, id: BackupId) -> io::Result<Box<dyn DiskFile>> {
-        self.disk.open(&self.at(id, PACKED), Open::Read)
+    pub fn open(&self, manifest: &Manifest) -> io::Result<Box<dyn DiskFile>> {
+        self.disk.open(&self.path(&data_name(manifest))?, Open::Read)
     }
 
     /// Writes the snapshot of a backup to a new file, whole and as it was taken.
@@ -236,9 +316,10 @@ impl Store {
     /// # Errors
     /// `AlreadyExists`; `InvalidData` if the backup is damaged; else the system's. Then no such file is left.
     pub fn unpack(&self, manifest: &Manifest, to: &Path) -> io::Result<()> {
-        let packed = self.open(manifest.id)?;
+        let packed = self.reader(&data_name(manifest))?;
         let file = self.disk.open(to, Open::CreateNew)?;
-        let written = unpack(&*packed, manifest, Some(&*file)).and_then(|()| file.sync());
+        let written =
+            unpack(packed, (manifest, &self.keyring), Some(&*file)).and_then(|()| file.sync());
         drop(file);
         if written.is_err() {
             self.disk.remove_file(to)?;
@@ -251,7 +332,7 @@ impl Store {
     /// # Errors
     /// As [`Store::unpack`].
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
-        unpack(&*self.open(manifest.id)?, manifest, None)
+        unpack(self.reader(&data_name(manifest))?, (manifest, &self.keyring), None)
     }
 
     /// Notes what came of making a member of a backup.
@@ -267,14 +348,8 @@ impl Store {
     /// # Errors
     /// The system's.
     pub fn remove(&self, id: BackupId) -> io::Result<()> {
-        for ending in [MANIFEST, VERIFIED, PACKED] {
-            match self.disk.remove_file(&self.at(id, ending)) {
-                // Another host, where the folder is shared.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed?,
-            }
-        }
-        Ok(())
+        let endings = [MANIFEST, VERIFIED, PACKED, &format!("{PACKED}{ENCRYPTED}")];
+        endings.iter().try_for_each(|ending| self.remove_file(&format!("{id}{ending}")))
     }
 
     /// Removes what a crash has left of backups that were never whole, or not whole any more.
@@ -286,16 +361,30 @@ impl Store {
         let whole = |id: BackupId| names.contains_key(&format!("{id}{MANIFEST}"));
         let ids = names.keys().filter_map(|name| id_of(name));
         let newest = ids.filter(|id| whole(*id)).map(|id| id.at_s).max().unwrap_or_default();
-        let is_left = |name: &&String| {
-            id_of(name).is_some_and(|id| {
-                id.at_s + LEFT_OVER_S < newest && (!whole(id) || name.contains(PART))
-            })
-        };
-        names
-            .keys()
-            .filter(is_left)
-            .try_for_each(|name| self.disk.remove_file(&self.folder.join(name)))
+        for (id, name) in names.keys().filter_map(|name| Some((id_of(name)?, name))) {
+            // The manifest may be missing from a stale listing alone.
+            let is_left = id.at_s + LEFT_OVER_S < newest
+                && (name.contains(PART)
+                    || !whole(id) && self.file_size(&format!("{id}{MANIFEST}"))?.is_none());
+            if is_left {
+                self.remove_file(name)?;
+            }
+        }
+        Ok(())
     }
+}
+
+/// The name of the packed snapshot.
+pub(crate) fn data_name(manifest: &Manifest) -> String {
+    let age = if manifest.recipients.is_empty() { "" } else { ENCRYPTED };
+    format!("{}{PACKED}{age}", manifest.id)
+}
+
+/// The reverse of [`folder_name`].
+fn cluster_of(folder: &str) -> Option<&str> {
+    let (cluster, digits) = folder.rsplit_once('-')?;
+    let is_uuid = digits.len() == UUID_DIGITS && digits.chars().all(|it| it.is_ascii_hexdigit());
+    is_uuid.then_some(cluster)
 }
 
 fn folder_name(cluster: &str, uuid: &str) -> String {
@@ -304,8 +393,13 @@ fn folder_name(cluster: &str, uuid: &str) -> String {
 }
 
 /// The backups that have a manifest.
-fn ids(names: &BTreeMap<String, u64>) -> BTreeSet<BackupId> {
+pub(crate) fn ids(names: &BTreeMap<String, u64>) -> BTreeSet<BackupId> {
     names.keys().filter_map(|name| name.strip_suffix(MANIFEST)?.parse().ok()).collect()
+}
+
+/// Whether something came of making a member of a backup.
+pub(crate) fn was_tried(names: &BTreeMap<String, u64>, id: BackupId) -> bool {
+    names.contains_key(&format!("{id}{VERIFIED}"))
 }
 
 /// The backup that a file belongs to.
@@ -314,104 +408,20 @@ fn id_of(name: &str) -> Option<BackupId> {
     let is_known = ending == "json"
         || ending == "verified.json"
         || ending == "db.zst"
+        || ending == "db.zst.age"
         || ending.starts_with("db.zst.part-");
     id.parse().ok().filter(|_| is_known)
 }
 
-/// Compresses a file into another, and tells what that is.
-fn pack(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<Content> {
-    to.set_len(0)?;
-    let mut encoder = zstd::stream::write::Encoder::new(Sequential::new(to), LEVEL)?;
-    encoder.include_checksum(true)?;
-    io::copy(&mut io::BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from)), &mut encoder)?;
-    let written = encoder.finish()?.content();
-    to.sync()?;
-    Ok(written)
-}
-
-/// Reads a packed snapshot to its end and compares it with its manifest; writes it, if there is where to.
-fn unpack(from: &dyn DiskFile, manifest: &Manifest, to: Option<&dyn DiskFile>) -> io::Result<()> {
-    let wrong = |what: &str| damaged(format!("{} is damaged: {what}", manifest.id));
-    let packed = io::BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from));
-    let mut decoder = zstd::stream::read::Decoder::with_buffer(packed)?;
-    let (mut hash, mut bytes) = (Sha256::new(), 0_u64);
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        let count = match decoder.read(&mut chunk) {
-            Ok(0) => break,
-            Ok(count) => count,
-            // What the disk does not give has an error number.
-            Err(error) if error.raw_os_error().is_some() => return Err(error),
-            Err(error) => return Err(wrong(&error.to_string())),
-        };
-        hash.update(&chunk[..count]);
-        if let Some(to) = to {
-            to.write_at(&chunk[..count], bytes)?;
-        }
-        bytes += u64::try_from(count).map_err(io::Error::other)?;
-        if bytes > manifest.snapshot.bytes {
-            return Err(wrong("it is longer than its manifest says"));
-        }
-    }
-    let mut packed = decoder.finish().into_inner();
-    // What comes after the end of the compressed data counts too.
-    io::copy(&mut packed, &mut io::sink())?;
-    if packed.content() != manifest.stored {
-        return Err(wrong("it is not what was stored"));
-    }
-    if (Content { bytes, sha256: hex(&hash.finalize()) }) != manifest.snapshot {
-        return Err(wrong("it does not hold the snapshot that was taken"));
-    }
-    Ok(())
-}
-
-/// A file from its beginning to its end, with the digest of all that was read or written.
-struct Sequential<'a> {
-    file: &'a dyn DiskFile,
-    bytes: u64,
-    hash: Sha256,
-}
-
-impl<'a> Sequential<'a> {
-    fn new(file: &'a dyn DiskFile) -> Self {
-        Self { file, bytes: 0, hash: Sha256::new() }
-    }
-
-    fn count(&mut self, piece: &[u8]) -> io::Result<usize> {
-        self.hash.update(piece);
-        self.bytes += u64::try_from(piece.len()).map_err(io::Error::other)?;
-        Ok(piece.len())
-    }
-
-    fn content(self) -> Content {
-        Content { bytes: self.bytes, sha256: hex(&self.hash.finalize()) }
-    }
-}
-
-impl Read for Sequential<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(buffer, self.bytes)?;
-        self.count(&buffer[..count])
-    }
-}
-
-impl Write for Sequential<'_> {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        self.file.write_at(piece, self.bytes)?;
-        self.count(piece)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use disk::sim::SimDisk;
+    use sha2::{Digest, Sha256};
 
     use super::*;
-    use crate::snapshot::{SnapshotFacts, read_snapshot};
+    use crate::{Content, SnapshotFacts, generate_key, read_snapshot};
 
     const SNAPSHOT: &str = "/scratch/snapshot.db";
 
@@ -450,6 +460,7 @@ mod tests {
             stored: Content::default(),
             build: "0.1.0".to_owned(),
             by_hand: false,
+            recipients: Vec::new(),
         }
     }
 
@@ -486,11 +497,16 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_and_any_end_cut_off_is_found_and_nothing_is_written() {
+        damage_is_found(Keyring::default());
+        damage_is_found(Keyring::parse(&generate_key().0).unwrap());
+    }
+
+    fn damage_is_found(keyring: Keyring) {
         let disk = SimDisk::new();
         let taken = snapshot(&disk);
-        let store = store(&disk);
+        let store = store(&disk).with_keyring(keyring);
         let manifest = store.put(SNAPSHOT.as_ref(), draft(5, taken), "h1").unwrap();
-        let path = store.at(manifest.id, PACKED);
+        let path = store.path(&data_name(&manifest)).unwrap();
         let file = disk.open(&path, Open::Write).unwrap();
         for at in (0..manifest.stored.bytes).step_by(97) {
             let mut byte = [0];
@@ -508,7 +524,7 @@ mod tests {
         assert!(store.unpack(&manifest, "/scratch/out.db".as_ref()).is_err());
         let told = store.list().unwrap().remove(0).manifest.unwrap_err();
         assert!(told.contains("bytes are there"), "{told}");
-        let path = store.at(manifest.id, MANIFEST);
+        let path = store.path(&format!("{}{MANIFEST}", manifest.id)).unwrap();
         disk.open(&path, Open::Write).unwrap().write_at(b"x", 90).unwrap();
         assert!(store.list().unwrap()[0].manifest.is_err());
     }
@@ -527,7 +543,7 @@ mod tests {
             let listed = store.list().unwrap();
             for backup in &listed {
                 let manifest = backup.manifest.as_ref().expect("a whole one");
-                unpack(&*store.open(manifest.id).unwrap(), manifest, None).unwrap();
+                store.check(manifest).unwrap();
             }
             assert!(listed.iter().any(|it| it.id == first.id), "after {steps} steps");
             assert!(!is_done || listed.len() == 2, "after {steps} steps");

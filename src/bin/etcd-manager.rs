@@ -7,8 +7,12 @@ use cli::Environment;
 use disk::RealDisk;
 
 fn main() -> ExitCode {
-    let environment =
-        Environment { manager: program(), disk: Arc::new(RealDisk), clock: Arc::new(SystemClock) };
+    let environment = Environment {
+        manager: program(),
+        disk: Arc::new(RealDisk),
+        clock: Arc::new(SystemClock),
+        variables: std::env::vars_os().collect::<bucket::Variables>(),
+    };
     ExitCode::from(cli::run(std::env::args_os(), &environment))
 }
 

@@ -1,6 +1,7 @@
-//! `backup create|verify` ask the agent of this machine; `list`, `export` and `prune` read folders of backups, and need none.
+//! `backup create|verify` ask the agent of this machine; `list`, `export` and `prune` read folders and object stores, and need none.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
@@ -8,6 +9,7 @@ use std::{
 use backup::{Backup as Found, BackupId, DeltaId, History, Verdict};
 use base::shown_bytes;
 use clap::{Args, Subcommand};
+use disk::{Disk, Open};
 use serde::Serialize;
 use tonic::{Code, Status};
 use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
@@ -31,9 +33,9 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
-    /// Take one now, into the folders that the spec names
+    /// Take one now, into the folders and object stores that the spec names
     Create(Ask),
-    /// List those of this machine with revision, size, age, and when each was verified
+    /// List those of this machine and of the object stores, with revision, size, age, and when each was verified
     List(List),
     /// Make a member of a backup that no client reaches, and compare what it has with what the cluster had
     Verify(Verify),
@@ -41,8 +43,14 @@ pub(crate) enum BackupVerb {
     ///
     /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and upstream's `etcdutl snapshot restore` take it.
     Export(Export),
-    /// Delete the backups of this machine that no rule of the spec keeps; agents do so after each backup
+    /// Delete the backups of this machine and of the object stores that no rule of the spec keeps; agents do so after each backup
     Prune(Prune),
+    /// Make a key that encrypts backups, and print its public key
+    Keygen {
+        /// The file to write; it must not exist
+        #[arg(value_name = "FILE")]
+        out: PathBuf,
+    },
 }
 
 /// Of an agent.
@@ -118,7 +126,26 @@ pub(crate) async fn backup(
         BackupVerb::List(list) => show(list, environment, screen).await,
         BackupVerb::Export(export) => write(export, environment, screen).await,
         BackupVerb::Prune(prune) => delete(prune, environment, screen).await,
+        BackupVerb::Keygen { out } => keygen(out, &*environment.disk, screen),
     }
+}
+
+fn keygen(out: &Path, disk: &dyn Disk, screen: &mut Screen) -> Result<Outcome, Failure> {
+    let ((text, public), name) = (backup::generate_key(), out.display());
+    let told = |error: io::Error| match error.kind() {
+        io::ErrorKind::AlreadyExists => Failure::failed(format!(
+            "{name} is there already, and backups may need it: name a new file"
+        )),
+        _ => Failure::failed(format!("{name}: {error}")),
+    };
+    drop(disk.open(out, Open::CreateNew).map_err(told)?);
+    if let Err(error) = disk::replace(disk, out, text.as_bytes()) {
+        disk.remove_file(out)?;
+        return Err(told(error));
+    }
+    screen.error(&format!("Keep a copy of {name} away from the hosts: without it nobody can read what it encrypts. Its public key, for `recipients`:"));
+    screen.line(&public);
+    Ok(Outcome::Done)
 }
 
 fn refused(status: Status) -> Failure {
@@ -143,6 +170,7 @@ struct Row<'a> {
     leases: Option<u64>,
     bytes: Option<u64>,
     snapshot_bytes: Option<u64>,
+    recipients: Option<&'a [String]>,
     reaches_revision: i64,
     reaches_ms: u64,
     verified_ms: Option<u64>,
@@ -167,6 +195,7 @@ fn row<'a>(Listed { store, deltas, .. }: &'a Listed, backup: &'a Found) -> Row<'
         leases: whole.map(|it| it.facts.leases),
         bytes: whole.map(|it| it.stored.bytes),
         snapshot_bytes: whole.map(|it| it.snapshot.bytes),
+        recipients: whole.map(|it| &*it.recipients),
         reaches_revision: reach.revision,
         reaches_ms: base::unix_ms(reach.taken()),
         verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
@@ -196,6 +225,10 @@ async fn show(
         let mut shown = vec![COLUMNS.map(str::to_owned).to_vec()];
         shown.extend(rows.iter().map(|row| cells(row, now_ms)));
         screen.print(&base::table(&shown));
+        let encrypted = rows.iter().filter(|row| row.recipients.is_some_and(|it| !it.is_empty()));
+        if let count @ 1.. = encrypted.count() {
+            screen.line(&format!("{count} of {} encrypted", rows.len()));
+        }
         for (first, last) in moments(&rows) {
             let (from, to) = (time(first.at_ms), time(last.reaches_ms));
             let revision = last.reaches_revision;
@@ -270,13 +303,14 @@ async fn delete(
 ) -> Result<Outcome, Failure> {
     let spec = spec_of(&prune.spec).await?;
     let Some(wanted) = &spec.backup else { return Ok(Outcome::Done) };
-    let place = Where { from: None, spec: SpecOption { file: prune.spec.file.clone() } };
+    let place = Where::of_spec(prune.spec.file.clone());
     let now_s = base::unix_ms(environment.clock.wall()) / 1000;
     let place = (&place, TlsOption::default());
     let all = listed_of_one(place, environment, screen).await?;
     for Listed { store, backups, deltas } in all {
         screen.line(&format!("{}:", store.folder().display()));
-        let judged = backup::judge((&backups, &deltas), wanted, now_s);
+        let rules = if store.bucket().is_some() { wanted } else { &wanted.for_folders() };
+        let judged = backup::judge((&backups, &deltas), rules, now_s);
         for (delta, reason) in judged.deltas {
             if !prune.dry_run {
                 store.remove_delta(delta)?;

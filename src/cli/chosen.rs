@@ -102,8 +102,24 @@ fn names(deltas: &[(DeltaId, u64)]) -> Vec<DeltaId> {
     deltas.iter().map(|(id, _)| *id).collect()
 }
 
-/// Finds it. `verified`: where nobody says which one is meant, only a backup that was verified is taken.
+/// Finds it, and sees that its key is there. `verified`: where nobody says which one is meant, only a backup that was verified is taken.
 pub(crate) fn choose<'a>(
+    listed: &'a [Listed],
+    wanted: (&Which, bool),
+    now: SystemTime,
+) -> Result<Chosen<'a>, Failure> {
+    let chosen = find(listed, wanted, now)?;
+    let Manifest { id, recipients, .. } = chosen.manifest;
+    if let Some(Err(why)) = listed.first().map(|it| it.store.keyring().opens(recipients)) {
+        return Err(Failure::new(
+            USAGE,
+            format!("backup {id} is encrypted: {why}; name the file that has it with --key-file"),
+        ));
+    }
+    Ok(chosen)
+}
+
+fn find<'a>(
     listed: &'a [Listed],
     (which, verified): (&Which, bool),
     now: SystemTime,

@@ -1,16 +1,15 @@
-//! The backups in the folders of this machine, or in any that is named. No agent is needed for them.
+//! The backups in the folders of this machine and in the object stores of the spec, or in any place that is named. No agent is needed for them.
 
 use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use backup::{Backup, BackupId, DeltaId, History, Store};
+use backup::{Backup, BackupId, DeltaId, History, Keyring, Store};
+use bucket::{Bucket, Credentials};
 use clap::Args;
-use disk::Disk;
-use spec::ClusterSpec;
+use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use wire::agentpb::RecordDeltasRequest;
 
 use crate::{
@@ -24,14 +23,27 @@ use crate::{
 /// Where to look.
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// Look in this folder, which another cluster may have written
-    #[arg(long, value_name = "DIR")]
+    /// Look in this folder or object store (s3://BUCKET/PREFIX), which another cluster may have written
+    #[arg(long, value_name = "DIR|URL")]
     pub(crate) from: Option<PathBuf>,
+    /// Credentials, region and endpoint of object stores [default: that of the spec, else the environment]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Private keys of age, for encrypted backups [default: that of the spec]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
 
-/// A folder of backups, and what is in it.
+impl Where {
+    /// Where this spec says.
+    pub(crate) const fn of_spec(file: PathBuf) -> Self {
+        Self { from: None, credentials_file: None, key_file: None, spec: SpecOption { file } }
+    }
+}
+
+/// A store of backups, and what is in it.
 pub(crate) struct Listed {
     pub(crate) store: Store,
     pub(crate) backups: Vec<Backup>,
@@ -39,7 +51,7 @@ pub(crate) struct Listed {
     pub(crate) deltas: Vec<(DeltaId, u64)>,
 }
 
-/// The backups of this machine, of all clusters that have the name of the spec's. A folder that cannot be read is told, and hides no
+/// The backups of this machine, of all clusters that have the name of the spec's. A place that cannot be read is told, and hides no
 /// other.
 pub(crate) async fn listed(
     place: &Where,
@@ -47,19 +59,28 @@ pub(crate) async fn listed(
     screen: &mut Screen,
 ) -> Result<Vec<Listed>, Failure> {
     if let Some(from) = &place.from {
-        return read(&environment.disk, from, &|_| true);
+        let wanted = spec::load(&place.spec.file).ok().and_then(|loaded| loaded.spec.backup);
+        let reader = Reader::new(place, wanted.as_ref(), environment);
+        return match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
+            Some(Ok(url)) => reader.object_store(&url),
+            Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
+            None => reader.folder(from),
+        };
     }
     let spec = spec_of(&place.spec).await?;
+    let Some(wanted) = &spec.backup else { return Ok(Vec::new()) };
+    let reader =
+        Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
+    let (folders, gone): (Vec<_>, Vec<_>) = wanted.to.iter().partition(|to| to.exists());
+    for to in gone.into_iter().filter(|_| !wanted.is_staging).map(|to| to.display()) {
+        screen.error(&format!(
+            "{to} is not there: no backup was taken yet, or its disk is not mounted"
+        ));
+    }
     let (mut all, mut last) = (Vec::new(), None);
-    for to in spec.backup.iter().flat_map(|backup| &backup.to) {
-        if !to.exists() {
-            let to = to.display();
-            screen.error(&format!(
-                "{to} is not there: no backup was taken yet, or its disk is not mounted"
-            ));
-            continue;
-        }
-        match read(&environment.disk, to, &|store| store.is_named(&spec.name)) {
+    let folders = folders.into_iter().map(|to| reader.folder(to));
+    for found in folders.chain(wanted.stores.iter().map(|url| reader.object_store(url))) {
+        match found {
             Ok(found) => all.extend(found),
             Err(failure) => {
                 screen.error(&failure.text);
@@ -131,19 +152,49 @@ pub(crate) async fn spec_of(option: &SpecOption) -> Result<ClusterSpec, Failure>
     Ok(spec)
 }
 
-fn read(
-    disk: &Arc<dyn Disk>,
-    to: &Path,
-    is_wanted: &dyn Fn(&Store) -> bool,
-) -> Result<Vec<Listed>, Failure> {
-    let told = |error: io::Error| Failure::failed(format!("{}: {error}", to.display()));
-    let stores = backup::stores_in(disk, to).map_err(told)?;
-    let wanted = stores.into_iter().filter(is_wanted);
-    let listed = wanted.map(|store| {
-        let (backups, deltas) = (store.list().map_err(told)?, store.deltas().map_err(told)?);
-        Ok(Listed { store, backups, deltas })
-    });
-    listed.collect()
+/// Reads places with the credentials and keys of the command line, or else of the spec.
+struct Reader<'a> {
+    environment: &'a Environment,
+    credentials_file: Option<&'a Path>,
+    keyring: Keyring,
+    /// The name of the clusters that are wanted; none: all.
+    cluster: Option<&'a str>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(place: &'a Where, wanted: Option<&'a BackupSpec>, environment: &'a Environment) -> Self {
+        let credentials_file =
+            place.credentials_file.as_deref().or_else(|| wanted?.credentials_file.as_deref());
+        let key_file = place.key_file.as_deref().or_else(|| wanted?.key_file.as_deref());
+        let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, file));
+        Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
+    }
+
+    fn folder(&self, to: &Path) -> Result<Vec<Listed>, Failure> {
+        let found = backup::stores_in(&self.environment.disk, to).and_then(|all| self.list(all));
+        found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
+    }
+
+    fn object_store(&self, url: &StoreUrl) -> Result<Vec<Listed>, Failure> {
+        let Environment { disk, variables, .. } = self.environment;
+        let told = |why: String| Failure::failed(format!("{url}: {why}"));
+        let credentials = Credentials::load(url, (&**disk, self.credentials_file), variables);
+        let bucket = credentials.and_then(|it| Bucket::open(url, &it)).map_err(told)?;
+        let found = backup::stores_at(disk, &bucket).and_then(|all| self.list(all));
+        let mut found = found.map_err(|error| told(error.to_string()))?;
+        found.retain(|it| !it.backups.is_empty());
+        Ok(found)
+    }
+
+    fn list(&self, stores: Vec<Store>) -> io::Result<Vec<Listed>> {
+        let wanted =
+            stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
+        let listed = wanted.map(|store| {
+            let (backups, deltas) = (store.list()?, store.deltas()?);
+            Ok(Listed { store: store.with_keyring(self.keyring.clone()), backups, deltas })
+        });
+        listed.collect()
+    }
 }
 
 /// Writes the snapshot that a backup and its deltas lead to at a revision to a new file, from the first folder that has it whole.

@@ -15,6 +15,8 @@ pub struct Environment {
     pub disk: Arc<dyn Disk>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
+    /// The variables that are about object stores.
+    pub variables: bucket::Variables,
 }
 
 /// How results are printed.

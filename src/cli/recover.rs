@@ -194,7 +194,7 @@ async fn from_backup(
         timeout: arguments.timeout,
         output: arguments.output,
         means: arguments.reach.means.clone(),
-        place: Where { from: None, spec: SpecOption { file: arguments.spec.file() } },
+        place: Where::of_spec(arguments.spec.file()),
     };
     restore::restore(&restore, environment, screen).await
 }

@@ -257,8 +257,9 @@ fn agents_tell_each_other_no_less() {
         ".reports.quota_full_s",
         ".reports.uncompacted",
     ];
-    let more_of_agents =
-        [".certificate", running, ".takes_backup", ".trouble"].into_iter().chain(reports);
+    let more_of_agents = [".certificate", running, ".takes_backup", ".trouble", ".uploads"]
+        .into_iter()
+        .chain(reports);
     assert_eq!(more, more_of_agents.map(str::to_owned).collect());
 }
 

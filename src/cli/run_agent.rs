@@ -83,6 +83,7 @@ pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outc
         state_dir,
         disk: environment.disk.clone(),
         clock: environment.clock.clone(),
+        variables: environment.variables.clone(),
         pid_file: agent.pid_file.as_deref().map(std::path::absolute).transpose()?,
         file: loaded.map(|(file, _)| file),
         replaces: agent.replace,

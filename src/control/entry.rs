@@ -11,7 +11,7 @@ use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 use crate::{backup::BackupEntry, recovery::RecoveryEntry};
 
 /// Version of the entries this build writes, and the highest it understands.
-pub const ENTRY_VERSION: u32 = 10;
+pub const ENTRY_VERSION: u32 = 11;
 /// Version of the entries with which trials came.
 pub const TRIAL_VERSION: u32 = 6;
 /// What every build understands that may be in a group with this one.

@@ -23,7 +23,10 @@ pub use folder::{ARCHIVE, Folder, archive, is_of_others, not_writable};
 pub use keep::replace_keeping;
 pub use purge::{PURGING, folder_bytes, purge};
 pub use real::RealDisk;
-pub use replace::{CheckedError, copy, read, read_checked, replace, replace_checked};
+pub use replace::{
+    CheckedError, copy, read, read_checked, replace, replace_checked, with_checksum,
+    without_checksum,
+};
 pub use tree::{copy_tree, is_one_file_system};
 pub use unwritten::open_unwritten;
 

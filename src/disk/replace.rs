@@ -91,9 +91,13 @@ pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
 /// # Errors
 /// As [`replace`].
 pub fn replace_checked(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut framed = header(content).into_bytes();
-    framed.extend_from_slice(content);
-    replace(disk, path, &framed)
+    replace(disk, path, &with_checksum(content))
+}
+
+/// What [`replace_checked`] writes.
+#[must_use]
+pub fn with_checksum(content: &[u8]) -> Vec<u8> {
+    [header(content).as_bytes(), content].concat()
 }
 
 /// Reads what [`replace_checked`] wrote; `None` only if there is certainly no such file (R13).
@@ -101,11 +105,18 @@ pub fn replace_checked(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Resu
 /// # Errors
 /// [`CheckedError`] if it cannot be read or is not what was written.
 pub fn read_checked(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, CheckedError> {
-    let mut framed = match read(disk, path) {
-        Ok(framed) => framed,
-        Err(source) if source.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(CheckedError::Read { path: path.to_owned(), source }),
-    };
+    match read(disk, path) {
+        Ok(framed) => without_checksum(framed, path).map(Some),
+        Err(source) if source.kind() == ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(CheckedError::Read { path: path.to_owned(), source }),
+    }
+}
+
+/// The reverse of [`with_checksum`], for what was read from `path`.
+///
+/// # Errors
+/// It is not what was written.
+pub fn without_checksum(mut framed: Vec<u8>, path: &Path) -> Result<Vec<u8>, CheckedError> {
     let damaged = |what| CheckedError::Damaged { path: path.to_owned(), what };
     let end = framed
         .iter()
@@ -119,7 +130,7 @@ pub fn read_checked(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Che
     if framed != header(&content).as_bytes() {
         return Err(damaged("its content does not match its checksum"));
     }
-    Ok(Some(content))
+    Ok(content)
 }
 
 fn header(content: &[u8]) -> String {

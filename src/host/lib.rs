@@ -61,7 +61,8 @@ pub use reach::client_of;
 pub use rebuild::{clear_member, image_pieces, rebuild_bytes};
 pub use scratch_member::{Restored, StoreFacts, try_backup};
 pub use status::{
-    HostFacts, LastExit, MemberReport, health_words, serde_word, tells_full_quota, unknown_member,
+    HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word, tells_full_quota,
+    unknown_member,
 };
 pub use voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,

@@ -278,6 +278,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         nodes: observed,
         reports: Vec::new(),
         takes_backup: false,
+        uploads: Vec::new(),
         trouble: Vec::new(),
         certificate: None,
     }

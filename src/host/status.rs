@@ -26,12 +26,34 @@ pub struct HostFacts {
     /// Whether the agent works with a backup, for which it may read all that a member has.
     #[serde(default)]
     pub takes_backup: bool,
+    /// The object stores that the agent uploads to, or cannot use.
+    #[serde(default)]
+    pub uploads: Vec<UploadReport>,
     /// What is wrong with the agent itself.
     #[serde(default)]
     pub trouble: Vec<String>,
     /// The agent's own.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,
+}
+
+/// What an object store has of the cluster's backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadReport {
+    /// As the spec names it.
+    pub url: String,
+    /// The last backup there.
+    pub backup: Option<String>,
+    /// The last one there that is verified.
+    pub verified: Option<String>,
+    /// All that was written before this time is there, in milliseconds since 1970.
+    pub uploaded_ms: Option<u64>,
+    /// How far the backup is that is on its way.
+    pub progress: Option<String>,
+    /// What is in the way of uploads.
+    pub failure: Option<String>,
+    /// What somebody should see to, though uploads go on.
+    pub warning: Option<String>,
 }
 
 /// One node.

@@ -65,6 +65,14 @@ impl Wanted {
         allow.permits_backup(folder, name)
     }
 
+    /// Whether this host reads a file because a spec names it.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn permits_read(&self, file: &Path) -> Result<(), String> {
+        self.rules().map_or(Ok(()), |(allow, name)| allow.permits_read(file, name))
+    }
+
     /// Who the manager is in the cluster, by the wanted spec.
     pub fn credential(&self) -> Option<Arc<Credential>> {
         let spec = self.spec().ok().flatten()?;

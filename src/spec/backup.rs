@@ -8,11 +8,23 @@ use std::{
 use cronexpr::{FallbackTimezoneOption, ParseOptions};
 use jiff::Timestamp;
 
+use crate::store_url::StoreUrl;
+
 /// `[backup]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupSpec {
     /// The folders that backups go to, on each host; at least one.
     pub to: Vec<PathBuf>,
+    /// Whether the file names object stores alone: then the one folder is where backups wait for their upload.
+    pub is_staging: bool,
+    /// The object stores that backups are uploaded to.
+    pub stores: Vec<StoreUrl>,
+    /// How those are reached; none: by the environment.
+    pub credentials_file: Option<PathBuf>,
+    /// The private keys of age; none: backups are not encrypted.
+    pub key_file: Option<PathBuf>,
+    /// Further public keys that backups are encrypted to.
+    pub recipients: Vec<String>,
     /// When one is taken.
     pub times: BackupTimes,
     /// By how much later at most.
@@ -30,6 +42,16 @@ pub struct BackupSpec {
 }
 
 impl BackupSpec {
+    /// The rules for folders. One for staging only bridges the hours in which a store is down.
+    #[must_use]
+    pub fn for_folders(&self) -> Self {
+        let mut rules = self.clone();
+        if self.is_staging {
+            rules.keep = Retention { daily: 0, weekly: 0, monthly: 0, ..rules.keep };
+        }
+        rules
+    }
+
     /// When the next one is due after one at this time.
     #[must_use]
     pub fn next_after(&self, last: SystemTime) -> SystemTime {

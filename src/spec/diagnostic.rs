@@ -55,6 +55,7 @@ codes! {
     FlagsDiffer = "E-SPEC-22",
     NoTls = "E-SPEC-23",
     RiskyFlag = "E-SPEC-24",
+    KeyOnHostsOnly = "E-SPEC-25",
 }
 
 impl fmt::Display for Code {

@@ -68,7 +68,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .take(NODES_MAX)
         .map(|section| nodes::draft(section, &context, raw.broken, report))
         .collect();
-    let own = (name.as_deref().unwrap_or_default(), base);
+    let own = (name.as_deref().unwrap_or_default(), base, &*dir.value);
     let backup = backup::read(raw.section(Table::Backup), own, report);
     let folders = backup.as_ref().map_or(&[][..], |(_, folders)| folders);
     collisions::check(&drafts, &agent.1, &log, folders, report);
@@ -104,6 +104,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),
+        (11, backup::has_stores_or_keys(raw.section(Table::Backup))),
     ];
     added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)
 }

@@ -1,8 +1,10 @@
 //! Backups of a cluster on one machine: they come by themselves, are verified, and bring all of it back; what is damaged, full or in the
 //! way is named.
 
+mod encrypted;
 mod load;
 mod new;
+mod object_stores;
 
 use std::{
     fs::{self, OpenOptions},

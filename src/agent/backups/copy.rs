@@ -110,7 +110,7 @@ pub(crate) async fn chunks(
         let looked = store.clone();
         let open = places.work(store.folder(), move || {
             let found = looked.find(id)?.and_then(|backup| backup.manifest.ok());
-            found.map(|it| Ok((serde_json::to_string(&it)?, looked.open(id)?))).transpose()
+            found.map(|it| Ok((serde_json::to_string(&it)?, looked.open(&it)?))).transpose()
         });
         let Ok(Some((manifest, file))) = open.await else { continue };
         let first = BackupChunk { manifest, ..BackupChunk::default() };

@@ -253,9 +253,12 @@ impl Recorder {
             if !is_current(places) {
                 return Ok(());
             }
-            if !places.faults.is_empty() && looked.elapsed() > LOOKS_AGAIN {
-                // A folder that could not be used may have come back.
-                if Places::of(cluster).await.is_ok_and(|now| now.faults != places.faults) {
+            let may_change = !places.faults.is_empty() || places.spec.key_file.is_some();
+            if may_change && looked.elapsed() > LOOKS_AGAIN {
+                // A folder that could not be used may have come back, or a key may have been added.
+                let differs =
+                    |now: Places| now.faults != places.faults || now.keyring != places.keyring;
+                if Places::of(cluster).await.is_ok_and(differs) {
                     return Ok(());
                 }
                 looked = Instant::now();

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use backup::Store;
+use backup::{Keyring, Manifest, Store};
 use disk::Disk;
 use futures::future::join_all;
-use spec::{BackupSpec, ClusterSpec};
+use spec::BackupSpec;
 use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{cluster::Cluster, progress::AWAITS_RESTORE};
@@ -39,7 +39,9 @@ pub(super) struct Places {
     pub(super) epoch: u64,
     /// Those that can be used.
     pub(super) stores: Vec<Store>,
-    /// Why the others cannot.
+    /// By which they write and read.
+    pub(super) keyring: Keyring,
+    /// Why the other folders cannot be used.
     pub(super) faults: Vec<String>,
     /// Where snapshots and members for tests are for a while.
     pub(super) scratch: PathBuf,
@@ -51,7 +53,7 @@ impl Places {
     /// By the wanted spec.
     ///
     /// # Errors
-    /// Why there are none: none are wanted, no cluster was formed, or no folder can be used.
+    /// Why there are none: none are wanted, no cluster was formed, no folder can be used, or the key file cannot.
     pub(super) async fn of(cluster: &Arc<Cluster>) -> Result<Self, String> {
         let spec = cluster.spec()?;
         let spec = spec.ok_or("no spec was applied yet: etcd-manager apply cluster.toml")?;
@@ -61,9 +63,13 @@ impl Places {
         let none = if state.awaits_restore { AWAITS_RESTORE } else { "no cluster was formed yet" };
         let lineage = state.serving_lineage().ok_or(none)?;
         let (uuid, disk) = (lineage.uuid.to_string(), &cluster.host.settings.disk);
+        let keyring = keyring(cluster, &wanted).await?;
         let judged = wanted.to.iter().map(|to| async {
-            let store = Store::new(disk.clone(), to, (&spec.name, &uuid));
-            let usable = is_usable(cluster, to, Some(store.folder())).await;
+            let store =
+                Store::new(disk.clone(), to, (&spec.name, &uuid)).with_keyring(keyring.clone());
+            // One for staging is on no disk of its own.
+            let mounted = Some(store.folder()).filter(|_| !wanted.is_staging);
+            let usable = is_usable(cluster, to, mounted).await;
             usable.map(|()| (to.clone(), store))
         });
         let (mut folders, mut faults) = (Vec::new(), Vec::new());
@@ -83,6 +89,7 @@ impl Places {
             uuid,
             epoch: lineage.epoch.get(),
             stores: folders.into_iter().map(|(_, store)| store).collect(),
+            keyring,
             faults,
             scratch,
             host: cluster.host.name().unwrap_or("local").to_owned(),
@@ -110,6 +117,18 @@ impl Places {
     ) -> Result<T, String> {
         let limit = WORK_MAX + Duration::from_secs(bytes / BYTES_A_SECOND);
         in_folder(&self.cluster, (folder, limit), work).await
+    }
+
+    /// The manifests of the backups in its folders, the latest state first. A folder that fails is told by who writes to it.
+    pub(super) async fn manifests(&self) -> Vec<Manifest> {
+        let looks = self.stores.iter().map(|store| {
+            let looked = store.clone();
+            self.work(store.folder(), move || looked.list())
+        });
+        let all = join_all(looks).await.into_iter().flatten().flatten();
+        let mut all: Vec<Manifest> = all.filter_map(|backup| backup.whole().cloned()).collect();
+        all.sort_by_key(|manifest| std::cmp::Reverse(manifest.id));
+        all
     }
 
     /// What this host has for a while, of this cluster and no other.
@@ -157,7 +176,7 @@ fn known(disk: &dyn Disk, file: &Path) -> io::Result<BTreeSet<PathBuf>> {
 }
 
 /// Whether a folder may be written to, and can; `backups`: that of this cluster's in it.
-async fn is_usable(
+pub(super) async fn is_usable(
     cluster: &Arc<Cluster>,
     folder: &Path,
     backups: Option<&Path>,
@@ -179,19 +198,24 @@ async fn is_usable(
     in_folder(cluster, (folder, LOOK_MAX), look).await?
 }
 
-/// Whether this host lets the backups of a spec be written where that says, and can. Asked when they change: a folder that fails later must
-/// keep nobody from mending the cluster.
-///
-/// # Errors
-/// Why not.
-pub(crate) async fn check(cluster: &Arc<Cluster>, spec: &ClusterSpec) -> Result<(), String> {
-    let now = cluster.spec().ok().flatten().and_then(|now| now.backup.clone());
-    let Some(wanted) = spec.backup.as_ref().filter(|wanted| Some(*wanted) != now.as_ref()) else {
-        return Ok(());
+/// The keys as their file has them now; none if backups are not encrypted.
+pub(super) async fn keyring(cluster: &Cluster, wanted: &BackupSpec) -> Result<Keyring, String> {
+    let Some(file) = &wanted.key_file else { return Ok(Keyring::default()) };
+    let recipients = wanted.recipients.clone();
+    read_secret(cluster, file, move |disk, file| Keyring::load(disk, file, &recipients)).await
+}
+
+/// Reads a file that the spec names, if this host allows it.
+pub(super) async fn read_secret<T: Send + 'static>(
+    cluster: &Cluster,
+    file: &Path,
+    read: impl FnOnce(&dyn Disk, &Path) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (host, path) = (cluster.host.clone(), file.to_owned());
+    let look = move || {
+        Ok(host.wanted.permits_read(&path).and_then(|()| read(&*host.settings.disk, &path)))
     };
-    let folders = wanted.to.iter().chain(&wanted.scratch);
-    let looked = join_all(folders.map(|folder| is_usable(cluster, folder, None))).await;
-    looked.into_iter().collect::<Result<(), _>>().map_err(|why| format!("[backup]: {why}"))
+    in_folder(cluster, (file, LOOK_MAX), look).await?
 }
 
 /// Works in a folder on a thread of its own. What takes longer than it may goes on there, and nobody waits for it.

@@ -255,6 +255,7 @@ async fn store(
         stored: Content::default(),
         build: control::BUILD.to_owned(),
         by_hand,
+        recipients: Vec::new(),
     };
     let (mut stored, mut faults) = (None, places.faults.clone());
     for store in &places.stores {

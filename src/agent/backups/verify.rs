@@ -9,7 +9,7 @@ use control::BackupEntry;
 use host::Restored;
 use tokio::time::Instant;
 
-use super::{PACE, note, note_failure, places::Places};
+use super::{PACE, note, note_failure, places::Places, remote};
 use crate::{cluster::Cluster, progress::ProgressSender};
 
 /// What the system says of a full disk.
@@ -17,21 +17,34 @@ const NO_SPACE: &str = "No space left on device";
 /// Longest wait for the deltas up to a backup that was just taken.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
 
-/// Verifies this backup in each folder of this host; says what was seen.
+/// Which copies of a backup are verified.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Copies {
+    /// Those of this host. One that is uploaded is read back anyway.
+    InFolders,
+    /// Those in object stores too.
+    All,
+}
+
+/// Verifies this backup; says what was seen.
 ///
 /// # Errors
 /// It does not restore, or that cannot be tried here now.
 pub(super) async fn verify(
     cluster: &Arc<Cluster>,
-    id: Option<BackupId>,
+    (id, copies): (Option<BackupId>, Copies),
     progress: &ProgressSender,
 ) -> Result<String, String> {
     let id = id.ok_or("its name is not understood")?;
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
-    let (mut served, mut damage, mut faults) = (None, Vec::new(), Vec::new());
-    for store in &places.stores {
+    let (mut served, mut damage) = (None, Vec::new());
+    let (remote, mut faults) = match copies {
+        Copies::InFolders => Default::default(),
+        Copies::All => remote::stores(&places).await,
+    };
+    for store in places.stores.iter().chain(&remote) {
         let (folder, looked) = (store.folder(), store.clone());
         let found = match places.work(folder, move || looked.find(id)).await {
             Ok(None) => continue,
@@ -111,7 +124,8 @@ async fn verify_deltas(
                 it.id.epoch == id.epoch && it.id.revision < id.revision && it.verified.is_some()
             });
             let before = earlier.next().filter(|it| it.reach(&deltas).revision >= id.revision);
-            Ok(this.zip(before.and_then(|before| before.manifest.ok())))
+            let before = before.and_then(|before| before.manifest.ok());
+            Ok(this.zip(before.filter(|it| looked.keyring().opens(&it.recipients).is_ok())))
         });
         if let Some(pair) = pair.await? {
             found = Some((store, pair));
@@ -266,6 +280,7 @@ mod tests {
             stored: Content::default(),
             build: String::new(),
             by_hand: false,
+            recipients: Vec::new(),
         };
         let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };
         let hash = KvHash { hash: 77, compact_revision: 3, current: Revision::from(10) };

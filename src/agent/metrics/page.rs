@@ -236,6 +236,29 @@ fn backups(page: &mut Page, report: &StatusReport) {
         "Whether the last backup failed, or does not restore.",
         u8::from(backup.failure.is_some()),
     );
+    if backup.uploads.is_empty() {
+        return;
+    }
+    page.head(
+        "backup_uploaded_timestamp_seconds",
+        "gauge",
+        "All that was written before is in the object store, since 1970; 0 if that is not known.",
+    );
+    for store in &backup.uploads {
+        page.sample(
+            "backup_uploaded_timestamp_seconds",
+            &[("store", &store.url)],
+            seconds(store.uploaded_ms),
+        );
+    }
+    page.head("backup_upload_failed", "gauge", "Whether uploading to the object store fails.");
+    for store in &backup.uploads {
+        page.sample(
+            "backup_upload_failed",
+            &[("store", &store.url)],
+            u8::from(store.failure.is_some()),
+        );
+    }
 }
 
 fn events(page: &mut Page, state: &ControlState) {

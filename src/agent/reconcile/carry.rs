@@ -109,6 +109,9 @@ impl Reconciler {
         let begun = Instant::now();
         active.backed_up = Some(begun);
         let taken = Box::pin(backups::take_first(&self.cluster, &active.progress)).await;
+        if ends && taken.is_ok() {
+            Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;
+        }
         // The time is for what was asked for.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {

@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use control::{BackupFailure, BackupRecord};
+use host::UploadReport;
 use spec::BackupSpec;
 
-use crate::{cluster::DeltaState, status::BackupReport};
+use crate::{cluster::DeltaState, hosts::HostAnswer, status::BackupReport};
 
 /// A backup that takes long, or that is tried again, is not late yet.
 const GRACE: Duration = Duration::from_secs(10 * 60);
@@ -13,8 +14,15 @@ const GRACE: Duration = Duration::from_secs(10 * 60);
 /// A node that is started again is no reason to worry.
 const DELTA_GRACE: Duration = Duration::from_secs(30);
 
+/// By so much an object store may be behind the folders.
+const UPLOAD_GRACE: Duration = Duration::from_secs(5 * 60);
+
 /// What is known of the last backup.
-pub(crate) fn backup_report(record: &BackupRecord, recorded_ms: Option<u64>) -> BackupReport {
+pub(crate) fn backup_report(
+    record: &BackupRecord,
+    recorded_ms: Option<u64>,
+    uploads: Vec<UploadReport>,
+) -> BackupReport {
     let taken = record.taken.as_ref();
     let verified = record.verified.as_ref();
     BackupReport {
@@ -26,6 +34,7 @@ pub(crate) fn backup_report(record: &BackupRecord, recorded_ms: Option<u64>) -> 
         verified: verified.map(|(id, _)| id.clone()),
         verified_ms: verified.map(|(_, at_ms)| *at_ms),
         recorded_ms,
+        uploads,
         failure: record.failure.as_ref().map(told),
     }
 }
@@ -53,6 +62,53 @@ pub(crate) fn backup_warnings(
     record.failure.as_ref().map(told).into_iter().chain(late).chain(behind).collect()
 }
 
+fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadReport> {
+    answer.facts.iter().flat_map(|facts| &facts.uploads)
+}
+
+/// Each object store of the spec, as the agent that leads tells it.
+pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadReport> {
+    let of = |url: String| {
+        let mut told = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);
+        let told = told.find(|report| report.url == url).cloned();
+        UploadReport { url, ..told.unwrap_or_default() }
+    };
+    spec.stores.iter().map(ToString::to_string).map(of).collect()
+}
+
+/// Object stores that fail or are behind, and hosts that could not upload if they led.
+pub(crate) fn upload_warnings(
+    backup: &BackupReport,
+    answers: &[HostAnswer],
+    now_ms: u64,
+) -> Vec<String> {
+    let is_overdue = backup.at_ms.is_some_and(|at_ms| now_ms > at_ms + base::millis(GRACE));
+    let mut warnings = Vec::new();
+    for store in &backup.uploads {
+        let url = &store.url;
+        warnings.extend(store.warning.iter().map(|what| format!("object store {url}: {what}")));
+        if let Some(why) = &store.failure {
+            warnings.push(format!("object store {url}: {why}"));
+            continue;
+        }
+        let is_behind = |at_ms: &u64| backup.recorded_ms > Some(at_ms + base::millis(UPLOAD_GRACE));
+        if let Some(at_ms) = store.uploaded_ms.filter(is_behind) {
+            let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
+            warnings.push(format!("what was written since {at} is not in {url}"));
+        } else if is_overdue && store.backup != backup.id {
+            warnings.push(format!("the last backup is not known to be in {url}"));
+        }
+        for answer in answers {
+            let own = uploads_of(answer).find(|it| it.url == *url);
+            if let Some(why) = own.and_then(|it| it.failure.as_ref()) {
+                warnings
+                    .push(format!("{} could not upload to {url} if it led: {why}", answer.host));
+            }
+        }
+    }
+    warnings
+}
+
 fn told(failure: &BackupFailure) -> String {
     match failure.id {
         // It names the backup.
@@ -66,6 +122,26 @@ mod tests {
     use control::TakenBackup;
 
     use super::*;
+
+    #[test]
+    fn an_object_store_that_fails_or_is_behind_is_a_warning() {
+        let told = |store: UploadReport, minutes: u64| {
+            let (now_ms, store) =
+                (minutes * 60_000, UploadReport { url: "s3://b".into(), ..store });
+            let report = backup_report(&BackupRecord::default(), Some(now_ms), vec![store]);
+            let report = BackupReport { id: Some("a".into()), at_ms: Some(0), ..report };
+            upload_warnings(&report, &[], now_ms).concat()
+        };
+        let empty = UploadReport::default;
+        let has = || UploadReport { backup: Some("a".into()), uploaded_ms: Some(0), ..empty() };
+        assert_eq!([told(empty(), 9), told(has(), 4)], ["", ""]);
+        assert_eq!(told(empty(), 11), "the last backup is not known to be in s3://b");
+        assert_eq!(told(has(), 6), "what was written since 1970-01-01T00:00:00Z is not in s3://b");
+        assert_eq!(
+            told(UploadReport { failure: Some("down".into()), ..has() }, 6),
+            "object store s3://b: down"
+        );
+    }
 
     #[test]
     fn a_backup_that_is_overdue_or_failed_is_a_warning() {

@@ -23,7 +23,7 @@ use crate::{
     status::{
         AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport,
-        backups::{backup_report, backup_warnings},
+        backups::{backup_report, backup_warnings, upload_warnings, uploads},
         space::space_warnings,
         warnings,
     },
@@ -97,7 +97,8 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     if let Some(wanted) = &spec.backup {
         let record = state.backup.clone().unwrap_or_default();
         let deltas = cluster.backups.deltas.lock();
-        report.backup = Some(backup_report(&record, deltas.until_ms));
+        let backup = backup_report(&record, deltas.until_ms, uploads(wanted, &answers));
+        report.warnings.extend(upload_warnings(report.backup.insert(backup), &answers, now_ms));
         report.warnings.extend(backup_warnings(&record, (wanted, &deltas), when.1));
     }
     report.warnings.extend(warnings::warnings(&report));

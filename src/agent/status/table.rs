@@ -172,6 +172,15 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
         let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
         line.push_str(&format!("; what was written until {at} is recorded"));
     }
+    for store in &backup.uploads {
+        let has = store.backup.as_ref().zip(store.uploaded_ms).map(|(id, at_ms)| {
+            let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
+            format!("backup {id}, and what was written until {at}")
+        });
+        let has = has.as_deref().unwrap_or("no backup is known to be there");
+        line.push_str(&format!("\n{}: {has}", store.url));
+        line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
+    }
     Some(line)
 }
 

@@ -99,6 +99,7 @@ pub(crate) fn report() -> StatusReport {
             text: "paused since 1970-01-01T00:00:01Z (moving racks)".to_owned(),
         }),
         backup: Some(BackupReport {
+            uploads: Vec::new(),
             id: Some("20261223T031500Z-e1-r9".to_owned()),
             host: Some("10.0.34.15".to_owned()),
             at_ms: Some(5),

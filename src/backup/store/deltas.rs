@@ -2,17 +2,20 @@
 //! from a backup to a revision.
 
 use std::{
+    collections::BTreeMap,
     io::{self, ErrorKind, Read},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use disk::Open;
 
-use super::{LEVEL, Store};
+use super::{NOT_READ_BACK, Store};
 use crate::{
     chain::to_merge,
     delta::{Delta, DeltaId, Position, revision_of},
     id::BackupId,
+    keyring::NO_KEY,
+    packing::LEVEL,
     snapshot::damaged,
 };
 
@@ -22,7 +25,7 @@ const PART: &str = "delta.part-";
 const BYTES_MAX: u64 = 1 << 30;
 /// Small ones are made one up to this.
 const MERGED_BYTES_MAX: u64 = 16 << 20;
-/// In the place of `zst`: the delta does not lead to the next backup.
+/// In the place of `zst` or `age`: the delta does not lead to the next backup.
 const WRONG: &str = "wrong";
 /// If the look before was no longer ago, the time of what came is known well enough.
 const EXACT_MS: u64 = 5000;
@@ -38,30 +41,43 @@ pub struct StateAt {
     pub untimed: Option<BackupId>,
 }
 
+/// The deltas among these files, the earliest state first.
+pub(crate) fn deltas_in(files: &BTreeMap<String, u64>) -> BTreeMap<DeltaId, u64> {
+    files.iter().filter_map(|(name, bytes)| Some((name.parse().ok()?, *bytes))).collect()
+}
+
+/// Those that were set aside.
+pub(crate) fn set_aside_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item = DeltaId> {
+    let stems = files.keys().filter_map(|name| name.strip_suffix(WRONG));
+    stems.filter_map(|stem| {
+        ["zst", "age"].iter().find_map(|end| format!("{stem}{end}").parse().ok())
+    })
+}
+
 impl Store {
     /// All deltas, the earliest state first, with what each takes.
     ///
     /// # Errors
     /// The system's.
     pub fn deltas(&self) -> io::Result<Vec<(DeltaId, u64)>> {
-        let items = match self.disk.list(&self.folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            items => items?,
-        };
-        let mut deltas: Vec<(DeltaId, u64)> =
-            items.iter().filter_map(|item| Some((item.name.parse().ok()?, item.len))).collect();
-        deltas.sort_unstable();
-        Ok(deltas)
+        Ok(deltas_in(&self.files()?).into_iter().collect())
     }
 
     /// Reads a delta.
     ///
     /// # Errors
-    /// `InvalidData`: it is damaged. Else the system's.
+    /// `InvalidData`: it is damaged. `InvalidInput`: no key opens it. Else the system's.
     pub fn read_delta(&self, id: DeltaId) -> io::Result<Delta> {
-        let packed = disk::read(&*self.disk, &self.folder.join(id.to_string()))?;
-        let told = |error: io::Error| damaged(format!("{id} is damaged: {error}"));
-        let decoder = zstd::stream::read::Decoder::with_buffer(&*packed).map_err(told)?;
+        let stored = self.read_file(&id.to_string())?;
+        let told = |error: io::Error| match error.kind() {
+            NO_KEY => io::Error::new(NO_KEY, format!("{id} is encrypted: {error}")),
+            _ => damaged(format!("{id} is damaged: {error}")),
+        };
+        let mut packed: Box<dyn Read> = Box::new(&*stored);
+        if id.is_encrypted {
+            packed = self.keyring.decrypt(packed).map_err(told)?;
+        }
+        let decoder = zstd::stream::read::Decoder::new(packed).map_err(told)?;
         let mut content = Vec::new();
         decoder.take(BYTES_MAX).read_to_end(&mut content).map_err(told)?;
         Delta::decode(id, &content)
@@ -75,7 +91,7 @@ impl Store {
         let last = self.last_delta(epoch)?.map_or(i64::MIN, |last| last.end.revision);
         // Others may write to a shared folder.
         match delta.since(last) {
-            Some(new) => self.write_delta(&new, epoch, host),
+            Some(new) => self.write_delta(&new, epoch, host).map(drop),
             None => Ok(()),
         }
     }
@@ -96,11 +112,23 @@ impl Store {
         Ok(deltas.filter(|id| id.end.epoch == epoch).max())
     }
 
-    fn write_delta(&self, delta: &Delta, epoch: u64, host: &str) -> io::Result<()> {
+    /// Returns its name and what it takes.
+    pub(crate) fn write_delta(
+        &self,
+        delta: &Delta,
+        epoch: u64,
+        host: &str,
+    ) -> io::Result<(DeltaId, u64)> {
         /// A write that hung may go on beside the next one.
         static WRITES: AtomicU64 = AtomicU64::new(0);
-        let id = delta.id(epoch);
-        let packed = zstd::encode_all(&*delta.encode(), LEVEL)?;
+        let id = DeltaId { is_encrypted: self.keyring.encrypts(), ..delta.id(epoch) };
+        let mut packed = Vec::new();
+        self.keyring
+            .encrypt(&mut packed, |to| zstd::stream::copy_encode(&*delta.encode(), to, LEVEL))?;
+        let added = (id, packed.len() as u64);
+        if self.bucket.is_some() {
+            return self.replace_file(&id.to_string(), packed).map(|()| added);
+        }
         let number = WRITES.fetch_add(1, Ordering::Relaxed);
         let part = self.folder.join(format!("{PART}{host}-{number}"));
         let written = || -> io::Result<()> {
@@ -109,11 +137,12 @@ impl Store {
             file.write_at(&packed, 0)?;
             file.sync()?;
             if disk::read(&*self.disk, &part)? != packed {
-                return Err(damaged("what was written is not what is read back"));
+                return Err(damaged(NOT_READ_BACK));
             }
             self.disk.rename(&part, &self.folder.join(id.to_string()))
         };
-        written().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())
+        written().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())?;
+        Ok(added)
     }
 
     /// Removes what a crash has left of deltas that this host was writing.
@@ -122,7 +151,7 @@ impl Store {
     /// The system's.
     pub fn clear_deltas(&self, host: &str) -> io::Result<()> {
         let start = format!("{PART}{host}-");
-        let items = self.disk.list(&self.folder)?;
+        let items = self.disk.list(self.on_disk()?)?;
         let left = items.into_iter().filter(|item| {
             let number = item.name.strip_prefix(&start);
             number.is_some_and(|number| number.parse::<u64>().is_ok())
@@ -144,7 +173,11 @@ impl Store {
         for (id, _) in other.deltas()? {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
             if is_new && last.is_none_or(|last| id.end.revision > last) {
-                self.add_delta(other.read_delta(id)?, epoch, host)?;
+                match other.read_delta(id) {
+                    // Of an earlier key: it must not keep the later ones out.
+                    Err(error) if error.kind() == NO_KEY => {}
+                    delta => self.add_delta(delta?, epoch, host)?,
+                }
             }
         }
         Ok(())
@@ -155,7 +188,18 @@ impl Store {
     /// # Errors
     /// The system's, or one is damaged or does not follow the one before; then all is there, and some of it maybe twice.
     pub fn merge_deltas(&self, host: &str) -> io::Result<()> {
-        let deltas = self.deltas()?;
+        self.merge_among(&mut deltas_in(&self.files()?), host)
+    }
+
+    /// The same for who knows which are there; `known` is kept up to date.
+    pub(crate) fn merge_among(
+        &self,
+        known: &mut BTreeMap<DeltaId, u64>,
+        host: &str,
+    ) -> io::Result<()> {
+        // What is encrypted stays so, and without a key it cannot be read.
+        let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
+        let deltas: Vec<_> = known.clone().into_iter().filter(is_open).collect();
         let (mut merged, mut bytes, mut replaced) = (None::<Delta>, 0, Vec::new());
         for (id, _) in to_merge(&deltas) {
             let delta = self.read_delta(*id)?;
@@ -164,7 +208,8 @@ impl Store {
                 break;
             }
             replaced.push(*id);
-            let Some(merged) = &mut merged else {
+            // One that begins no later has all that came before it.
+            let Some(merged) = merged.as_mut().filter(|it| it.after.revision < id.after) else {
                 merged = Some(delta);
                 continue;
             };
@@ -176,9 +221,13 @@ impl Store {
             merged.parts.extend(new.parts);
         }
         let (Some(merged), [first, _, ..]) = (merged, &*replaced) else { return Ok(()) };
-        self.write_delta(&merged, first.end.epoch, host)?;
-        let name = merged.id(first.end.epoch);
-        replaced.into_iter().filter(|id| *id != name).try_for_each(|id| self.remove_delta(id))
+        let (name, bytes) = self.write_delta(&merged, first.end.epoch, host)?;
+        known.insert(name, bytes);
+        for id in replaced.into_iter().filter(|id| *id != name) {
+            self.remove_delta(id)?;
+            known.remove(&id);
+        }
+        Ok(())
     }
 
     /// Renames the deltas between two backups, so that nothing reads them any more: they do not lead from one to the other.
@@ -193,7 +242,7 @@ impl Store {
         };
         let wrong = self.deltas()?.into_iter().map(|(id, _)| id).filter(is_wrong);
         wrong.into_iter().try_for_each(|id| {
-            let path = self.folder.join(id.to_string());
+            let path = self.path(&id.to_string())?;
             self.disk.rename(&path, &path.with_extension(WRONG))
         })
     }
@@ -203,15 +252,11 @@ impl Store {
     /// # Errors
     /// The system's.
     pub fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
-        match self.disk.remove_file(&self.folder.join(id.to_string())) {
-            // Another host, where the folder is shared.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        self.remove_file(&id.to_string())
     }
 
     /// Where what is recorded of the newest epoch ends: the last delta's end, and the last backup's state if that is later. One that is
-    /// damaged tells nothing.
+    /// damaged, or of another key, tells nothing.
     ///
     /// # Errors
     /// The system's.
@@ -221,7 +266,7 @@ impl Store {
             known = Some(id.end);
             match self.read_delta(*id) {
                 Ok(delta) => ends.push((id.end, delta.end())),
-                Err(error) if error.kind() == ErrorKind::InvalidData => {}
+                Err(error) if [ErrorKind::InvalidData, NO_KEY].contains(&error.kind()) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -1,6 +1,7 @@
 //! `[backup]` into a [`BackupSpec`].
 
 use std::{
+    ops::Range,
     path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
@@ -12,8 +13,12 @@ use crate::{
     diagnostic::{Code, Report},
     places::{path, resolve},
     raw::{Section, Spot},
+    store_url::StoreUrl,
 };
 
+/// Below the cluster's folder, where `to` names object stores alone.
+const STAGING: &str = "backups";
+const SCRATCH: &str = "backup-scratch";
 const EVERY: Duration = Duration::from_secs(60 * 60);
 const DELTA_EVERY: Duration = Duration::from_secs(10);
 const KEEP_DELTAS: Duration = Duration::from_secs(24 * 60 * 60);
@@ -21,10 +26,13 @@ const KEEP_DELTAS: Duration = Duration::from_secs(24 * 60 * 60);
 /// Reads the table, and tells the folders that must be no node's; none if the file has none.
 pub(crate) fn read(
     section: &Section,
-    (cluster, base): (&str, &Path),
+    (cluster, base, dir): (&str, &Path, &Path),
     report: &mut Report<'_>,
 ) -> Option<(BackupSpec, Vec<Spot<PathBuf>>)> {
-    let mut folders = folders(section, base, report);
+    let (mut folders, stores) = destinations(section, base, report);
+    let staging = store_span(section).filter(|_| folders.is_empty());
+    let is_staging = staging.is_some();
+    folders.extend(staging.map(|span| Spot::new(dir.join(STAGING), span)));
     let to: Vec<PathBuf> = folders.iter().map(|folder| folder.value.clone()).collect();
     if to.is_empty() {
         let span = section.given("to").unwrap_or(&section.span);
@@ -40,7 +48,9 @@ pub(crate) fn read(
     let count = |key: &str, default: u32| {
         whole(key).and_then(|given| u32::try_from(given).ok()).unwrap_or(default)
     };
-    let scratch = path(section, "scratch", base);
+    // Snapshots are in the clear there, so it must not be where encrypted backups go.
+    let local = section.given("key-file").map(|span| Spot::new(dir.join(SCRATCH), span.clone()));
+    let scratch = path(section, "scratch", base).or(local);
     let spec = BackupSpec {
         times: times(section, own_number(cluster), report),
         jitter: Jitter { most: duration("jitter").unwrap_or_default(), seed: own_number(cluster) },
@@ -62,6 +72,11 @@ pub(crate) fn read(
             deltas: duration("keep-deltas").unwrap_or(KEEP_DELTAS),
         },
         to,
+        is_staging,
+        stores,
+        credentials_file: path(section, "credentials-file", base).map(|file| file.value),
+        key_file: path(section, "key-file", base).map(|file| file.value),
+        recipients: recipients(section, report),
     };
     let is_apart =
         |scratch: &Spot<PathBuf>| !spec.to.iter().any(|folder| scratch.value.starts_with(folder));
@@ -69,18 +84,66 @@ pub(crate) fn read(
     Some((spec, folders))
 }
 
-fn folders(section: &Section, base: &Path, report: &mut Report<'_>) -> Vec<Spot<PathBuf>> {
-    let mut folders = Vec::new();
-    for folder in section.urls("to").iter().flat_map(|given| given.value) {
-        if folder.value.contains("://") {
-            let reason = format!("{:?} is no folder", folder.value);
-            let remedy =
-                "name a folder on each host; what is mounted there may be on another machine";
-            report.error(Code::OutOfRange, &folder.span, reason, remedy);
+/// Whether the table says anything of object stores or encryption.
+pub(crate) fn has_stores_or_keys(section: &Section) -> bool {
+    let keys = ["credentials-file", "key-file", "recipients"];
+    store_span(section).is_some() || keys.iter().any(|key| section.given(key).is_some())
+}
+
+/// Where the first object store is named.
+fn store_span(section: &Section) -> Option<Range<usize>> {
+    let store = section.urls("to")?.value.iter().find(|it| StoreUrl::is_meant(&it.value))?;
+    Some(store.span.clone())
+}
+
+fn destinations(
+    section: &Section,
+    base: &Path,
+    report: &mut Report<'_>,
+) -> (Vec<Spot<PathBuf>>, Vec<StoreUrl>) {
+    let (mut folders, mut stores) = (Vec::new(), Vec::new());
+    for Spot { value, span } in section.urls("to").iter().flat_map(|given| given.value) {
+        if !StoreUrl::is_meant(value) {
+            folders.push(Spot::new(resolve(base, value), span.clone()));
+            continue;
         }
-        folders.push(Spot::new(resolve(base, &folder.value), folder.span.clone()));
+        match value.parse() {
+            Ok(url) if stores.contains(&url) => {
+                report.error(Code::OutOfRange, span, format!("{url} is named twice"), "keep one");
+            }
+            Ok(url) => stores.push(url),
+            Err(reason) => {
+                let remedy = "write a folder, or \"s3://BUCKET/PREFIX\" (docs/object-stores.md)";
+                report.error(Code::OutOfRange, span, reason, remedy);
+            }
+        }
     }
-    folders
+    (folders, stores)
+}
+
+/// Their form only: whoever encrypts checks the rest.
+fn recipients(section: &Section, report: &mut Report<'_>) -> Vec<String> {
+    let given = section.urls("recipients").map_or(&[][..], |given| given.value);
+    for wrong in given.iter().filter(|it| !it.value.starts_with("age1")) {
+        let remedy = "write what begins with `age1`; a private key never belongs in a spec";
+        report.error(Code::OutOfRange, &wrong.span, "this is no public key of age", remedy);
+    }
+    match (section.given("key-file"), given.first()) {
+        (Some(span), None) => report.warning(
+            Code::KeyOnHostsOnly,
+            span,
+            "if this file is lost with the hosts, no backup can ever be read again",
+            "keep a copy of it, or a second key, away from the hosts, and name its public key in `recipients`",
+        ),
+        (None, Some(first)) => report.error(
+            Code::MissingKey,
+            &first.span,
+            "the hosts need a key of their own, to verify what they encrypt",
+            "make one with `etcd-manager backup keygen FILE`, and name it in `key-file`",
+        ),
+        _ => {}
+    }
+    given.iter().map(|it| it.value.clone()).collect()
 }
 
 /// Of a cluster: another one's is another.
@@ -141,6 +204,26 @@ mod tests {
     }
 
     #[test]
+    fn object_stores_alone_get_a_folder_for_staging_and_earlier_builds_know_neither_them_nor_keys()
+    {
+        let read = |lines: &str| {
+            let text = format!("{SPEC}[backup]\n{lines}\n");
+            let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
+            assert_eq!(spec.entry_version, 11, "{lines}");
+            spec.backup.unwrap()
+        };
+        let alone = read("to = \"s3://b/etcd\"");
+        assert_eq!(alone.to, [PathBuf::from("/c/data/backups")]);
+        assert_eq!((alone.keep.daily, alone.for_folders().keep.daily), (7, 0));
+        let both = read("to = [\"gs://b\", \"b\"]");
+        assert_eq!((both.to.len(), both.stores.len(), both.for_folders().keep.daily), (1, 1, 7));
+        assert_eq!(
+            read("to = \"b\"\nkey-file = \"k\"").scratch,
+            Some("/c/data/backup-scratch".into())
+        );
+    }
+
+    #[test]
     fn a_schedule_is_as_cron_has_it_in_its_time_zone() {
         let times = |schedule: &str| {
             let text = format!("{SPEC}[backup]\nto = \"b\"\n{schedule}\n");
@@ -196,7 +279,10 @@ mod tests {
             ("every = \"1h\"", Code::MissingKey),
             ("", Code::MissingKey),
             ("to = []", Code::MissingKey),
-            ("to = \"s3://bucket/etcd\"", Code::OutOfRange),
+            ("to = \"ftp://host/etcd\"", Code::OutOfRange),
+            ("to = [\"s3://b\", \"s3://b/\"]", Code::OutOfRange),
+            ("to = \"b\"\nrecipients = \"age1x\"", Code::MissingKey),
+            ("to = \"b\"\nkey-file = \"k\"\nrecipients = \"AGE-SECRET-KEY-1X\"", Code::OutOfRange),
             ("to = \"b\"\nkeep-last = 0", Code::OutOfRange),
             ("to = \"data/n1/backups\"", Code::FoldersOverlap),
             ("to = \"data\"", Code::FoldersOverlap),

@@ -10,7 +10,9 @@ use crate::harness::{
     ctl,
     hosts::{Hosts, joined},
     manager::Managed,
-    oracle, wait,
+    oracle,
+    s3::S3,
+    wait,
 };
 
 /// The backups on a host's own disk.
@@ -117,4 +119,30 @@ fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
     let backups = on(&hosts, 16)?;
     ensure!(backups.iter().all(|it| it["keys"] == 1), "none is of an empty cluster: {backups:#?}");
     Ok(())
+}
+
+#[test]
+fn the_agent_that_leads_next_goes_on_uploading() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, &flags(5000))?;
+    let address = hosts.host(15);
+    let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
+    let file = s3.credentials();
+    let backup = format!(
+        "[backup]\nto = \"s3://one\"\ncredentials-file = \"{file}\"\ndelta-every = \"1s\"\n"
+    );
+    hosts.write_spec(&(flags(5000) + &backup))?;
+    hosts.apply()?;
+    let leader = hosts.leader()?;
+    let other = format!("{}:2378", hosts.host(if leader == 16 { 17 } else { 16 }));
+    etcdctl(&hosts, &["put", "before", "yes"])?;
+    let said = hosts.run(&["backup", "create", "--agent", &other])?;
+    ensure!(said.code == 0 && s3.calls()?.contains("-r2.db.zst"), "{said:?}");
+    hosts.kill_agent(leader);
+    etcdctl(&hosts, &["put", "after", "yes"])?;
+    wait::until_blocking(SOON, "the store has it", || {
+        let said =
+            hosts.run(&["backup", "list", "--from", "s3://one", "--credentials-file", &file])?;
+        ensure!(said.out.contains("up to revision 3 "), "{said:?}");
+        anyhow::Ok(())
+    })
 }

@@ -1,0 +1,65 @@
+//! Whether this host can do what a spec's `[backup]` asks, before the spec is accepted.
+
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use spec::{BackupSpec, ClusterSpec};
+
+use super::{
+    places::{Places, is_usable, keyring},
+    remote,
+};
+use crate::cluster::Cluster;
+
+/// Asked only of what changes: a folder or a store that fails later must keep nobody from mending the cluster. `is_operator`: for a
+/// reader no secret is read, and nothing is put into a store.
+///
+/// # Errors
+/// Why not.
+pub(crate) async fn check(
+    cluster: &Arc<Cluster>,
+    spec: &ClusterSpec,
+    is_operator: bool,
+) -> Result<(), String> {
+    let now = cluster.spec().ok().flatten().and_then(|now| now.backup.clone());
+    let Some(wanted) = spec.backup.as_ref().filter(|wanted| Some(*wanted) != now.as_ref()) else {
+        return Ok(());
+    };
+    let checked = async {
+        let folders = wanted.to.iter().chain(&wanted.scratch);
+        try_join_all(folders.map(|folder| is_usable(cluster, folder, None))).await?;
+        if is_operator {
+            check_keys(cluster, wanted).await?;
+            check_stores(cluster, wanted, now.as_ref()).await?;
+        }
+        Ok(())
+    };
+    checked.await.map_err(|why: String| format!("[backup]: {why}"))
+}
+
+async fn check_stores(
+    cluster: &Cluster,
+    wanted: &BackupSpec,
+    now: Option<&BackupSpec>,
+) -> Result<(), String> {
+    let known = now.filter(|now| now.credentials_file == wanted.credentials_file);
+    let new = wanted.stores.iter().filter(|url| known.is_none_or(|it| !it.stores.contains(url)));
+    let probes = new.map(|url| async move {
+        let probed = async { remote::probe(remote::open(cluster, wanted, url).await?.0).await };
+        probed.await.map_err(|why| format!("{url}: {why}"))
+    });
+    try_join_all(probes).await.map(drop)
+}
+
+/// Another key file must open all that the present one does: whoever replaces a file soon deletes it.
+async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), String> {
+    if wanted.key_file.is_none() {
+        return Ok(());
+    }
+    let keyring = keyring(cluster, wanted).await?;
+    keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
+    let Ok(now) = Places::of(cluster).await else { return Ok(()) };
+    let mut kept = now.manifests().await;
+    kept.retain(|it| now.keyring.opens(&it.recipients).is_ok());
+    keyring.missing_key(&kept).map_or(Ok(()), Err)
+}

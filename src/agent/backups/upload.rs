@@ -1,0 +1,238 @@
+//! The agent that leads uploads what its folders get, in a task for each object store: one that is slow or down holds up neither backups
+//! nor another store. The other agents probe the stores, for any of them may lead next.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use backup::{BackupId, Step, Uploader};
+use bucket::{Bucket, Credentials};
+use host::UploadReport;
+use sha2::{Digest, Sha256};
+use spec::{BackupSpec, StoreUrl};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{PACE, places::Places, remote};
+use crate::{cluster::Cluster, hosts, progress::ProgressSender, status::backups::uploads};
+
+/// The pause after a failure doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// So often a store is listed although nothing has happened, and probed by an agent that does not lead.
+const LOOKS_AGAIN: Duration = Duration::from_secs(60 * 60);
+/// Reading a folder has no limit of its own.
+const STEP_MAX: Duration = Duration::from_secs(30 * 60);
+/// Who waits for an upload gives up on a store that has failed for so long, and on one of which nothing new is told.
+const FAILS_MAX: Duration = Duration::from_secs(10);
+const STALLS_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// Has a task for each object store of the spec, for the agent's life.
+pub(crate) async fn upload(cluster: Arc<Cluster>) {
+    let mut tasks = BTreeMap::new();
+    loop {
+        sleep(PACE).await;
+        let urls = wanted(&cluster).map(|wanted| wanted.stores).unwrap_or_default();
+        tasks.retain(|url, _| urls.contains(url));
+        cluster.backups.uploads.lock().retain(|url, _| urls.contains(url));
+        for url in urls {
+            tasks.entry(url.clone()).or_insert_with(|| {
+                let task = Task { cluster: cluster.clone(), url };
+                AbortOnDropHandle::new(tokio::spawn(task.run()))
+            });
+        }
+    }
+}
+
+/// None also while there is no cluster, or it went on without this host.
+fn wanted(cluster: &Cluster) -> Option<BackupSpec> {
+    cluster.control.state().serving_lineage().filter(|_| cluster.superseded().is_none())?;
+    cluster.spec().ok()??.backup.clone()
+}
+
+struct Task {
+    cluster: Arc<Cluster>,
+    url: StoreUrl,
+}
+
+/// What a task began with. When any of it changes, it begins anew.
+struct Setup {
+    places: Places,
+    credentials: Credentials,
+    term: Option<u64>,
+}
+
+impl Task {
+    async fn run(self) {
+        loop {
+            if let Err(why) = self.serve().await {
+                self.tell(UploadReport { failure: Some(why), ..UploadReport::default() });
+            }
+            sleep(PACE).await;
+        }
+    }
+
+    async fn serve(&self) -> Result<(), String> {
+        let places = Places::of(&self.cluster).await?;
+        let (bucket, credentials) = remote::open(&self.cluster, &places.spec, &self.url).await?;
+        let setup = Setup { places, credentials, term: self.cluster.leader_term() };
+        if setup.term.is_some() {
+            return self.lead(&setup, &bucket).await;
+        }
+        let failure = remote::probe(bucket).await.err();
+        let pause = if failure.is_some() { PAUSE_MAX } else { LOOKS_AGAIN };
+        self.tell(UploadReport { failure, ..UploadReport::default() });
+        let until = Instant::now() + pause;
+        while Instant::now() < until && self.unchanged(&setup).await.is_some() {
+            sleep(PACE).await;
+        }
+        Ok(())
+    }
+
+    async fn lead(&self, setup: &Setup, bucket: &Bucket) -> Result<(), String> {
+        let (cluster, wanted) = (&self.cluster, &setup.places.spec);
+        let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
+        let checkpoint = cluster.host.settings.state_dir.join(name);
+        let mut uploader =
+            Uploader::new(remote::store(&setup.places, bucket), wanted.clone(), checkpoint);
+        let (mut pause, mut due, mut listed) = (None, Instant::now(), (Instant::now(), None));
+        let (mut uploaded_ms, mut reach) = (None, None);
+        while let Some(places) = self.unchanged(setup).await {
+            let (begun, record) = (Instant::now(), cluster.control.state().backup.clone());
+            // Somebody may wait for the backup that is new, or have found a copy damaged.
+            if record != listed.1 || begun > listed.0 + LOOKS_AGAIN {
+                uploader.refresh();
+                listed = (begun, record);
+                due = if pause.is_some() { begun } else { due };
+            }
+            if begun < due {
+                sleep(PACE.min(due - begun)).await;
+                continue;
+            }
+            let (until_ms, revision) = {
+                let recorded = cluster.backups.deltas.lock();
+                (recorded.until_ms, recorded.revision)
+            };
+            let (epoch, now_s) =
+                (places.epoch, base::unix_ms(cluster.host.settings.clock.wall()) / 1000);
+            let step;
+            let work =
+                remote::blocking(move || Ok((uploader.step(&places.stores, now_s), uploader)));
+            (step, uploader) = timeout(STEP_MAX, work)
+                .await
+                .map_err(|_elapsed| "a folder or the store hangs")??;
+            pause = step.is_err().then(|| pause.map_or(PACE, |last| PAUSE_MAX.min(last * 2)));
+            due = match &step {
+                Ok(step) => begun + least_time(*step, wanted.rate),
+                Err(_) => Instant::now() + pause.unwrap_or(PACE),
+            };
+            let has = uploader.uploaded();
+            if has.reach < std::mem::replace(&mut reach, has.reach) {
+                uploaded_ms = None;
+            }
+            let has_all = has.reach.is_some_and(|it| it.epoch >= epoch && it.revision >= revision);
+            // The time of a delta is rounded up, and that of a backup down.
+            let reach_ms = has
+                .reach
+                .map(|it| it.at_s.saturating_sub(u64::from(has.reach != has.backup)) * 1000);
+            uploaded_ms =
+                uploaded_ms.max(reach_ms).max(until_ms.filter(|_| has_all && step.is_ok()));
+            self.tell(UploadReport {
+                backup: has.backup.map(String::from),
+                verified: has.verified.map(String::from),
+                uploaded_ms,
+                progress: has.progress,
+                failure: step.err().map(|error| error.to_string()),
+                warning: has.warning,
+                ..UploadReport::default()
+            });
+        }
+        Ok(())
+    }
+
+    /// The folders that can be used now, if all else is as it was.
+    async fn unchanged(&self, setup: &Setup) -> Option<Places> {
+        let (now, then) = (Places::of(&self.cluster).await.ok()?, &setup.places);
+        let credentials = remote::credentials(&self.cluster, &now.spec, &self.url).await.ok()?;
+        let is_same = (&now.spec, &now.uuid, &now.keyring)
+            == (&then.spec, &then.uuid, &then.keyring)
+            && credentials == setup.credentials
+            && self.cluster.leader_term() == setup.term;
+        is_same.then_some(now)
+    }
+
+    fn tell(&self, report: UploadReport) {
+        let report = UploadReport { url: self.url.to_string(), ..report };
+        let before = self.cluster.backups.uploads.lock().insert(self.url.clone(), report.clone());
+        let before = before.unwrap_or_default();
+        if let Some(why) = report.failure.filter(|why| before.failure.as_ref() != Some(why)) {
+            tracing::warn!("backups: {}: {why}", self.url);
+        }
+        if let Some(id) = report.backup.filter(|id| before.backup.as_ref() != Some(id)) {
+            tracing::info!("backup {id} is in {}", self.url);
+        }
+    }
+}
+
+/// From the beginning of a step to that of the next.
+fn least_time(step: Step, rate: Option<u64>) -> Duration {
+    let limited =
+        rate.map_or(Duration::ZERO, |rate| Duration::from_millis(step.bytes * 1000 / rate));
+    if step.has_more { limited } else { limited.max(PACE) }
+}
+
+/// Waits until every object store has the last backup, whichever agent uploads it. `verified`: and knows that it is.
+///
+/// # Errors
+/// Which have not, and why.
+pub(super) async fn await_uploads(
+    cluster: &Cluster,
+    verified: bool,
+    progress: &ProgressSender,
+) -> Result<(), String> {
+    let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
+    let (Some((taken, _)), Some(spec), Some(wanted)) = (record, cluster.spec()?, wanted(cluster))
+    else {
+        return Ok(());
+    };
+    let (id, mut faults) = (taken.id.parse::<BackupId>()?, Vec::new());
+    for (at, url) in wanted.stores.iter().enumerate() {
+        progress.step(format!("uploads it to {url}")).await;
+        let (mut last, mut moved, mut worked) = (None, Instant::now(), Instant::now());
+        loop {
+            let report =
+                uploads(&wanted, &hosts::ask_all_hosts(cluster, &spec, None).await).swap_remove(at);
+            let there = if verified { report.verified } else { report.backup };
+            if there.and_then(|it| it.parse().ok()) >= Some(id) {
+                break;
+            }
+            if let Some(now) = report.progress.filter(|now| Some(now) != last.as_ref()) {
+                progress.waiting(format!("{url}: {now}"));
+                (last, moved, worked) = (Some(now), Instant::now(), Instant::now());
+            }
+            if report.failure.is_none() {
+                worked = Instant::now();
+            }
+            if worked.elapsed() > FAILS_MAX || moved.elapsed() > STALLS_MAX {
+                let why = report.failure.as_deref().unwrap_or("`etcd-manager status` says more");
+                faults.push(format!("{url}: {why}"));
+                break;
+            }
+            sleep(PACE).await;
+        }
+    }
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(format!("backup {id} is in the folders, but not yet in {}", faults.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_follow_at_once_unless_the_rate_is_limited_or_nothing_is_left() {
+        let busy = Step { bytes: 5000, has_more: true };
+        assert_eq!(least_time(busy, None), Duration::ZERO);
+        assert_eq!(least_time(busy, Some(2000)), Duration::from_millis(2500));
+        assert_eq!(least_time(Step::default(), Some(2000)), PACE);
+    }
+}

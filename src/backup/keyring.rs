@@ -1,0 +1,225 @@
+//! Encryption by age: the private keys of a key file, and the public keys that files are encrypted to.
+#![expect(
+    deprecated,
+    reason = "X25519 keys are the only ones that the `age` of most distributions reads"
+)]
+
+use std::{
+    fmt,
+    io::{self, ErrorKind, Read, Write},
+    path::Path,
+    sync::Arc,
+};
+
+use age::{
+    DecryptError, Decryptor, Encryptor, Identity, Recipient, pq, secrecy::ExposeSecret as _, x25519,
+};
+use disk::{Disk, Open};
+
+use crate::{manifest::Manifest, snapshot::damaged};
+
+/// Ends the name of an encrypted file.
+pub(crate) const ENCRYPTED: &str = ".age";
+/// The kind of error for a file that none of the keys opens: that is no damage.
+pub(crate) const NO_KEY: ErrorKind = ErrorKind::InvalidInput;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// All of an X25519 key; a post-quantum one has some two thousand letters.
+const LETTERS_SHOWN: usize = 62;
+
+/// Keys. The default has none, and encrypts nothing.
+#[derive(Clone, Default)]
+pub struct Keyring {
+    identities: Vec<Arc<dyn Identity + Send + Sync>>,
+    /// Their public keys.
+    own: Vec<String>,
+    recipients: Vec<String>,
+    /// Why there are no identities though a file was named.
+    fault: Option<String>,
+}
+
+/// A new key: the text of its file, as `age-keygen` writes it, and its public key.
+#[must_use]
+pub fn generate_key() -> (String, String) {
+    let identity = x25519::Identity::generate();
+    let public = identity.to_public().to_string();
+    (format!("# public key: {public}\n{}\n", identity.to_string().expose_secret()), public)
+}
+
+impl Keyring {
+    /// Reads a key file. Files are encrypted to its last key, and to `recipients`.
+    ///
+    /// # Errors
+    /// Which line or recipient is no key, or why the file cannot be read.
+    pub fn load(disk: &dyn Disk, file: &Path, recipients: &[String]) -> Result<Self, String> {
+        let wrong = |why: &dyn fmt::Display| format!("key file {}: {why}", file.display());
+        let bytes = disk.open(file, Open::Read).and_then(|file| file.len());
+        if bytes.map_err(|error| wrong(&error))? > FILE_BYTES_MAX {
+            return Err(wrong(&"it is larger than 1 MiB"));
+        }
+        let content = disk::read(disk, file).map_err(|error| wrong(&error))?;
+        let mut keyring =
+            Self::parse(&String::from_utf8_lossy(&content)).map_err(|why| wrong(&why))?;
+        keyring.recipients.extend_from_slice(recipients);
+        keyring.recipients.sort_unstable();
+        keyring.recipients.dedup();
+        Ok(keyring)
+    }
+
+    /// For who only reads: what is wrong with the file is told when a key is needed.
+    #[must_use]
+    pub fn for_reading(disk: &dyn Disk, file: &Path) -> Self {
+        Self::load(disk, file, &[])
+            .unwrap_or_else(|why| Self { fault: Some(why), ..Self::default() })
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let mut keyring = Self::default();
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
+        {
+            if let Ok(identity) = line.parse::<x25519::Identity>() {
+                keyring.own.push(identity.to_public().to_string());
+                keyring.identities.push(Arc::new(identity));
+            } else if let Ok(identity) = line.parse::<pq::Identity>() {
+                keyring.own.push(identity.to_public().to_string());
+                keyring.identities.push(Arc::new(identity));
+            } else if !line.is_empty() && !line.starts_with('#') {
+                return Err(format!("line {number} is no private key of age (AGE-SECRET-KEY-…)"));
+            }
+        }
+        let last =
+            keyring.own.last().ok_or("it has no key: `etcd-manager backup keygen` makes one")?;
+        keyring.recipients = vec![last.clone()];
+        Ok(keyring)
+    }
+
+    /// The public keys that it encrypts to, in order.
+    #[must_use]
+    pub fn recipients(&self) -> &[String] {
+        &self.recipients
+    }
+
+    pub(crate) const fn encrypts(&self) -> bool {
+        !self.recipients.is_empty()
+    }
+
+    /// Whether all recipients are keys, and can be used together.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check(&self) -> io::Result<()> {
+        self.encrypt(&mut io::sink(), |_| Ok(()))
+    }
+
+    /// Whether it opens what was encrypted to these.
+    ///
+    /// # Errors
+    /// Which key is needed.
+    pub fn opens(&self, recipients: &[String]) -> Result<(), String> {
+        if recipients.is_empty() || recipients.iter().any(|it| self.own.contains(it)) {
+            return Ok(());
+        }
+        let keys: Vec<String> = recipients.iter().map(|key| shown(key)).collect();
+        Err(format!("it needs the private key of {}; {}", keys.join(" or "), self.lack()))
+    }
+
+    /// Names the first of these backups that it does not open.
+    pub fn missing_key<'a>(&self, kept: impl IntoIterator<Item = &'a Manifest>) -> Option<String> {
+        kept.into_iter().find_map(|Manifest { id, recipients, .. }| {
+            let why = self.opens(recipients).err()?;
+            Some(format!("backup {id} cannot be read: {why}; keep earlier keys in the key file, above the new one"))
+        })
+    }
+
+    fn lack(&self) -> &str {
+        match &self.fault {
+            Some(fault) => fault,
+            None if self.own.is_empty() => "no key file is named",
+            None => "the key file has no such key",
+        }
+    }
+
+    /// Passes on what `write` writes; encrypted, if there are recipients.
+    pub(crate) fn encrypt(
+        &self,
+        to: &mut dyn Write,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.encrypts() {
+            return write(to);
+        }
+        let all: Vec<_> =
+            self.recipients.iter().map(|it| recipient(it)).collect::<Result<_, _>>()?;
+        let encryptor = Encryptor::with_recipients(all.iter().map(|it| &**it));
+        let mut writer = encryptor.map_err(io::Error::other)?.wrap_output(to)?;
+        write(&mut writer)?;
+        writer.finish().map(drop)
+    }
+
+    /// Reads an encrypted file. A flipped bit in its header may look like another key.
+    pub(crate) fn decrypt<'a>(&self, from: Box<dyn Read + 'a>) -> io::Result<Box<dyn Read + 'a>> {
+        let identities = self.identities.iter().map(|it| -> &dyn Identity { &**it });
+        match Decryptor::new(from).and_then(|it| it.decrypt(identities)) {
+            Ok(reader) => Ok(Box::new(reader)),
+            Err(DecryptError::Io(error)) => Err(error),
+            Err(DecryptError::NoMatchingKeys) => Err(io::Error::new(NO_KEY, self.lack())),
+            Err(error) => Err(damaged(error.to_string())),
+        }
+    }
+}
+
+fn recipient(key: &str) -> io::Result<Box<dyn Recipient>> {
+    match (key.parse::<x25519::Recipient>(), key.parse::<pq::Recipient>()) {
+        (Ok(recipient), _) => Ok(Box::new(recipient)),
+        (_, Ok(recipient)) => Ok(Box::new(recipient)),
+        _ => {
+            Err(io::Error::other(format!("{} is no public key of age: copy it again", shown(key))))
+        }
+    }
+}
+
+fn shown(key: &str) -> String {
+    key.chars().take(LETTERS_SHOWN).collect()
+}
+
+impl PartialEq for Keyring {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.own, &self.recipients) == (&other.own, &other.recipients)
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(&self.own).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent(from: &Keyring, to: &Keyring) -> io::Result<String> {
+        let mut file = Vec::new();
+        from.encrypt(&mut file, |to| to.write_all(b"text"))?;
+        io::read_to_string(to.decrypt(Box::new(&*file))?)
+    }
+
+    #[test]
+    fn the_last_key_encrypts_and_every_key_decrypts() {
+        let (old, _) = generate_key();
+        let new = pq::Identity::generate().to_string();
+        let both = format!("\u{feff}{old}\n {}", new.expose_secret()).replace('\n', "\r\n");
+        let (old, both) = (Keyring::parse(&old).unwrap(), Keyring::parse(&both).unwrap());
+        assert_eq!(sent(&old, &both).unwrap(), "text");
+        assert_eq!(sent(&both, &both).unwrap(), "text");
+        assert_eq!(sent(&both, &old).unwrap_err().kind(), NO_KEY);
+        assert!(both.opens(old.recipients()).is_ok() && old.opens(both.recipients()).is_err());
+    }
+
+    #[test]
+    fn a_line_that_is_no_key_is_named_and_not_shown() {
+        let cut = generate_key().0.replace("KEY-1", "KEY-1Q");
+        let told = Keyring::parse(&cut).unwrap_err();
+        assert_eq!(told, "line 2 is no private key of age (AGE-SECRET-KEY-…)");
+        assert!(Keyring::parse("# none\n").unwrap_err().contains("no key"));
+    }
+}

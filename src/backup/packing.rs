@@ -1,0 +1,153 @@
+//! A snapshot on its way into a backup's file and out of it: compressed, maybe encrypted, with a digest before and after.
+
+use std::io::{self, BufReader, Read, Write};
+
+use base::hex;
+use bucket::StoreError;
+use disk::DiskFile;
+use sha2::{Digest, Sha256};
+
+use crate::{
+    keyring::{Keyring, NO_KEY},
+    manifest::{Content, Manifest},
+    snapshot::damaged,
+};
+
+/// Below this the files hardly get smaller, and it keeps up with any disk.
+pub(crate) const LEVEL: i32 = 3;
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Packs a file into another, and tells what that is.
+pub(crate) fn pack(
+    from: Box<dyn DiskFile>,
+    to: Box<dyn DiskFile>,
+    keyring: &Keyring,
+) -> io::Result<Content> {
+    to.set_len(0)?;
+    let mut written = Hashed::new(Sequential::new(to));
+    keyring.encrypt(&mut written, |to| {
+        let mut encoder = zstd::stream::write::Encoder::new(to, LEVEL)?;
+        encoder.include_checksum(true)?;
+        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from)), &mut encoder)?;
+        encoder.finish().map(drop)
+    })?;
+    written.inner.file.sync()?;
+    Ok(written.content())
+}
+
+/// Reads a packed snapshot to its end and compares it with its manifest; writes it, if there is where to.
+pub(crate) fn unpack(
+    from: impl Read,
+    (manifest, keyring): (&Manifest, &Keyring),
+    to: Option<&dyn DiskFile>,
+) -> io::Result<()> {
+    let id = manifest.id;
+    let locked = |why| io::Error::new(NO_KEY, format!("{id} is encrypted: {why}"));
+    keyring.opens(&manifest.recipients).map_err(locked)?;
+    let wrong = |what: &str| damaged(format!("{id} is damaged: {what}"));
+    let judged = |error: io::Error| {
+        // What the disk does not give has an error number.
+        let is_unread = error.raw_os_error().is_some() || StoreError::caused(&error);
+        if is_unread { error } else { wrong(&error.to_string()) }
+    };
+    let mut stored = Hashed::new(from);
+    let mut packed: Box<dyn Read> = Box::new(BufReader::with_capacity(CHUNK_BYTES, &mut stored));
+    if !manifest.recipients.is_empty() {
+        packed = keyring.decrypt(packed).map_err(judged)?;
+    }
+    let mut snapshot = Hashed::new(zstd::stream::read::Decoder::new(packed)?);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        let at = snapshot.bytes;
+        let count = snapshot.read(&mut chunk).map_err(judged)?;
+        if count == 0 {
+            break;
+        }
+        if snapshot.bytes > manifest.snapshot.bytes {
+            return Err(wrong("it is longer than its manifest says"));
+        }
+        if let Some(to) = to {
+            to.write_at(&chunk[..count], at)?;
+        }
+    }
+    let unpacked = snapshot.content();
+    drop(snapshot);
+    // What comes after the end of the compressed data counts too.
+    io::copy(&mut stored, &mut io::sink())?;
+    if stored.content() != manifest.stored {
+        return Err(wrong("it is not what was stored"));
+    }
+    if unpacked != manifest.snapshot {
+        return Err(wrong("it does not hold the snapshot that was taken"));
+    }
+    Ok(())
+}
+
+/// A file from its beginning to its end.
+pub(crate) struct Sequential {
+    file: Box<dyn DiskFile>,
+    at: u64,
+}
+
+impl Sequential {
+    pub(crate) fn new(file: Box<dyn DiskFile>) -> Self {
+        Self { file, at: 0 }
+    }
+}
+
+impl Read for Sequential {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(buffer, self.at).inspect(|count| self.at += *count as u64)
+    }
+}
+
+impl Write for Sequential {
+    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
+        self.file.write_at(piece, self.at)?;
+        self.at += piece.len() as u64;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Keeps length and digest of all that is read or written through it.
+#[derive(Debug)]
+pub(crate) struct Hashed<T> {
+    inner: T,
+    pub(crate) bytes: u64,
+    hash: Sha256,
+}
+
+impl<T> Hashed<T> {
+    pub(crate) fn new(inner: T) -> Self {
+        Self { inner, bytes: 0, hash: Sha256::new() }
+    }
+
+    fn count(&mut self, piece: &[u8]) {
+        self.hash.update(piece);
+        self.bytes += piece.len() as u64;
+    }
+
+    pub(crate) fn content(&self) -> Content {
+        Content { bytes: self.bytes, sha256: hex(&self.hash.clone().finalize()) }
+    }
+}
+
+impl<T: Read> Read for Hashed<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.inner.read(buffer).inspect(|count| self.count(&buffer[..*count]))
+    }
+}
+
+impl<T: Write> Write for Hashed<T> {
+    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
+        self.inner.write(piece).inspect(|count| self.count(&piece[..*count]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}

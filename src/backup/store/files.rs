@@ -1,0 +1,91 @@
+//! The files of a store by their names, whether they are in a folder or in an object store.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind, Read},
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use disk::Open;
+
+use super::Store;
+use crate::packing::Sequential;
+
+pub(crate) const NOT_READ_BACK: &str = "what was written is not what is read back";
+
+impl Store {
+    /// The folder, for what cannot be done in an object store.
+    pub(super) fn on_disk(&self) -> io::Result<&Path> {
+        match self.bucket {
+            Some(_) => Err(io::Error::new(ErrorKind::Unsupported, "it is no folder")),
+            None => Ok(&self.folder),
+        }
+    }
+
+    pub(super) fn path(&self, name: &str) -> io::Result<PathBuf> {
+        Ok(self.on_disk()?.join(name))
+    }
+
+    /// All files, with their lengths.
+    pub(crate) fn files(&self) -> io::Result<BTreeMap<String, u64>> {
+        if let Some(bucket) = &self.bucket {
+            return Ok(bucket.list()?.objects);
+        }
+        let items = if_found(self.disk.list(&self.folder))?.unwrap_or_default();
+        Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
+    }
+
+    /// The length of a file, asked of the file itself: a listing may be stale.
+    pub(super) fn file_size(&self, name: &str) -> io::Result<Option<u64>> {
+        if_found(match &self.bucket {
+            Some(bucket) => bucket.objects().size(&bucket.key(name)),
+            None => self.disk.open(&self.path(name)?, Open::Read).and_then(|file| file.len()),
+        })
+    }
+
+    pub(super) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        match &self.bucket {
+            Some(bucket) => bucket.objects().get(&bucket.key(name), None).map(Vec::from),
+            None => disk::read(&*self.disk, &self.path(name)?),
+        }
+    }
+
+    /// For a file of any length.
+    pub(crate) fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
+        Ok(match &self.bucket {
+            Some(bucket) => Box::new(bucket.reader(name)?),
+            None => Box::new(Sequential::new(self.disk.open(&self.path(name)?, Open::Read)?)),
+        })
+    }
+
+    /// Writes a file whole or not at all. An object is read back.
+    pub(super) fn replace_file(&self, name: &str, content: Vec<u8>) -> io::Result<()> {
+        let Some(bucket) = &self.bucket else {
+            return disk::replace(&*self.disk, &self.path(name)?, &content);
+        };
+        let content = Bytes::from(content);
+        bucket.objects().put(&bucket.key(name), content.clone())?;
+        if self.read_file(name)? != content {
+            self.remove_file(name)?;
+            return Err(io::Error::other(format!("{name}: {NOT_READ_BACK}")));
+        }
+        Ok(())
+    }
+
+    /// One that is gone is as good: several hosts may share the store.
+    pub(crate) fn remove_file(&self, name: &str) -> io::Result<()> {
+        let removed = match &self.bucket {
+            Some(bucket) => bucket.objects().delete(&bucket.key(name)),
+            None => self.disk.remove_file(&self.path(name)?),
+        };
+        if_found(removed).map(drop)
+    }
+}
+
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,334 @@
+//! Keeps an object store up with the folders of a host, in short steps: deltas go on between the parts of a large backup, and whoever
+//! takes the steps can stop after any of them.
+//!
+//! Nothing is deleted because a folder lacks it. The store has a retention of its own, by what it holds itself.
+
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, ErrorKind},
+    path::PathBuf,
+};
+
+use spec::BackupSpec;
+
+use self::transfer::Transfer;
+use crate::{
+    chain::missing,
+    delta::DeltaId,
+    id::BackupId,
+    manifest::{Manifest, Verified},
+    retention::{Verdict, judge},
+    store::{Backup, Store, deltas_in, ids, if_found, set_aside_in, was_tried},
+};
+
+/// So many deltas are sent or deleted in one step.
+const DELTAS_A_STEP: usize = 20;
+
+/// Uploads to one object store. It remembers what is there: listings cost money, and may be stale.
+#[derive(Debug)]
+pub struct Uploader {
+    store: Store,
+    wanted: BackupSpec,
+    /// Has the parts of the upload that is under way.
+    checkpoint: PathBuf,
+    backups: BTreeMap<BackupId, Backup>,
+    deltas: BTreeMap<DeltaId, u64>,
+    /// Whether those two are still believed.
+    is_listed: bool,
+    transfer: Option<Transfer>,
+    /// Pruned from the store, and so not sent again while a folder still has them.
+    pruned: BTreeSet<BackupId>,
+    /// The same of all deltas up to here.
+    pruned_deltas: Option<BackupId>,
+    /// Deltas that a folder has set aside, and whose like the store has no more.
+    withdrawn: BTreeSet<DeltaId>,
+    /// Backups that a folder has found damaged, and for which the reason was looked into.
+    examined: BTreeSet<BackupId>,
+    /// Deltas of the folders that cannot be read.
+    unreadable: BTreeSet<DeltaId>,
+    /// Whether the store has changed since it was pruned.
+    has_changed: bool,
+    /// Why it is not pruned. That holds up no upload, and is tried again after the next listing.
+    unpruned: Option<String>,
+}
+
+/// What a step has done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Step {
+    /// Sent or read back.
+    pub bytes: u64,
+    /// Whether the next one has work at once.
+    pub has_more: bool,
+}
+
+/// What an object store has, as far as it is known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Uploaded {
+    /// The last backup.
+    pub backup: Option<BackupId>,
+    /// The last that is verified.
+    pub verified: Option<BackupId>,
+    /// The state that the last backup and the deltas lead to.
+    pub reach: Option<BackupId>,
+    /// How far the backup is that is on its way.
+    pub progress: Option<String>,
+    /// That old ones are not deleted, or that the key of one is missing.
+    pub warning: Option<String>,
+}
+
+/// A folder with the names of its files.
+type Listed<'a> = (&'a Store, BTreeMap<String, u64>);
+
+impl Uploader {
+    /// For a [`Store::remote`]. `checkpoint` is a file of its own on this host, by which a later one resumes an upload.
+    #[must_use]
+    pub const fn new(store: Store, wanted: BackupSpec, checkpoint: PathBuf) -> Self {
+        Self {
+            store,
+            wanted,
+            checkpoint,
+            backups: BTreeMap::new(),
+            deltas: BTreeMap::new(),
+            is_listed: false,
+            transfer: None,
+            pruned: BTreeSet::new(),
+            pruned_deltas: None,
+            withdrawn: BTreeSet::new(),
+            examined: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
+            has_changed: true,
+            unpruned: None,
+        }
+    }
+
+    /// Has the next step list the store: others may have changed it.
+    pub const fn refresh(&mut self) {
+        self.is_listed = false;
+    }
+
+    /// What the store has.
+    #[must_use]
+    pub fn uploaded(&self) -> Uploaded {
+        let (last, deltas) = (self.whole().next_back(), self.delta_ids());
+        let unpruned =
+            self.unpruned.as_ref().map(|why| format!("old backups are not deleted: {why}"));
+        let kept = self.backups.values().rev().filter_map(Backup::whole);
+        Uploaded {
+            backup: last.map(|it| it.id),
+            verified: self.whole().rfind(|it| it.verified.is_some()).map(|it| it.id),
+            reach: last.map(|it| it.reach(&deltas)),
+            progress: self.transfer.as_ref().map(Transfer::progress),
+            warning: self.store.keyring().missing_key(kept).or(unpruned),
+        }
+    }
+
+    /// Sends some deltas and one part of a backup, the latest state first, and prunes.
+    ///
+    /// # Errors
+    /// The store's or a folder's. The next step goes on where this one failed.
+    pub fn step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
+        self.try_step(folders, now_s).inspect_err(|_| self.refresh())
+    }
+
+    fn try_step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
+        if !self.is_listed {
+            self.backups = self.store.list()?.into_iter().map(|it| (it.id, it)).collect();
+            self.deltas = self.store.deltas()?.into_iter().collect();
+            self.unreadable.clear();
+            (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
+        }
+        // One that cannot be read is told by who writes to it.
+        let folders: Vec<_> =
+            folders.iter().filter_map(|it| Some((it, it.files().ok()?))).collect();
+        let next = if self.transfer.is_none() { self.next_backup(&folders)? } else { None };
+        self.send_verifications(&folders, now_s)?;
+        self.withdraw_deltas(&folders)?;
+        let mut step = self.send_deltas(&folders)?;
+        // Not before a backup has its deltas: it may stay for their sake alone.
+        if self.has_changed && self.unpruned.is_none() && self.transfer.is_none() && !step.has_more
+        {
+            self.unpruned = self.prune(now_s).err().map(|error| error.to_string());
+            step.has_more = self.has_changed;
+        }
+        if let Some((folder, manifest)) = next {
+            self.begin(folder, manifest, now_s)?;
+            step.has_more = true;
+        }
+        if let Some(mut transfer) = self.transfer.take() {
+            let sent = transfer.step();
+            if transfer.is_done() {
+                self.publish(transfer.manifest())?;
+            } else if !transfer.is_given_up() {
+                self.transfer = Some(transfer);
+            }
+            step = Step { bytes: step.bytes + sent?, has_more: true };
+        }
+        Ok(step)
+    }
+
+    fn whole(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.backups.values().filter(|it| it.whole().is_some())
+    }
+
+    fn delta_ids(&self) -> Vec<DeltaId> {
+        self.deltas.keys().copied().collect()
+    }
+
+    /// The latest one that a folder has whole and the store has not.
+    fn next_backup<'a>(
+        &mut self,
+        folders: &[Listed<'a>],
+    ) -> io::Result<Option<(&'a Store, Manifest)>> {
+        let all: BTreeSet<BackupId> = folders.iter().flat_map(|(_, files)| ids(files)).collect();
+        self.pruned.retain(|id| all.contains(id));
+        let encrypts = self.store.keyring().encrypts();
+        for id in all.into_iter().rev().filter(|id| !self.pruned.contains(id)) {
+            if self.backups.get(&id).and_then(Backup::whole).is_some() {
+                continue;
+            }
+            let copy = folders.iter().find_map(|(folder, files)| {
+                let manifest = folder.backup(id, files).ok()??.whole()?.clone();
+                // What was taken before encryption was switched on does not leave the host.
+                (!encrypts || !manifest.recipients.is_empty()).then_some((*folder, manifest))
+            });
+            if copy.is_none() {
+                continue;
+            }
+            // The listing may have been stale.
+            match self.store.find(id)?.filter(|it| it.whole().is_some()) {
+                Some(there) => self.backups.insert(id, there),
+                None => return Ok(copy),
+            };
+        }
+        Ok(None)
+    }
+
+    /// A copy that has rotted in its folder is marked there, and not sent.
+    fn begin(&mut self, folder: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
+        let id = manifest.id;
+        match if_found(Transfer::begin((folder, &self.store), manifest, &self.checkpoint)) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                folder.note_verified(id, &Verified::damaged(now_s * 1000, error.to_string()))
+            }
+            begun => begun.map(|begun| self.transfer = begun),
+        }
+    }
+
+    fn publish(&mut self, manifest: &Manifest) -> io::Result<()> {
+        let id = manifest.id;
+        self.store.publish(manifest)?;
+        if self.backups.get(&id).is_some_and(|damaged| damaged.fault.is_some()) {
+            self.store.forget_verified(id)?;
+        }
+        let manifest = Ok(manifest.clone());
+        self.backups.insert(id, Backup { id, manifest, verified: None, fault: None });
+        self.has_changed = true;
+        Ok(())
+    }
+
+    /// What was read back is the snapshot that a folder has, so that one's test holds for it.
+    fn send_verifications(&mut self, folders: &[Listed<'_>], now_s: u64) -> io::Result<()> {
+        for backup in self.backups.values_mut().filter(|it| it.verified.is_none()) {
+            let Some(Manifest { id, snapshot, .. }) = backup.whole().cloned() else { continue };
+            let tried = folders.iter().filter(|(_, files)| was_tried(files, id));
+            let mut copies: Vec<_> =
+                tried.filter_map(|(it, files)| Some((it, it.backup(id, files).ok()??))).collect();
+            copies
+                .retain(|(_, copy)| copy.manifest.as_ref().is_ok_and(|it| it.snapshot == snapshot));
+            if let Some(verified) = copies.iter().find_map(|(_, copy)| copy.verified.clone()) {
+                self.store.note_verified(id, &verified)?;
+                (backup.verified, self.has_changed) = (Some(verified), true);
+            } else if let Some((folder, Backup { manifest: Ok(manifest), fault: Some(fault), .. })) =
+                copies.pop()
+                && !self.examined.contains(&id)
+            {
+                // A file that has rotted in the folder says nothing of the one in the store.
+                if folder.check(&manifest).is_ok() {
+                    self.store
+                        .note_verified(id, &Verified::damaged(now_s * 1000, fault.clone()))?;
+                    backup.fault = Some(fault);
+                }
+                self.examined.insert(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deltas that a test has found wrong must not be restored from the store either.
+    fn withdraw_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<()> {
+        for wrong in folders.iter().flat_map(|(_, files)| set_aside_in(files)) {
+            if !self.withdrawn.contains(&wrong) {
+                self.remove_deltas(|id| id.overlaps(&wrong))?;
+                self.withdrawn.insert(wrong);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_deltas(&mut self, goes: impl Fn(&DeltaId) -> bool) -> io::Result<()> {
+        for id in self.delta_ids().into_iter().filter(goes) {
+            self.store.remove_delta(id)?;
+            self.deltas.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// By revisions, not by names: each host ends its deltas elsewhere. They are packed anew, and so encrypted as is wanted now.
+    fn send_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<Step> {
+        let mut step = Step::default();
+        let backups: Vec<BackupId> = self.whole().map(|it| it.id).collect();
+        let base = |id: &DeltaId| {
+            backups.iter().rposition(|it| it.epoch == id.end.epoch && it.revision < id.end.revision)
+        };
+        for (folder, files) in folders {
+            let local: Vec<DeltaId> = deltas_in(files).into_keys().collect();
+            let mut due = missing(&local, &self.delta_ids());
+            due.retain(|(id, _)| {
+                base(id).is_some()
+                    && Some(id.end) > self.pruned_deltas
+                    && !self.unreadable.contains(id)
+            });
+            due.sort_by_key(|(id, _)| std::cmp::Reverse(base(id)));
+            step.has_more |= due.len() > DELTAS_A_STEP;
+            for (id, after) in due.into_iter().take(DELTAS_A_STEP) {
+                let Some(delta) = folder.read_delta(id).ok().and_then(|it| it.since(after)) else {
+                    self.unreadable.insert(id);
+                    continue;
+                };
+                let (new, bytes) = self.store.write_delta(&delta, id.end.epoch, "")?;
+                self.deltas.insert(new, bytes);
+                (step.bytes, self.has_changed) = (step.bytes + 2 * bytes, true);
+            }
+        }
+        Ok(step)
+    }
+
+    /// Deletes what no rule keeps, and makes one delta of many small ones.
+    fn prune(&mut self, now_s: u64) -> io::Result<()> {
+        let backups: Vec<Backup> = self.backups.values().cloned().collect();
+        let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
+        let judged = judge((&backups, &deltas), &self.wanted, now_s);
+        for (candidate, verdict) in judged.backups {
+            if matches!(verdict, Verdict::Delete(_)) {
+                self.store.remove(candidate.id)?;
+                self.backups.remove(&candidate.id);
+                self.pruned.insert(candidate.id);
+            }
+        }
+        if self.backups.len() < backups.len() {
+            self.store.clear()?;
+        }
+        let gone: Vec<DeltaId> =
+            judged.deltas.iter().take(DELTAS_A_STEP).map(|(id, _)| *id).collect();
+        self.remove_deltas(|id| gone.contains(id))?;
+        self.pruned_deltas = self.pruned_deltas.max(gone.last().map(|id| id.end));
+        self.has_changed = judged.deltas.len() > gone.len();
+        // As in a folder, they stay as they are if one cannot be read.
+        self.store.merge_among(&mut self.deltas, "").unwrap_or_default();
+        Ok(())
+    }
+}

@@ -1,0 +1,369 @@
+//! An uploader against a store in memory that fails, lags and flips bits.
+
+use std::{ops::Range, sync::Arc};
+
+use bucket::{Bucket, Listing, Objects, PART_BYTES, StoreError};
+use bytes::Bytes;
+use disk::{Disk as _, Open, sim::SimDisk};
+use parking_lot::{Mutex, MutexGuard};
+use sha2::{Digest, Sha256};
+use wire::mvccpb::Event;
+
+use super::*;
+use crate::{
+    Content, History, Keyring,
+    fixture::{self, recorded},
+    generate_key,
+    store::data_name,
+};
+
+#[derive(Debug, Default)]
+struct State {
+    objects: BTreeMap<String, Bytes>,
+    /// By the id of their upload.
+    parts: BTreeMap<String, BTreeMap<usize, Bytes>>,
+    /// What listings show in the place of the objects.
+    stale: Option<BTreeMap<String, Bytes>>,
+    calls: Vec<&'static str>,
+    /// All calls from this one on fail.
+    down_at: Option<usize>,
+    denied: &'static str,
+    flips: bool,
+}
+
+#[derive(Debug, Default)]
+struct Memory(Mutex<State>);
+
+impl Memory {
+    fn call(&self, name: &'static str) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.0.lock();
+        if state.denied == name || state.down_at.is_some_and(|at| state.calls.len() >= at) {
+            return Err(StoreError::io(ErrorKind::Other, "refused"));
+        }
+        state.calls.push(name);
+        Ok(state)
+    }
+}
+
+fn none() -> io::Error {
+    StoreError::io(ErrorKind::NotFound, "none")
+}
+
+impl Objects for Memory {
+    fn list(&self, prefix: &str) -> io::Result<Listing> {
+        let state = self.call("list")?;
+        let all = state.stale.as_ref().unwrap_or(&state.objects).iter();
+        let below =
+            all.filter_map(|(key, it)| Some((key.strip_prefix(prefix)?.into(), it.len() as u64)));
+        Ok(Listing { objects: below.collect(), folders: Vec::new() })
+    }
+
+    fn size(&self, key: &str) -> io::Result<u64> {
+        Ok(self.get(key, None)?.len() as u64)
+    }
+
+    fn get(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let object = self.call("get")?.objects.get(key).ok_or_else(none)?.clone();
+        let Range { start, end } = range.unwrap_or(0..u64::MAX);
+        let at = |at| usize::try_from(at).unwrap_or(usize::MAX).min(object.len());
+        Ok(object.slice(at(start)..at(end)))
+    }
+
+    fn put(&self, key: &str, content: Bytes) -> io::Result<()> {
+        let (mut state, mut content) = (self.call("put")?, content.to_vec());
+        content[9] ^= u8::from(state.flips);
+        state.objects.insert(key.to_owned(), content.into());
+        Ok(())
+    }
+
+    fn delete(&self, key: &str) -> io::Result<()> {
+        self.call("delete")?.objects.remove(key).map(drop).ok_or_else(none)
+    }
+
+    fn begin_upload(&self, _: &str) -> io::Result<String> {
+        let mut state = self.call("begin")?;
+        let upload = state.calls.len().to_string();
+        state.parts.insert(upload.clone(), BTreeMap::new());
+        Ok(upload)
+    }
+
+    fn put_part(&self, _: &str, upload: &str, index: usize, content: Bytes) -> io::Result<String> {
+        self.call("part")?.parts.get_mut(upload).ok_or_else(none)?.insert(index, content);
+        Ok(index.to_string())
+    }
+
+    fn complete_upload(&self, key: &str, upload: &str, ids: &[String]) -> io::Result<()> {
+        let mut state = self.call("complete")?;
+        let parts = state.parts.remove(upload).ok_or_else(none)?;
+        assert_eq!(parts.keys().map(usize::to_string).collect::<Vec<_>>(), ids);
+        state
+            .objects
+            .insert(key.to_owned(), parts.into_values().collect::<Vec<_>>().concat().into());
+        Ok(())
+    }
+
+    fn abort_upload(&self, _: &str, upload: &str) -> io::Result<()> {
+        self.call("abort")?.parts.remove(upload).map(drop).ok_or_else(none)
+    }
+}
+
+/// A folder with a verified backup of revision 3 and deltas of all since, and an empty store.
+struct Host {
+    disk: SimDisk,
+    history: Vec<Vec<Event>>,
+    folder: Store,
+    first: Manifest,
+    memory: Arc<Memory>,
+}
+
+impl Host {
+    fn new(last: u8, per_delta: usize) -> Self {
+        let writes: Vec<_> = (1..last).map(|key| vec![(key, 0, false)]).collect();
+        let (disk, history) = (SimDisk::new(), fixture::history(&writes));
+        let (folder, first) = recorded(&disk, &history, 3, per_delta);
+        folder.note_verified(first.id, &Verified::new(1)).unwrap();
+        Self { disk, history, folder, first, memory: Arc::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.memory.0.lock()
+    }
+
+    fn count(&self, call: &str) -> usize {
+        self.state().calls.iter().filter(|it| **it == call).count()
+    }
+
+    fn remote(&self) -> Store {
+        let bucket = Bucket::new("s3://b".parse().unwrap(), self.memory.clone());
+        let store = Store::remote(Arc::new(self.disk.clone()), &bucket, ("c", "0e88c01b"));
+        store.with_keyring(self.folder.keyring().clone())
+    }
+
+    /// It keeps the last backup, and the last verified one.
+    fn uploader(&self) -> Uploader {
+        let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
+        let wanted = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        Uploader::new(self.remote(), wanted, "/scratch/checkpoint".into())
+    }
+
+    fn step(&self, uploader: &mut Uploader) -> io::Result<Step> {
+        uploader.step(std::slice::from_ref(&self.folder), 1_000_000)
+    }
+
+    fn upload(&self, uploader: &mut Uploader) -> io::Result<()> {
+        for _ in 0..100 {
+            if !self.step(uploader)?.has_more {
+                return Ok(());
+            }
+        }
+        panic!("it never ends");
+    }
+
+    fn back_up(&self, revision: i64) -> Manifest {
+        self.disk.remove_file("/scratch/base".as_ref()).unwrap();
+        fixture::backup(&self.disk, &self.folder, &self.history, revision)
+    }
+
+    /// A backup of three parts.
+    fn back_up_much(&self) -> Manifest {
+        let noise =
+            (0..PART_BYTES / 15).map(|at| <[u8; 32]>::from(Sha256::digest(at.to_be_bytes())));
+        let noise = noise.collect::<Vec<_>>().concat();
+        disk::replace(&self.disk, "/scratch/noise".as_ref(), &noise).unwrap();
+        let snapshot =
+            Content { bytes: noise.len() as u64, sha256: base::hex(&Sha256::digest(&noise)) };
+        let id = BackupId { at_s: 2, ..self.first.id };
+        let draft = Manifest { id, snapshot, ..self.first.clone() };
+        self.folder.put("/scratch/noise".as_ref(), draft, "h1").unwrap()
+    }
+
+    /// The store alone gives the last state, as the folder does.
+    fn assert_restores(&self, from: &Manifest) {
+        let (last, out) = (i64::try_from(self.history.len()).unwrap() + 1, "/scratch/out".as_ref());
+        let [there, here] = [self.remote(), self.folder.clone()].map(|store| {
+            let manifest = store.find(from.id).unwrap().unwrap().manifest.unwrap();
+            store.unpack_at(&manifest, (last, History::Kept), out).unwrap();
+            let snapshot = disk::read(&self.disk, out).unwrap();
+            self.disk.remove_file(out).unwrap();
+            snapshot
+        });
+        assert!(there == here);
+    }
+}
+
+#[test]
+fn cut_off_at_any_call_the_store_has_a_verified_backup_and_no_half_one() {
+    for calls in 0.. {
+        let host = Host::new(12, 3);
+        host.upload(&mut host.uploader()).unwrap();
+        let second = host.back_up(8);
+        host.folder.note_verified(second.id, &Verified::new(2)).unwrap();
+        host.state().calls.clear();
+        host.state().down_at = Some(calls);
+        drop(host.upload(&mut host.uploader()));
+        let is_done = host.state().calls.len() < calls;
+        host.state().down_at = None;
+        let listed = host.remote().list().unwrap();
+        assert!(listed.iter().any(|it| it.verified.is_some()), "after {calls} calls");
+        listed.iter().for_each(|it| host.assert_restores(it.whole().unwrap()));
+        host.upload(&mut host.uploader()).unwrap();
+        assert_eq!(host.remote().list_ids().unwrap(), [second.id].into(), "after {calls} calls");
+        host.assert_restores(&second);
+        if is_done {
+            assert!(calls > 15, "{calls}");
+            return;
+        }
+    }
+}
+
+#[test]
+fn an_upload_is_resumed_after_a_restart_and_begun_anew_if_the_store_has_dropped_it() {
+    for (is_dropped, parts) in [(false, 3), (true, 2 + 1 + 3)] {
+        let host = Host::new(5, 3);
+        let (large, mut uploader) = (host.back_up_much(), host.uploader());
+        while host.count("part") < 2 {
+            assert!(host.step(&mut uploader).unwrap().has_more);
+        }
+        assert_eq!(host.remote().list().unwrap(), []);
+        let mut uploader = host.uploader();
+        if is_dropped {
+            host.state().parts.clear();
+            host.upload(&mut uploader).unwrap_err();
+        }
+        host.upload(&mut uploader).unwrap();
+        assert_eq!(host.count("part"), parts);
+        host.remote().check(&large).unwrap();
+    }
+}
+
+#[test]
+fn another_host_goes_on_with_deltas_that_end_elsewhere_and_then_nothing_is_asked() {
+    let first = Host::new(50, 1);
+    first.upload(&mut first.uploader()).unwrap();
+    let next = Host { memory: first.memory, ..Host::new(200, 7) };
+    let mut uploader = next.uploader();
+    next.upload(&mut uploader).unwrap();
+    next.assert_restores(&next.first);
+    assert!(next.remote().deltas().unwrap().len() < 20, "small ones are merged");
+    assert_eq!(uploader.uploaded().reach.unwrap().revision, 200);
+    next.state().calls.clear();
+    next.upload(&mut uploader).unwrap();
+    assert_eq!(next.state().calls, [""; 0]);
+}
+
+#[test]
+fn a_stale_listing_loses_nothing_and_shows_no_backup_that_is_gone() {
+    let host = Host::new(12, 3);
+    host.upload(&mut host.uploader()).unwrap();
+    let before = host.state().objects.clone();
+    host.state().stale = Some(before);
+    let second = host.back_up(8);
+    host.folder.note_verified(second.id, &Verified::new(2)).unwrap();
+    host.folder.remove(host.first.id).unwrap();
+    host.upload(&mut host.uploader()).unwrap();
+    assert_eq!(host.remote().list().unwrap(), []);
+    let puts = host.count("put");
+    host.upload(&mut host.uploader()).unwrap();
+    assert_eq!(host.count("put"), puts);
+    host.state().stale = None;
+    host.assert_restores(&second);
+}
+
+#[test]
+fn what_arrives_damaged_is_no_backup_and_what_is_cut_later_is_sent_again() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.state().flips = true;
+    let error = host.upload(&mut uploader).unwrap_err();
+    assert!(error.to_string().contains("not what is read back"), "{error}");
+    assert_eq!(host.remote().list().unwrap(), []);
+    host.state().flips = false;
+    host.upload(&mut uploader).unwrap();
+    let key = format!("c-0e88c01b/{}", data_name(&host.first));
+    host.state().objects.get_mut(&key).unwrap().truncate(20);
+    assert!(host.remote().list().unwrap()[0].manifest.is_err());
+    uploader.refresh();
+    host.upload(&mut uploader).unwrap();
+    host.assert_restores(&host.first);
+}
+
+#[test]
+fn a_store_that_fails_is_not_taken_for_damage() {
+    let host = Host::new(5, 3);
+    host.upload(&mut host.uploader()).unwrap();
+    let fail_after = |calls| {
+        let mut state = host.state();
+        state.down_at = Some(state.calls.len() + calls);
+    };
+    for calls in 0..3 {
+        fail_after(calls);
+        assert!(host.remote().list().is_err(), "after {calls} calls");
+    }
+    fail_after(1);
+    assert!(StoreError::caused(&host.remote().check(&host.first).unwrap_err()));
+}
+
+#[test]
+fn an_empty_or_rotten_folder_takes_nothing_from_the_store() {
+    let host = Host::new(12, 3);
+    host.upload(&mut host.uploader()).unwrap();
+    let before = host.state().objects.clone();
+    host.folder.files().unwrap().keys().for_each(|name| host.folder.remove_file(name).unwrap());
+    let rotten = host.back_up(8);
+    let file = host.disk.open(&host.folder.folder().join(data_name(&rotten)), Open::Write);
+    file.unwrap().write_at(b"rot", 30).unwrap();
+    host.upload(&mut host.uploader()).unwrap();
+    assert_eq!(host.state().objects, before);
+    assert!(host.folder.list().unwrap()[0].fault.is_some());
+}
+
+#[test]
+fn without_the_right_to_delete_uploads_go_on() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.state().denied = "delete";
+    for revision in 5..8 {
+        let new = host.back_up(revision);
+        host.upload(&mut uploader).unwrap();
+        host.assert_restores(&new);
+    }
+    assert_eq!(uploader.uploaded().warning.unwrap(), "old backups are not deleted: refused");
+}
+
+#[test]
+fn deltas_that_were_found_wrong_leave_the_store() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.upload(&mut uploader).unwrap();
+    let second = host.back_up(8);
+    host.folder.set_deltas_aside((host.first.id, second.id)).unwrap();
+    host.upload(&mut uploader).unwrap();
+    assert_eq!(host.remote().deltas().unwrap()[0].0.after, 8);
+}
+
+#[test]
+fn once_there_is_a_key_nothing_leaves_the_host_in_the_clear() {
+    let mut host = Host::new(12, 3);
+    host.folder = host.folder.with_keyring(Keyring::parse(&generate_key().0).unwrap());
+    let encrypted = host.back_up(6);
+    host.upload(&mut host.uploader()).unwrap();
+    host.assert_restores(&encrypted);
+    for (key, object) in &host.state().objects {
+        assert!(key.ends_with(".json") || object.starts_with(b"age-encryption.org/v1"), "{key}");
+    }
+    host.folder = host.folder.with_keyring(Keyring::parse(&generate_key().0).unwrap());
+    let mut uploader = host.uploader();
+    host.upload(&mut uploader).unwrap();
+    assert!(uploader.uploaded().warning.unwrap().contains(&encrypted.recipients[0]));
+}
+
+#[test]
+fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
+    let host = Host::new(12, 3);
+    let (second, mut uploader) = (host.back_up(8), host.uploader());
+    host.upload(&mut uploader).unwrap();
+    host.folder.note_verified(second.id, &Verified::damaged(2, "other keys".into())).unwrap();
+    host.upload(&mut uploader).unwrap();
+    assert_eq!(host.remote().list().unwrap()[0].fault.as_deref(), Some("other keys"));
+    assert_eq!(uploader.uploaded().backup, Some(host.first.id));
+}

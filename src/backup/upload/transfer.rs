@@ -1,0 +1,192 @@
+//! The packed snapshot of one backup on its way into an object store: sent part by part, and read back so. The parts that have arrived are
+//! noted in a file, so that the upload is resumed after a restart.
+
+use std::{
+    io::{self, ErrorKind, Sink, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use base::shown_bytes;
+use bucket::{Bucket, PART_BYTES};
+use bytes::Bytes;
+use disk::{Disk, DiskFile};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    manifest::Manifest,
+    packing::Hashed,
+    snapshot::damaged,
+    store::{NOT_READ_BACK, Store, data_name, if_found},
+};
+
+/// Stores have many ways to say that they have dropped an upload. After so many failures in a row it is begun anew; while the store is
+/// down no step comes this far.
+const FAILURES_MAX: u32 = 5;
+
+/// A multipart upload that has begun. docs/on-disk.md
+#[derive(Debug, Serialize, Deserialize)]
+struct Checkpoint {
+    schema: u32,
+    key: String,
+    /// Of the whole file: two folders encrypt one backup differently.
+    sha256: String,
+    upload: String,
+    parts: Vec<String>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    New,
+    Sending(Checkpoint),
+    ReadingBack(Hashed<Sink>),
+    Done,
+    GivenUp,
+}
+
+#[derive(Debug)]
+pub(super) struct Transfer {
+    manifest: Manifest,
+    /// Open, so that a slow upload ends although the folder is pruned meanwhile.
+    file: Box<dyn DiskFile>,
+    bucket: Bucket,
+    key: String,
+    disk: Arc<dyn Disk>,
+    checkpoint: PathBuf,
+    phase: Phase,
+    failures: u32,
+}
+
+impl Transfer {
+    /// Resumes the upload of the checkpoint if it is of this very file, and else aborts that. `InvalidData`: the file is damaged.
+    pub(super) fn begin(
+        (from, to): (&Store, &Store),
+        manifest: Manifest,
+        checkpoint: &Path,
+    ) -> io::Result<Self> {
+        let (name, bucket) = (data_name(&manifest), to.bucket().ok_or(ErrorKind::Unsupported)?);
+        let (file, key) = (from.open(&manifest)?, bucket.key(&name));
+        let mut stored = Hashed::new(from.reader(&name)?);
+        io::copy(&mut stored, &mut io::sink())?;
+        if stored.content() != manifest.stored {
+            return Err(damaged(format!("{} is damaged: it is not what was stored", manifest.id)));
+        }
+        // Without it the upload only begins anew.
+        let noted = disk::read_checked(&*to.disk, checkpoint).ok().flatten();
+        let noted = noted.and_then(|content| serde_json::from_slice::<Checkpoint>(&content).ok());
+        let (bucket, disk, checkpoint) = (bucket.clone(), to.disk.clone(), checkpoint.to_owned());
+        let mut new =
+            Self { manifest, file, bucket, key, disk, checkpoint, phase: Phase::New, failures: 0 };
+        match noted {
+            Some(it) if (&it.key, &it.sha256) == (&new.key, &new.manifest.stored.sha256) => {
+                new.phase = Phase::Sending(it);
+            }
+            Some(other) => new.abort(&other)?,
+            None => {}
+        }
+        Ok(new)
+    }
+
+    pub(super) const fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Whether the store has all of it, as was read back.
+    pub(super) const fn is_done(&self) -> bool {
+        matches!(self.phase, Phase::Done)
+    }
+
+    pub(super) const fn is_given_up(&self) -> bool {
+        matches!(self.phase, Phase::GivenUp)
+    }
+
+    pub(super) fn progress(&self) -> String {
+        let (id, total) = (self.manifest.id, self.manifest.stored.bytes);
+        let (bytes, what) = match &self.phase {
+            Phase::New | Phase::GivenUp => (0, "sent"),
+            Phase::Sending(begun) => (total.min(begun.parts.len() as u64 * PART_BYTES), "sent"),
+            Phase::ReadingBack(read) => (read.bytes, "read back"),
+            Phase::Done => (total, "read back"),
+        };
+        format!("{id}: {} of {} {what}", shown_bytes(bytes), shown_bytes(total))
+    }
+
+    /// Makes one call to the store, and returns the bytes that it has moved.
+    pub(super) fn step(&mut self) -> io::Result<u64> {
+        let done = self.try_step();
+        self.failures = match &done {
+            Ok(_) => 0,
+            Err(error) if error.kind() == ErrorKind::NotFound => FAILURES_MAX,
+            Err(_) => self.failures + 1,
+        };
+        if self.failures >= FAILURES_MAX
+            && let Phase::Sending(begun) = std::mem::replace(&mut self.phase, Phase::GivenUp)
+        {
+            self.abort(&begun)?;
+        }
+        done
+    }
+
+    fn try_step(&mut self) -> io::Result<u64> {
+        let (objects, key, total) = (self.bucket.objects(), &self.key, self.manifest.stored.bytes);
+        let part_at = |at: u64| at..total.min(at + PART_BYTES);
+        let read = |at: u64| -> io::Result<Bytes> {
+            let mut part =
+                vec![0; usize::try_from(part_at(at).end - at).map_err(io::Error::other)?];
+            if self.file.read_at(&mut part, at)? < part.len() {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            Ok(part.into())
+        };
+        match &mut self.phase {
+            Phase::New if total <= PART_BYTES => {
+                objects.put(key, read(0)?)?;
+                self.phase = Phase::ReadingBack(Hashed::new(io::sink()));
+                return Ok(total);
+            }
+            Phase::New => {
+                let (upload, sha256) =
+                    (objects.begin_upload(key)?, self.manifest.stored.sha256.clone());
+                let (key, parts) = (key.clone(), Vec::new());
+                self.phase = Phase::Sending(Checkpoint { schema: 1, key, sha256, upload, parts });
+            }
+            Phase::Sending(begun) if (begun.parts.len() as u64) * PART_BYTES < total => {
+                let part = read(begun.parts.len() as u64 * PART_BYTES)?;
+                let bytes = part.len() as u64;
+                begun.parts.push(objects.put_part(key, &begun.upload, begun.parts.len(), part)?);
+                // A full disk must not keep a backup from leaving the host.
+                let noted = serde_json::to_vec(begun)?;
+                disk::replace_checked(&*self.disk, &self.checkpoint, &noted).unwrap_or_default();
+                return Ok(bytes);
+            }
+            Phase::Sending(begun) => {
+                objects.complete_upload(key, &begun.upload, &begun.parts)?;
+                self.phase = Phase::ReadingBack(Hashed::new(io::sink()));
+                if_found(self.disk.remove_file(&self.checkpoint))?;
+            }
+            Phase::ReadingBack(back) if back.bytes < total => {
+                let part = objects.get(key, Some(part_at(back.bytes)))?;
+                if part.is_empty() {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                }
+                back.write_all(&part)?;
+                return Ok(part.len() as u64);
+            }
+            Phase::ReadingBack(back) => {
+                if back.content() != self.manifest.stored || objects.size(key)? != total {
+                    self.phase = Phase::GivenUp;
+                    return Err(io::Error::other(format!("{}: {NOT_READ_BACK}", self.manifest.id)));
+                }
+                self.phase = Phase::Done;
+            }
+            Phase::Done | Phase::GivenUp => {}
+        }
+        Ok(0)
+    }
+
+    fn abort(&self, begun: &Checkpoint) -> io::Result<()> {
+        // The store may have dropped it already.
+        self.bucket.objects().abort_upload(&begun.key, &begun.upload).unwrap_or_default();
+        if_found(self.disk.remove_file(&self.checkpoint)).map(drop)
+    }
+}

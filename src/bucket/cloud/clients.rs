@@ -1,0 +1,179 @@
+//! The client of each service, from its settings.
+//!
+//! Without credentials the library would ask the metadata service of a cloud's machines. That happens only where the settings say so:
+//! elsewhere a forgotten key would look like a store that does not answer.
+
+use std::{fs, str::FromStr, sync::Arc, time::Duration};
+
+use object_store::{
+    Certificate, ClientOptions, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey as S3},
+    azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder},
+    gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google},
+};
+use spec::{StoreService, StoreUrl};
+
+use super::{Client, reason};
+use crate::credentials::{Credentials, Setting};
+
+/// Settings of our own, by how their names end.
+const INSTANCE: &str = "instance_credentials";
+const CA_BUNDLE: &str = "ca_bundle";
+
+/// What a service needs, one set of several, and how the usual one is written.
+type Needs<'a, K> = (&'a [&'a [K]], &'a str);
+
+const OF_S3: Needs<'_, S3> = (
+    &[
+        &[S3::AccessKeyId, S3::SecretAccessKey],
+        &[S3::WebIdentityTokenFile, S3::RoleArn],
+        &[S3::ContainerCredentialsRelativeUri],
+        &[S3::ContainerCredentialsFullUri, S3::ContainerAuthorizationTokenFile],
+    ],
+    "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+);
+const OF_GOOGLE: Needs<'_, Google> = (
+    &[&[Google::ServiceAccount], &[Google::ServiceAccountKey], &[Google::ApplicationCredentials]],
+    "GOOGLE_APPLICATION_CREDENTIALS",
+);
+const OF_AZURE: Needs<'_, Azure> = (
+    &[
+        &[Azure::AccessKey],
+        &[Azure::SasKey],
+        &[Azure::ClientId, Azure::AuthorityId, Azure::ClientSecret],
+        &[Azure::ClientId, Azure::AuthorityId, Azure::FederatedTokenFile],
+    ],
+    "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
+);
+
+pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn Client>, String> {
+    let options = options(credentials)?;
+    // Callers try again, and tell meanwhile.
+    let retry =
+        RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(8), ..Default::default() };
+    let wrong = |error| format!("{}: {}", credentials.origin, reason(&error));
+    Ok(match url.service {
+        StoreService::S3 => {
+            // Not all that are compatible with S3 delete in bulk.
+            let mut builder = AmazonS3Builder::new()
+                .with_client_options(options)
+                .with_config(S3::DisableBulkDelete, "true");
+            for (key, value) in settings(credentials, OF_S3)? {
+                builder = builder.with_config(key, value);
+            }
+            Arc::new(
+                builder.with_bucket_name(&url.bucket).with_retry(retry).build().map_err(wrong)?,
+            )
+        }
+        StoreService::Google => {
+            let mut builder = GoogleCloudStorageBuilder::new().with_client_options(options);
+            for (key, value) in settings(credentials, OF_GOOGLE)? {
+                builder = builder.with_config(key, value);
+            }
+            Arc::new(
+                builder.with_bucket_name(&url.bucket).with_retry(retry).build().map_err(wrong)?,
+            )
+        }
+        StoreService::Azure => {
+            let mut builder = MicrosoftAzureBuilder::new().with_client_options(options);
+            for (key, value) in settings(credentials, OF_AZURE)? {
+                builder = builder.with_config(key, value);
+            }
+            Arc::new(
+                builder
+                    .with_container_name(&url.bucket)
+                    .with_retry(retry)
+                    .build()
+                    .map_err(wrong)?,
+            )
+        }
+    })
+}
+
+/// The library's settings. An unknown name in a file is refused: a misspelled endpoint would send backups to another store.
+fn settings<'a, K: FromStr + PartialEq>(
+    credentials: &'a Credentials,
+    (sets, usual): Needs<'_, K>,
+) -> Result<Vec<(K, &'a str)>, String> {
+    let (origin, mut known, mut of_instance) = (&credentials.origin, Vec::new(), false);
+    for Setting { name, value, line } in &credentials.settings {
+        match (name.parse(), line) {
+            (Ok(key), _) => known.push((key, value.as_str())),
+            _ if name.ends_with(INSTANCE) => of_instance = value.eq_ignore_ascii_case("true"),
+            (Err(_), Some(line)) if !name.ends_with(CA_BUNDLE) => {
+                return Err(format!(
+                    "{origin}: line {line} has an unknown name (docs/object-stores.md)"
+                ));
+            }
+            (Err(_), _) => {}
+        }
+    }
+    let has = |wanted: &K| known.iter().any(|(key, _)| key == wanted);
+    if of_instance || sets.iter().any(|set| set.iter().all(has)) {
+        return Ok(known);
+    }
+    Err(format!("{origin} has no credentials for it, such as {usual} (docs/object-stores.md)"))
+}
+
+/// Plain HTTP only where an endpoint is written so.
+fn options(credentials: &Credentials) -> Result<ClientOptions, String> {
+    // Each call has a limit of its own, by its length.
+    let mut options = ClientOptions::new().with_timeout_disabled();
+    for Setting { name, value, .. } in &credentials.settings {
+        let wrong = |why: &str| format!("{}: {}: {why}", credentials.origin, name.to_uppercase());
+        let endpoints = ["endpoint_url", "endpoint_url_s3", "storage_endpoint", "base_url"];
+        if name.ends_with(CA_BUNDLE) {
+            let pem = fs::read(value).map_err(|error| wrong(&error.to_string()))?;
+            let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
+            let roots = roots.ok_or_else(|| wrong("it has no certificate in PEM"))?;
+            options = roots.into_iter().fold(options, ClientOptions::with_root_certificate);
+        } else if endpoints.iter().any(|end| name.ends_with(end))
+            || ["endpoint", "aws_endpoint", "azure_endpoint"].contains(&name.as_str())
+        {
+            match value.split_once("://") {
+                Some(("https", _)) => {}
+                // A host without authorities would else get no client.
+                Some(("http", _)) => {
+                    options = options.with_allow_http(true).with_no_system_certificates(true);
+                }
+                _ => return Err(wrong("write it as https://HOST or https://HOST:PORT")),
+            }
+        }
+    }
+    Ok(options)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nothing is sent.
+    fn built(url: &str, lines: &[(&str, &str)]) -> Result<(), String> {
+        let settings = (1..).zip(lines).map(|(line, (name, value))| Setting {
+            name: name.to_lowercase(),
+            value: (*value).to_owned(),
+            line: Some(line),
+        });
+        let credentials = Credentials { origin: "f".to_owned(), settings: settings.collect() };
+        build(&url.parse()?, &credentials).map(drop)
+    }
+
+    #[test]
+    fn no_client_is_made_without_credentials_or_with_a_mistake_in_them() {
+        let (id, secret) = (("AWS_ACCESS_KEY_ID", "i"), ("AWS_SECRET_ACCESS_KEY", "s"));
+        let account = ("AZURE_STORAGE_ACCOUNT_NAME", "a");
+        assert_eq!(built("s3://b", &[id, secret]), Ok(()));
+        assert_eq!(built("az://b", &[account, ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")]), Ok(()));
+        for (url, lines, told) in [
+            ("s3://b", &[id][..], "no credentials"),
+            ("gs://b", &[], "no credentials"),
+            ("az://b", &[account, ("AZURE_CLIENT_ID", "c")], "no credentials"),
+            ("s3://b", &[id, secret, ("AWS_ENDPONT_URL", "x")], "line 3 has an unknown name"),
+            ("s3://b", &[id, secret, ("AWS_ENDPOINT_URL", "minio:9000")], "https://HOST"),
+            ("s3://b", &[id, secret, ("AWS_CA_BUNDLE", "/dev/null")], "no certificate"),
+        ] {
+            let why = built(url, lines).unwrap_err();
+            assert!(why.contains(told), "{why}");
+        }
+    }
+}

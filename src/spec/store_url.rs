@@ -1,0 +1,111 @@
+//! The URL of a place in an object store.
+
+use std::{fmt, str::FromStr};
+
+/// Which API an object store has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StoreService {
+    /// Amazon S3, and all that are compatible with it.
+    S3,
+    /// Google Cloud Storage.
+    Google,
+    /// Azure Blob Storage.
+    Azure,
+}
+
+/// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoreUrl {
+    /// By its scheme.
+    pub service: StoreService,
+    /// The bucket, or Azure's container.
+    pub bucket: String,
+    /// Empty, or with a slash at its end.
+    pub prefix: String,
+}
+
+impl StoreUrl {
+    /// Whether a text is meant as a URL, and not as a path.
+    #[must_use]
+    pub fn is_meant(text: &str) -> bool {
+        text.contains("://")
+    }
+
+    /// One level further down.
+    #[must_use]
+    pub fn join(&self, name: &str) -> Self {
+        Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
+    }
+
+    /// Whether the other is the same place, or below it.
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        (self.service, &self.bucket) == (other.service, &other.bucket)
+            && other.prefix.starts_with(&self.prefix)
+    }
+}
+
+impl FromStr for StoreUrl {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        let service = match scheme.to_ascii_lowercase().as_str() {
+            "s3" => StoreService::S3,
+            "gs" | "gcs" => StoreService::Google,
+            "az" | "azure" => StoreService::Azure,
+            _ => return Err("the URL of an object store begins with s3://, gs:// or az://"),
+        };
+        if rest.contains(['@', ':', '?', '#']) {
+            return Err(
+                "credentials, endpoint and options belong in the credentials file, not in the URL",
+            );
+        }
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_legal) {
+            return Err("the URL names no bucket");
+        }
+        let root = Self { service, bucket: bucket.to_owned(), prefix: String::new() };
+        prefix.split('/').filter(|name| !name.is_empty()).try_fold(root, |url, name| {
+            if [".", ".."].contains(&name) || name.contains(char::is_control) {
+                return Err("a prefix has no `.`, `..` or control character");
+            }
+            Ok(url.join(name))
+        })
+    }
+}
+
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = match self.service {
+            StoreService::S3 => "s3",
+            StoreService::Google => "gs",
+            StoreService::Azure => "az",
+        };
+        let path = format!("{}/{}", self.bucket, self.prefix);
+        write!(f, "{scheme}://{}", path.trim_end_matches('/'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_has_one_spelling_and_no_secret() {
+        let url = |text: &str| text.parse::<StoreUrl>();
+        for (text, shown) in
+            [("S3://b//x/y/", "s3://b/x/y"), ("gcs://b", "gs://b"), ("az://b/", "az://b")]
+        {
+            assert_eq!(url(text).unwrap().to_string(), shown);
+        }
+        for text in ["https://h/b", "s3://", "s3://../x", "s3://k:s@b", "az://b?sig=s", "s3://b/.."]
+        {
+            assert!(url(text).is_err(), "{text}");
+        }
+        let contains = |one, other| url(one).unwrap().contains(&url(other).unwrap());
+        assert!(contains("s3://b", "s3://b/x") && contains("s3://b/x", "s3://b/x"));
+        assert!(!contains("s3://b/x", "s3://b/xy") && !contains("s3://b", "gs://b"));
+    }
+}

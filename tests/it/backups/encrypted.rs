@@ -1,0 +1,61 @@
+//! Encrypted backups, and the ways in which a key could get lost.
+
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use anyhow::{Result, ensure};
+use disk::RealDisk;
+
+use super::{SOON, list, put};
+use crate::harness::{manager::Managed, wait};
+
+/// Makes a key in the folder of the spec, and returns its public key.
+pub(super) fn keygen(managed: &Managed, name: &str) -> Result<String> {
+    let said = managed.run(&["backup", "keygen", name])?;
+    ensure!(said.code == 0 && said.err.contains("away from the hosts"), "{said:?}");
+    ensure!(fs::metadata(managed.root().join(name))?.permissions().mode() & 0o777 == 0o600);
+    Ok(said.out.trim().to_owned())
+}
+
+fn encrypted_to(managed: &Managed, key: &str) -> Result<()> {
+    wait::until_blocking(SOON, "a backup for that key", || {
+        let all = list(managed)?;
+        ensure!(
+            all.first().is_some_and(|it| it["recipients"][0] == key && it["verified_ms"].is_u64()),
+            "{all:#?}"
+        );
+        anyhow::Ok(())
+    })
+}
+
+#[test]
+fn no_key_gets_lost_without_a_word_and_nothing_is_written_without_one() -> Result<()> {
+    let table =
+        |file: &str| format!("[backup]\nto = \"backups\"\nkeep-last = 9\nkey-file = \"{file}\"\n");
+    let managed = Managed::new(1, &table("old"))?;
+    let (old, new) = (keygen(&managed, "old")?, keygen(&managed, "new")?);
+    managed.ended(&["backup", "keygen", "old"], 1)?;
+    let said = managed.ended(&["apply"], 0)?;
+    ensure!(said.contains("E-SPEC-25"), "{said}");
+    encrypted_to(&managed, &old)?;
+    put(&managed, 0..3)?;
+    managed.write_spec(&table("new"))?;
+    let said = managed.ended(&["apply"], 5)?;
+    ensure!(said.contains(&old), "{said}");
+    managed.write_spec(&table("old"))?;
+
+    let file = managed.root().join("old");
+    let keys = [fs::read(&file)?, fs::read(managed.root().join("new"))?];
+    disk::replace(&RealDisk, &file, &keys[1])?;
+    encrypted_to(&managed, &new)?;
+    let notes = managed.status()?["notes"].to_string();
+    ensure!(notes.contains(&format!("needs the private key of {old}")), "{notes}");
+    disk::replace(&RealDisk, &file, &keys.concat())?;
+    wait::until_blocking(SOON, "a state of before the new key", || {
+        managed.ended(&["backup", "export", "out.db", "--revision", "3"], 0)
+    })?;
+
+    fs::remove_file(&file)?;
+    let said = managed.ended(&["backup", "create"], 5)?;
+    ensure!(said.contains("key file"), "{said}");
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! Backups in an S3 server: they get there, whatever is in the way meanwhile, and bring a cluster back from nothing.
+
+use anyhow::{Context, Result, ensure};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use serde_json::Value;
+use wire::etcdserverpb::PutRequest;
+
+use super::{SOON, encrypted::keygen, list, put};
+use crate::harness::{
+    api::Api,
+    ctl,
+    manager::{Managed, kill_all},
+    oracle::Version,
+    s3::{S3, SECRET},
+    wait,
+};
+
+fn table(s3: &S3, to: &str) -> String {
+    format!(
+        "[backup]\nto = {to}\ncredentials-file = \"{}\"\ndelta-every = \"1s\"\n",
+        s3.credentials()
+    )
+}
+
+/// Waits until a store alone leads to a revision, from a backup that is verified.
+fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
+    wait::until_blocking(2 * SOON, "the store has it", || {
+        let said = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
+        let all: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+        ensure!(
+            all[0]["reaches_revision"] == revision && all[0]["verified_ms"].is_u64(),
+            "{all:#}"
+        );
+        anyhow::Ok(())
+    })
+}
+
+fn status_has(managed: &Managed, pointer: &str, words: &str) -> Result<()> {
+    wait::until_blocking(SOON, words, || {
+        let told = managed.status()?.pointer(pointer).map(Value::to_string).unwrap_or_default();
+        ensure!(told.contains(words), "{told}");
+        anyhow::Ok(())
+    })
+}
+
+#[test]
+fn store_credentials_and_key_bring_a_cluster_back_where_it_never_was() -> Result<()> {
+    let (s3, old, mut new) = (S3::start("127.0.0.1")?, Managed::new(1, "")?, Managed::new(1, "")?);
+    keygen(&old, "hosts.key")?;
+    let safe = keygen(&new, "safe.key")?;
+    let keys = format!("key-file = \"hosts.key\"\nrecipients = \"{safe}\"\n");
+    old.write_spec(&(table(&s3, "\"s3://one/etcd\"") + &keys))?;
+    old.ended(&["apply"], 0)?;
+    put(&old, 0..5)?;
+    old.ended(&["backup", "create"], 0)?;
+    let copies = list(&old)?.into_iter().filter(|it| it["keys"] == 5 && it["verified_ms"].is_u64());
+    ensure!(copies.filter(|it| it["folder"].to_string().contains("s3://one/etcd/it-")).count() > 0);
+    put(&old, 5..9)?;
+    reaches(&old, "s3://one/etcd", 10)?;
+    drop(old);
+    ensure!(!s3.calls()?.lines().any(|it| it.starts_with("put") && it.ends_with(".zst")));
+
+    new.environment.extend(s3.variables(SECRET));
+    let restore =
+        ["restore", "--from", "s3://one/etcd", "--confirm", "it", "--key-file", "safe.key"];
+    let said = new.ended(&restore[..5], 2)?;
+    ensure!(said.contains(&safe) && said.contains("--key-file"), "{said}");
+    s3.fail("flip")?;
+    let said = new.ended(&restore, 1)?;
+    ensure!(said.contains("-r6 is damaged"), "{said}");
+    s3.fail("")?;
+    new.ended(&restore, 0)?;
+    let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
+    assert_eq!(found.matches("kept").count(), 9);
+    Ok(())
+}
+
+#[test]
+fn a_missing_right_is_named_before_the_spec_is_accepted() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    managed.ended(&["apply"], 0)?;
+    managed.write_spec(&table(&s3, "\"s3://one\""))?;
+    for right in ["list", "put", "get", "delete"] {
+        s3.fail(&format!("deny {right}"))?;
+        let said = managed.ended(&["plan"], 5)?;
+        ensure!(
+            said.contains(&format!("s3://one: cannot {right} objects: AccessDenied")),
+            "{said}"
+        );
+    }
+    s3.fail("")?;
+    for (secret, told) in [("guessed", "SignatureDoesNotMatch"), ("", "has no credentials")] {
+        s3.write_credentials(secret)?;
+        let said = managed.ended(&["apply"], 5)?;
+        ensure!(said.contains(told) && !said.contains("guessed"), "{said}");
+    }
+    ensure!(managed.status()?["backup"].is_null());
+    s3.write_credentials(SECRET)?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["backup", "create"], 0)?;
+    s3.fail("flip")?;
+    let said = managed.ended(&["backup", "verify"], 1)?;
+    ensure!(said.contains("does not restore: s3://one/it-"), "{said}");
+    s3.fail("")?;
+    reaches(&managed, "s3://one", 1)
+}
+
+#[test]
+fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()> {
+    let s3 = S3::start("127.0.0.1")?;
+    let managed = Managed::new(1, &table(&s3, r#"["s3://one", "backups", "s3://two"]"#))?;
+    managed.ended(&["apply"], 0)?;
+    reaches(&managed, "s3://one", 1)?;
+    s3.fail("hang")?;
+    put(&managed, 0..3)?;
+    reaches(&managed, "s3://two", 4)?;
+    status_has(&managed, "/warnings", "s3://one: no answer within")?;
+    s3.fail("down")?;
+    let said = managed.ended(&["backup", "create"], 1)?;
+    ensure!(said.contains("not yet in s3://one: ServiceUnavailable"), "{said}");
+    managed.ended(&["backup", "export", "out.db"], 0)?;
+    s3.fail("")?;
+    managed.ended(&["backup", "create"], 0)?;
+    reaches(&managed, "s3://one", 4)?;
+    status_has(&managed, "/backup/uploads/0/failure", "null")
+}
+
+#[tokio::test]
+async fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    managed.ended(&["apply"], 0)?;
+    let (mut api, mut random) =
+        (Api::with_timeout(&managed.urls()[0], SOON)?, StdRng::seed_from_u64(1));
+    for key in 1..10 {
+        let mut value = vec![0_u8; 1 << 20];
+        random.fill(&mut value[..]);
+        api.kv
+            .put(PutRequest { key: vec![key].into(), value: value.into(), ..Default::default() })
+            .await?;
+    }
+    s3.fail("hang part 2")?;
+    managed.write_spec(&table(&s3, "\"s3://one\""))?;
+    managed.ended(&["apply"], 0)?;
+    status_has(&managed, "/backup/uploads/0/progress", ": 8")?;
+    status_has(&managed, "/backup/verified", "-r10")?;
+    let mut agents = managed.processes()?;
+    agents.retain(|(_, line)| line.contains(" agent "));
+    ensure!(!agents.is_empty());
+    kill_all(&agents);
+    s3.fail("deny part 2")?;
+    wait::until_blocking(SOON, "another agent", || managed.ended(&["apply"], 0))?;
+    s3.fail("")?;
+    reaches(&managed, "s3://one", 10)?;
+    assert_eq!(s3.calls()?.matches("part 1 ").count(), 1);
+    managed.ended(&["backup", "export", "out.db", "--from", "s3://one"], 0).map(drop)
+}

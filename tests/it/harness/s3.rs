@@ -1,0 +1,80 @@
+//! An S3 server that checks signatures and fails on request (`s3.py`).
+
+use std::{fs, path::Path, time::Duration};
+
+use anyhow::{Context, Result};
+use disk::RealDisk;
+use tempfile::TempDir;
+
+use super::{child::Process, oracle, ports::Port, wait};
+
+pub(crate) const SECRET: &str = "open-sesame";
+
+/// It has the buckets `one` and `two`, and ends with the test.
+#[derive(Debug)]
+pub(crate) struct S3 {
+    server: Process,
+    endpoint: String,
+    folder: TempDir,
+    _port: Port,
+}
+
+impl S3 {
+    /// Starts it on an address of the calling thread's network.
+    pub(crate) fn start(address: &str) -> Result<Self> {
+        let (folder, port) = (tempfile::tempdir()?, Port::take()?);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/harness/s3.py");
+        let (number, at) = (port.number().to_string(), folder.path().display().to_string());
+        let arguments = ["python3", script, address, &number, &at].map(str::to_owned);
+        // The Python that scripts/clients has used.
+        let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
+        let all = own.into_iter().chain([("PYTHONPATH", oracle::clients()?.join("python").into())]);
+        let environment: Vec<_> =
+            all.map(|(name, value)| (name.to_owned(), value.display().to_string())).collect();
+        let server = Process::start(
+            Path::new("/usr/bin/env"),
+            &arguments,
+            &environment,
+            &folder.path().join("log"),
+        )?;
+        let started =
+            Self { server, endpoint: format!("http://{address}:{number}"), folder, _port: port };
+        started.fail("")?;
+        started.write_credentials(SECRET)?;
+        wait::until_blocking(Duration::from_secs(60), "S3 listens", || started.calls())
+            .with_context(|| started.server.log_tail())?;
+        Ok(started)
+    }
+
+    /// The path of a credentials file for it.
+    pub(crate) fn credentials(&self) -> String {
+        self.folder.path().join("credentials").display().to_string()
+    }
+
+    /// Writes that file anew.
+    pub(crate) fn write_credentials(&self, secret: &str) -> Result<()> {
+        let lines = self.variables(secret).map(|(name, value)| format!("{name}={value}\n"));
+        Ok(disk::replace(&RealDisk, self.credentials().as_ref(), lines.concat().as_bytes())?)
+    }
+
+    /// The same as an environment. No other endpoint goes before this one.
+    pub(crate) fn variables(&self, secret: &str) -> [(String, String); 4] {
+        [
+            ("AWS_ENDPOINT_URL_S3", &*self.endpoint),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_ACCESS_KEY_ID", "tester"),
+            ("AWS_SECRET_ACCESS_KEY", secret),
+        ]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+    }
+
+    /// What is wrong with bucket `one` from now on: `down`, `hang`, `hang CALL`, `deny CALL`, `flip`, or nothing.
+    pub(crate) fn fail(&self, how: &str) -> Result<()> {
+        Ok(disk::replace(&RealDisk, &self.folder.path().join("fault"), how.as_bytes())?)
+    }
+
+    /// `CALL PATH` of all that it has served.
+    pub(crate) fn calls(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.folder.path().join("calls"))?)
+    }
+}
