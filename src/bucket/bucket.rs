@@ -97,8 +97,10 @@ impl Bucket {
         let content = Bytes::from(key.clone());
         self.list().map_err(cannot("list"))?;
         self.objects.put(&key, content.clone()).map_err(cannot("put"))?;
-        let (read, deleted) = (self.objects.get(&key, None), self.objects.delete(&key));
-        if read.map_err(cannot("get"))? != content {
+        // Backups are read by ranges, which not every server answers as it should.
+        let read = self.objects.get(&key, Some(1..content.len() as u64));
+        let deleted = self.objects.delete(&key);
+        if read.map_err(cannot("get"))? != content.slice(1..) {
             return Err("what was put is not what is read back".to_owned());
         }
         deleted.map_err(cannot("delete"))

@@ -221,6 +221,7 @@ pub(crate) fn unpack(
         }
     }
     let (to, damage) = (to.display(), damage.join("; "));
-    let text = format!("{to} is not written: {damage}; `--id` takes a backup alone");
+    let other = if revision > id.revision { "a backup alone" } else { "another backup" };
+    let text = format!("{to} is not written: {damage}; `--id` takes {other}");
     Err(Failure::failed(text))
 }

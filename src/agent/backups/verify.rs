@@ -26,6 +26,16 @@ pub(super) enum Copies {
     All,
 }
 
+impl Copies {
+    /// The object stores that are meant, and why some cannot be opened.
+    async fn remote(self, places: &Places) -> (Vec<Store>, Vec<String>) {
+        match self {
+            Self::InFolders => Default::default(),
+            Self::All => remote::stores(places).await,
+        }
+    }
+}
+
 /// Verifies this backup; says what was seen.
 ///
 /// # Errors
@@ -40,14 +50,14 @@ pub(super) async fn verify(
     let places = Places::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
     let (mut served, mut damage) = (None, Vec::new());
-    let (remote, mut faults) = match copies {
-        Copies::InFolders => Default::default(),
-        Copies::All => remote::stores(&places).await,
-    };
+    let (remote, mut faults) = copies.remote(&places).await;
     for store in places.stores.iter().chain(&remote) {
         let (folder, looked) = (store.folder(), store.clone());
         let found = match places.work(folder, move || looked.find(id)).await {
-            Ok(None) => continue,
+            Ok(None) => {
+                progress.note(format!("{} has no copy of it", folder.display())).await;
+                continue;
+            }
             Ok(Some(found)) => found.manifest.map_err(Fault::OfBackup),
             Err(why) => Err(Fault::OfHost(why)),
         };
