@@ -48,8 +48,10 @@ pub struct Uploader {
     withdrawn: BTreeSet<DeltaId>,
     /// Backups that a folder has found damaged, and for which the reason was looked into.
     examined: BTreeSet<BackupId>,
-    /// Deltas of the folders that cannot be read.
-    unreadable: BTreeSet<DeltaId>,
+    /// Deltas that cannot be read, each with its folder.
+    unreadable: BTreeSet<(PathBuf, DeltaId)>,
+    /// How often reading a backup has failed. Each time another folder comes first.
+    read_failures: usize,
     /// Whether the store has changed since it was pruned.
     has_changed: bool,
     /// Why it is not pruned. That holds up no upload, and is tried again after the next listing.
@@ -100,6 +102,7 @@ impl Uploader {
             withdrawn: BTreeSet::new(),
             examined: BTreeSet::new(),
             unreadable: BTreeSet::new(),
+            read_failures: 0,
             has_changed: true,
             unpruned: None,
         }
@@ -142,8 +145,8 @@ impl Uploader {
             (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
         }
         // One that cannot be read is told by who writes to it.
-        let folders: Vec<_> =
-            folders.iter().filter_map(|it| Some((it, it.files().ok()?))).collect();
+        let in_turn = folders.iter().cycle().skip(self.read_failures).take(folders.len());
+        let folders: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
         let next = if self.transfer.is_none() { self.next_backup(&folders)? } else { None };
         self.send_verifications(&folders, now_s)?;
         self.withdraw_deltas(&folders)?;
@@ -155,7 +158,7 @@ impl Uploader {
             step.has_more = self.has_changed;
         }
         if let Some((folder, manifest)) = next {
-            self.begin(folder, manifest, now_s)?;
+            self.begin(folder, manifest, now_s).inspect_err(|_| self.read_failures += 1)?;
             step.has_more = true;
         }
         if let Some(mut transfer) = self.transfer.take() {
@@ -290,13 +293,13 @@ impl Uploader {
             due.retain(|(id, _)| {
                 base(id).is_some()
                     && Some(id.end) > self.pruned_deltas
-                    && !self.unreadable.contains(id)
+                    && !self.unreadable.contains(&(folder.folder().to_owned(), *id))
             });
             due.sort_by_key(|(id, _)| std::cmp::Reverse(base(id)));
             step.has_more |= due.len() > DELTAS_A_STEP;
             for (id, after) in due.into_iter().take(DELTAS_A_STEP) {
                 let Some(delta) = folder.read_delta(id).ok().and_then(|it| it.since(after)) else {
-                    self.unreadable.insert(id);
+                    self.unreadable.insert((folder.folder().to_owned(), id));
                     continue;
                 };
                 let (new, bytes) = self.store.write_delta(&delta, id.end.epoch, "")?;

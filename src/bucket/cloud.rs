@@ -194,6 +194,11 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     let short = match (element("Code"), element("Message")) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code.to_owned(),
+        (None, _) if text.contains("UnknownIssuer") => {
+            format!(
+                "{text}: name the file of its CA in AWS_CA_BUNDLE, GOOGLE_CA_BUNDLE or AZURE_CA_BUNDLE"
+            )
+        }
         (None, _) => text.split_whitespace().collect::<Vec<_>>().join(" "),
     };
     short.trim_end_matches([':', '.']).chars().take(REASON_LETTERS_MAX).collect()

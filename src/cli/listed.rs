@@ -78,11 +78,16 @@ pub(crate) async fn listed(
         ));
     }
     let (mut all, mut last) = (Vec::new(), None);
-    let folders = folders.into_iter().map(|to| reader.folder(to));
-    for found in folders.chain(wanted.stores.iter().map(|url| reader.object_store(url))) {
+    let folders = folders.into_iter().map(|to| (reader.folder(to), None));
+    for found in
+        folders.chain(wanted.stores.iter().map(|url| (reader.object_store(url), Some(url))))
+    {
         match found {
-            Ok(found) => all.extend(found),
-            Err(failure) => {
+            (Ok(found), Some(url)) if found.is_empty() => {
+                screen.error(&format!("{url} has no backup of cluster {:?}", spec.name));
+            }
+            (Ok(found), _) => all.extend(found),
+            (Err(failure), _) => {
                 screen.error(&failure.text);
                 last = Some(failure);
             }

@@ -2,6 +2,8 @@
 
 use std::{path::Path, sync::Arc};
 
+use backup::Keyring;
+use bucket::{Bucket, Credentials};
 use control::{Control, ControlState};
 use disk::Disk;
 use host::HostSettings;
@@ -11,7 +13,7 @@ use supervise::{NodeDir, Phase, left_behind};
 
 use crate::{
     options::Environment,
-    outcome::{Failure, UNREADABLE},
+    outcome::{Failure, REFUSED, UNREADABLE},
 };
 
 /// The committed control state; fresh only if there is certainly none (R13).
@@ -34,6 +36,8 @@ pub(crate) fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool,
 pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Result<Plan, Failure> {
     let state_dir = &spec.agent.state_dir;
     let state = state(&environment.disk, state_dir)?;
+    check_backups(spec, &state, environment)
+        .map_err(|why| Failure::new(REFUSED, format!("[backup]: {why}")))?;
     // As the agent finds it: links followed.
     let whole = state_dir.canonicalize().or_else(|_| std::path::absolute(state_dir));
     let settings = HostSettings {
@@ -48,4 +52,31 @@ pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Resul
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();
     Ok(plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history))
+}
+
+/// Tries the folders, keys and object stores of a `[backup]` that changes, as the agent would.
+fn check_backups(
+    spec: &ClusterSpec,
+    state: &ControlState,
+    environment: &Environment,
+) -> Result<(), String> {
+    let now = state
+        .spec
+        .as_ref()
+        .and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok()?.spec.backup);
+    let Some(wanted) = spec.backup.as_ref().filter(|_| spec.backup != now) else { return Ok(()) };
+    if let Some(why) = wanted.to.iter().chain(&wanted.scratch).find_map(|it| disk::not_writable(it))
+    {
+        return Err(why);
+    }
+    let disk = &*environment.disk;
+    if let Some(file) = &wanted.key_file {
+        let keyring = Keyring::load(disk, file, &wanted.recipients)?;
+        keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
+    }
+    wanted.new_stores(now.as_ref()).into_iter().try_for_each(|url| {
+        Credentials::load(url, (disk, wanted.credentials_file.as_deref()), &environment.variables)
+            .and_then(|credentials| Bucket::open(url, &credentials)?.probe())
+            .map_err(|why| format!("{url}: {why}"))
+    })
 }

@@ -70,6 +70,11 @@ impl SimDisk {
         self.state().faults.fail_sync(nth, fault);
     }
 
+    /// Fails each attempt to open this file. It is still listed.
+    pub fn fail_open(&self, file: &Path) {
+        self.state().faults.unreadable.push(file.to_owned());
+    }
+
     /// Limits the sum of all file lengths; `None` lifts it.
     pub fn limit_bytes(&self, limit: Option<u64>) {
         self.state().faults.limit_bytes = limit;
@@ -128,6 +133,9 @@ impl Disk for SimDisk {
                 state.tree.create_file(path)?
             }
         };
+        if state.faults.unreadable.iter().any(|file| file == path) {
+            return Err(Fault::Eio.into());
+        }
         let life = state.life;
         Ok(Box::new(SimFile { disk: self.clone(), node, life, writable: how != Open::Read }))
     }

@@ -52,6 +52,13 @@ impl BackupSpec {
         rules
     }
 
+    /// The object stores that an earlier table did not name, or reached with another credentials file.
+    #[must_use]
+    pub fn new_stores(&self, before: Option<&Self>) -> Vec<&StoreUrl> {
+        let known = before.filter(|it| it.credentials_file == self.credentials_file);
+        self.stores.iter().filter(|url| known.is_none_or(|it| !it.stores.contains(url))).collect()
+    }
+
     /// When the next one is due after one at this time.
     #[must_use]
     pub fn next_after(&self, last: SystemTime) -> SystemTime {

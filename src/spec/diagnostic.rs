@@ -5,6 +5,8 @@ use std::{fmt, ops::Range, path::Path};
 
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, renderer::DecorStyle};
 
+use crate::secrets::masked;
+
 /// A file with more mistakes than this is no spec.
 const MISTAKES_MAX: usize = 200;
 
@@ -189,6 +191,7 @@ impl<'a> Report<'a> {
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
         self.found.sort_by_key(|(_, mistake)| (mistake.span.start, mistake.span.end));
         let Self { file, text, found } = self;
+        let text = &masked(text);
         found
             .into_iter()
             .map(|(severity, mistake)| render(&file, text, severity, mistake))

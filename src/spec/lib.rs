@@ -20,6 +20,7 @@ mod load;
 mod nodes;
 mod places;
 mod raw;
+mod secrets;
 mod sections;
 mod store_url;
 pub mod tls;

@@ -42,9 +42,7 @@ async fn check_stores(
     wanted: &BackupSpec,
     now: Option<&BackupSpec>,
 ) -> Result<(), String> {
-    let known = now.filter(|now| now.credentials_file == wanted.credentials_file);
-    let new = wanted.stores.iter().filter(|url| known.is_none_or(|it| !it.stores.contains(url)));
-    let probes = new.map(|url| async move {
+    let probes = wanted.new_stores(now).into_iter().map(|url| async move {
         let probed = async { remote::probe(remote::open(cluster, wanted, url).await?.0).await };
         probed.await.map_err(|why| format!("{url}: {why}"))
     });
@@ -60,6 +58,9 @@ async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), S
     keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
     let Ok(now) = Places::of(cluster).await else { return Ok(()) };
     let mut kept = now.manifests().await;
+    if now.spec.key_file.is_some() && now.keyring != keyring {
+        kept.extend(remote::manifests(&now).await);
+    }
     kept.retain(|it| now.keyring.opens(&it.recipients).is_ok());
     keyring.missing_key(&kept).map_or(Ok(()), Err)
 }

@@ -1,7 +1,8 @@
 //! The object stores of the spec, as this host reaches them.
 
-use backup::Store;
+use backup::{Manifest, Store};
 use bucket::{Bucket, Credentials};
+use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 
 use super::places::{Places, read_secret};
@@ -53,6 +54,13 @@ pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
         }
     }
     (stores, faults)
+}
+
+/// Of the backups in all stores that answer.
+pub(super) async fn manifests(places: &Places) -> Vec<Manifest> {
+    let list = |store: Store| blocking(move || store.list().map_err(|error| error.to_string()));
+    let listed = join_all(stores(places).await.0.into_iter().map(list)).await;
+    listed.iter().flatten().flatten().filter_map(|backup| backup.whole().cloned()).collect()
 }
 
 /// On a thread of its own. Calls to a store bound their own time.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use backup::BackupId;
 use control::{BackupFailure, BackupRecord};
 use host::UploadReport;
 use spec::BackupSpec;
@@ -78,11 +79,10 @@ pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadRe
 
 /// Object stores that fail or are behind, and hosts that could not upload if they led.
 pub(crate) fn upload_warnings(
-    backup: &BackupReport,
+    (backup, spec): (&BackupReport, &BackupSpec),
     answers: &[HostAnswer],
     now_ms: u64,
 ) -> Vec<String> {
-    let is_overdue = backup.at_ms.is_some_and(|at_ms| now_ms > at_ms + base::millis(GRACE));
     let mut warnings = Vec::new();
     for store in &backup.uploads {
         let url = &store.url;
@@ -91,6 +91,14 @@ pub(crate) fn upload_warnings(
             warnings.push(format!("object store {url}: {why}"));
             continue;
         }
+        // Where backups are frequent the last one is never old: the first that the store lacks counts.
+        let there = store.backup.as_ref().and_then(|id| id.parse::<BackupId>().ok());
+        let lacks_ms = there.map(|id| base::unix_ms(spec.next_after(id.taken())));
+        let is_overdue = backup
+            .at_ms
+            .into_iter()
+            .chain(lacks_ms)
+            .any(|at_ms| now_ms > at_ms + base::millis(GRACE));
         let is_behind = |at_ms: &u64| backup.recorded_ms > Some(at_ms + base::millis(UPLOAD_GRACE));
         if let Some(at_ms) = store.uploaded_ms.filter(is_behind) {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
@@ -123,6 +131,24 @@ mod tests {
 
     use super::*;
 
+    fn every(time: &str) -> BackupSpec {
+        let text = format!(
+            "[cluster]\nname = 'c'\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nevery = '{time}'\n"
+        );
+        spec::parse("/c/cluster.toml".as_ref(), &text).unwrap().spec.backup.unwrap()
+    }
+
+    #[test]
+    fn a_store_that_lags_is_a_warning_however_young_the_last_backup_is() {
+        let id = |at_s| Some(BackupId { at_s, epoch: 1, revision: 1 }.to_string());
+        for (now_s, warnings) in [(600, 0), (1200, 1)] {
+            let store = UploadReport { backup: id(0), ..UploadReport::default() };
+            let report = backup_report(&BackupRecord::default(), None, vec![store]);
+            let report = BackupReport { id: id(now_s), at_ms: Some(now_s * 1000), ..report };
+            assert_eq!(upload_warnings((&report, &every("5m")), &[], now_s * 1000).len(), warnings);
+        }
+    }
+
     #[test]
     fn an_object_store_that_fails_or_is_behind_is_a_warning() {
         let told = |store: UploadReport, minutes: u64| {
@@ -130,7 +156,7 @@ mod tests {
                 (minutes * 60_000, UploadReport { url: "s3://b".into(), ..store });
             let report = backup_report(&BackupRecord::default(), Some(now_ms), vec![store]);
             let report = BackupReport { id: Some("a".into()), at_ms: Some(0), ..report };
-            upload_warnings(&report, &[], now_ms).concat()
+            upload_warnings((&report, &every("1h")), &[], now_ms).concat()
         };
         let empty = UploadReport::default;
         let has = || UploadReport { backup: Some("a".into()), uploaded_ms: Some(0), ..empty() };
@@ -145,8 +171,7 @@ mod tests {
 
     #[test]
     fn a_backup_that_is_overdue_or_failed_is_a_warning() {
-        let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"/b\"\n";
-        let spec = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        let spec = every("1h");
         let taken = TakenBackup { id: "a".into(), host: String::new(), revision: 1, bytes: 2 };
         let mut deltas = DeltaState::default();
         let mut record = BackupRecord { taken: Some((taken, 0)), ..BackupRecord::default() };

@@ -87,9 +87,7 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
         });
         report.notes.extend(told);
     }
-    if is_current {
-        report.notes.extend(leaving(&state, &spec));
-    }
+    report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
     report.notes.extend(cluster.clock_complaints());
     report.notes.splice(0..0, recovery_note(&state, &spec, (&observation, now_ms)));
     report.quorum = quorum(&spec, &observation);
@@ -97,8 +95,9 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     if let Some(wanted) = &spec.backup {
         let record = state.backup.clone().unwrap_or_default();
         let deltas = cluster.backups.deltas.lock();
-        let backup = backup_report(&record, deltas.until_ms, uploads(wanted, &answers));
-        report.warnings.extend(upload_warnings(report.backup.insert(backup), &answers, now_ms));
+        let told = backup_report(&record, deltas.until_ms, uploads(wanted, &answers));
+        report.warnings.extend(upload_warnings((&told, wanted), &answers, now_ms));
+        report.backup = Some(told);
         report.warnings.extend(backup_warnings(&record, (wanted, &deltas), when.1));
     }
     report.warnings.extend(warnings::warnings(&report));

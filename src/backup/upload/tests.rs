@@ -367,3 +367,24 @@ fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
     assert_eq!(host.remote().list().unwrap()[0].fault.as_deref(), Some("other keys"));
     assert_eq!(uploader.uploaded().backup, Some(host.first.id));
 }
+
+#[test]
+fn what_one_folder_cannot_read_is_sent_from_the_other() {
+    for unreadable in [".db.", ".delta"] {
+        let host = Host::new(12, 3);
+        let bad = Store::new(Arc::new(host.disk.clone()), "/bad".as_ref(), ("c", "0e88c01b"));
+        host.disk.create_dir_all(bad.folder()).unwrap();
+        let names: Vec<String> = host.folder.files().unwrap().into_keys().collect();
+        assert!(names.iter().any(|name| name.contains(unreadable)), "{names:?}");
+        for name in names {
+            let content = disk::read(&host.disk, &host.folder.folder().join(&name)).unwrap();
+            disk::replace(&host.disk, &bad.folder().join(&name), &content).unwrap();
+            if name.contains(unreadable) {
+                host.disk.fail_open(&bad.folder().join(name));
+            }
+        }
+        let (mut uploader, folders) = (host.uploader(), [bad, host.folder.clone()]);
+        assert!((0..20).any(|_| uploader.step(&folders, 1).is_ok_and(|step| !step.has_more)));
+        host.assert_restores(&host.first);
+    }
+}

@@ -1,6 +1,9 @@
 //! When and how the simulated disk fails.
 
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    path::PathBuf,
+};
 
 use nix::errno::Errno;
 
@@ -33,6 +36,7 @@ pub(super) struct Faults {
     /// Decides how much of a failing operation happens.
     pub(super) random: Random,
     pub(super) limit_bytes: Option<u64>,
+    pub(super) unreadable: Vec<PathBuf>,
     operations: u64,
     power_off_at: Option<u64>,
     writes: u64,

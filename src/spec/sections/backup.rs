@@ -13,6 +13,7 @@ use crate::{
     diagnostic::{Code, Report},
     places::{path, resolve},
     raw::{Section, Spot},
+    secrets::AGE_KEY,
     store_url::StoreUrl,
 };
 
@@ -127,6 +128,10 @@ fn recipients(section: &Section, report: &mut Report<'_>) -> Vec<String> {
     for wrong in given.iter().filter(|it| !it.value.starts_with("age1")) {
         let remedy = "write what begins with `age1`; a private key never belongs in a spec";
         report.error(Code::OutOfRange, &wrong.span, "this is no public key of age", remedy);
+    }
+    if let Some(key) = section.text("key-file").filter(|it| it.value.contains(AGE_KEY)) {
+        let remedy = "put it into a file on each host, and name that file here";
+        report.error(Code::OutOfRange, &key.span, "a private key never belongs in a spec", remedy);
     }
     match (section.given("key-file"), given.first()) {
         (Some(span), None) => report.warning(

@@ -1,6 +1,9 @@
 //! Backups in an S3 server: they get there, whatever is in the way meanwhile, and bring a cluster back from nothing.
 
-use anyhow::{Context, Result, ensure};
+use std::fs;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use disk::RealDisk;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 use wire::etcdserverpb::PutRequest;
@@ -10,6 +13,7 @@ use crate::harness::{
     api::Api,
     ctl,
     manager::{Managed, kill_all},
+    netns::Network,
     oracle::Version,
     s3::{S3, SECRET},
     wait,
@@ -125,10 +129,9 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
     status_has(&managed, "/backup/uploads/0/failure", "null")
 }
 
-#[tokio::test]
-async fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
-    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
-    managed.ended(&["apply"], 0)?;
+/// Writes revisions 2 to 10, with more than one part of an upload holds.
+#[tokio::main(flavor = "current_thread")]
+async fn put_two_parts(managed: &Managed) -> Result<()> {
     let (mut api, mut random) =
         (Api::with_timeout(&managed.urls()[0], SOON)?, StdRng::seed_from_u64(1));
     for key in 1..10 {
@@ -138,6 +141,14 @@ async fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
             .put(PutRequest { key: vec![key].into(), value: value.into(), ..Default::default() })
             .await?;
     }
+    Ok(())
+}
+
+#[test]
+fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    managed.ended(&["apply"], 0)?;
+    put_two_parts(&managed)?;
     s3.fail("hang part 2")?;
     managed.write_spec(&table(&s3, "\"s3://one\""))?;
     managed.ended(&["apply"], 0)?;
@@ -153,4 +164,82 @@ async fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
     reaches(&managed, "s3://one", 10)?;
     assert_eq!(s3.calls()?.matches("part 1 ").count(), 1);
     managed.ended(&["backup", "export", "out.db", "--from", "s3://one"], 0).map(drop)
+}
+
+#[test]
+fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
+    let s3 = S3::with_scheme("https", "127.0.0.1")?;
+    let managed = Managed::new(1, &table(&s3, "'s3://one'"))?;
+    let said = managed.ended(&["plan"], 5)?;
+    ensure!(said.contains("s3://one: cannot list") && said.contains("UnknownIssuer"), "{said}");
+    ensure!(said.contains("AWS_CA_BUNDLE"), "{said}");
+    let lines = fs::read_to_string(s3.credentials())? + "AWS_CA_BUNDLE=" + &s3.file("cert.pem");
+    disk::replace(&RealDisk, s3.credentials().as_ref(), lines.as_bytes())?;
+    managed.ended(&["plan"], 0)?;
+    ensure!(s3.calls()?.contains("delete /one/probe-") && managed.processes()?.is_empty());
+    let said = managed.ended(&["backup", "list"], 0)?;
+    ensure!(said.contains("s3://one has no backup"), "{said}");
+    Ok(())
+}
+
+/// In a namespace without a route: whatever a client makes of its settings, it reaches no cloud and no metadata service.
+#[test]
+fn a_service_account_of_google_and_the_role_of_a_machine_upload_over_https() -> Result<()> {
+    if !nix::unistd::Uid::effective().is_root() {
+        return Ok(()); // Only root makes namespaces.
+    }
+    let network = Network::new(&[15])?;
+    let test = network.on(15, || {
+        let (s3, managed) = (S3::with_scheme("https", "127.0.0.1")?, Managed::new(1, "")?);
+        let (url, ca, account) = (&s3.endpoint, s3.file("cert.pem"), s3.file("google.json"));
+        let lines = format!(
+            "GOOGLE_BASE_URL={url}\nGOOGLE_CA_BUNDLE={ca}\nGOOGLE_APPLICATION_CREDENTIALS={account}\n\
+             AWS_ENDPOINT_URL={url}\nAWS_CA_BUNDLE={ca}\nAWS_METADATA_ENDPOINT={url}\nAWS_INSTANCE_CREDENTIALS=true\n"
+        );
+        disk::replace(&RealDisk, s3.credentials().as_ref(), lines.as_bytes())?;
+        managed.ended(&["apply"], 0)?;
+        put_two_parts(&managed)?;
+        managed.write_spec(&table(&s3, "['gs://one/etcd', 's3://two']"))?;
+        managed.ended(&["apply"], 0)?;
+        reaches(&managed, "gs://one/etcd", 10)?;
+        put(&managed, 0..2)?;
+        for (url, out) in [("gs://one/etcd", "one.db"), ("s3://two", "two.db")] {
+            reaches(&managed, url, 12)?;
+            managed.ended(&["backup", "export", out, "--from", url], 0)?;
+        }
+        ensure!(fs::read(managed.root().join("one.db"))? == fs::read(managed.root().join("two.db"))?);
+        ensure!(s3.calls()?.contains("part 2 /one/etcd/"));
+        Ok(())
+    });
+    test.join().map_err(|_panic| anyhow!("it panicked"))?
+}
+
+#[test]
+fn a_key_is_needed_until_the_store_is_pruned_of_its_backups() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    let apply = |key: &str, code| {
+        let rules = format!("deltas = false\nkeep-last = 1\nmax-age = '1s'\nkey-file = '{key}'\n");
+        managed.write_spec(&(table(&s3, "'s3://one'") + &rules))?;
+        managed.ended(&["apply"], code)
+    };
+    let (old, _) = (keygen(&managed, "old")?, keygen(&managed, "new")?);
+    let both = [fs::read(managed.root().join("old"))?, fs::read(managed.root().join("new"))?];
+    disk::replace(&RealDisk, &managed.root().join("both"), &both.concat())?;
+    apply("old", 0)?;
+    reaches(&managed, "s3://one", 1)?;
+    s3.fail("deny delete")?;
+    put(&managed, 0..1)?;
+    apply("both", 0)?;
+    reaches(&managed, "s3://one", 2)?;
+    wait::until_blocking(SOON, "the store alone has the old backup", || {
+        managed.run(&["backup", "prune"])?;
+        let all = list(&managed)?;
+        ensure!(all.iter().filter(|it| it["recipients"][0] == old).count() == 1, "{all:#?}");
+        anyhow::Ok(())
+    })?;
+    let said = apply("new", 5)?;
+    ensure!(said.contains(&old), "{said}");
+    s3.fail("")?;
+    managed.ended(&["backup", "prune"], 0)?;
+    apply("new", 0).map(drop)
 }

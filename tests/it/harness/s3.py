@@ -1,8 +1,14 @@
-"""s3.py ADDRESS PORT FOLDER: moto's S3 with the buckets `one` and `two`, behind a check of signatures by AWS's own library.
+"""s3.py SCHEME ADDRESS PORT FOLDER: moto's S3 with the buckets `one` and `two`, behind a check of signatures by AWS's own library.
 
-FOLDER/fault says what is wrong with `one`; FOLDER/calls gets a line for each call that reaches moto.
+FOLDER/fault says what is wrong with `one`; FOLDER/calls gets a line for each call that reaches moto. For HTTPS, FOLDER/cert.pem is to be
+trusted. It also takes the tokens of the service account FOLDER/google.json, since Google's XML API has the calls of S3, and hands out its
+credentials as the metadata service of EC2 does.
 """
 
+import base64
+import datetime
+import ipaddress
+import json
 import pathlib
 import re
 import sys
@@ -12,12 +18,34 @@ import time
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from moto.moto_server.werkzeug_app import create_backend_app
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
-address, port, folder = sys.argv[1], int(sys.argv[2]), pathlib.Path(sys.argv[3])
+scheme, address, port, folder = sys.argv[1], sys.argv[2], int(sys.argv[3]), pathlib.Path(sys.argv[4])
 moto, turn = create_backend_app("s3"), threading.Lock()
+key = rsa.generate_private_key(65537, 2048)
+role = {"AccessKeyId": "tester", "SecretAccessKey": "open-sesame", "Token": "t", "Expiration": "2100-01-01T00:00:00Z"}
+metadata = {
+    "/latest/api/token": "token",
+    "/latest/meta-data/iam/security-credentials/": "role",
+    "/latest/meta-data/iam/security-credentials/role": json.dumps(role),
+}
+
+
+def write_keys():
+    pem = serialization.Encoding.PEM
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()
+    name = x509.Name.from_rfc4514_string("CN=store")
+    draft = x509.CertificateBuilder(name, name, key.public_key(), 1, datetime.datetime(2000, 1, 1), datetime.datetime(2100, 1, 1))
+    draft = draft.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(address))]), False)
+    (folder / "cert.pem").write_bytes(draft.sign(key, hashes.SHA256()).public_bytes(pem))
+    (folder / "key.pem").write_text(private)
+    account = {"type": "service_account", "private_key": private, "private_key_id": "1", "client_email": "backup@example.net"}
+    (folder / "google.json").write_text(json.dumps(account))
 
 
 def fault(request):
@@ -25,6 +53,8 @@ def fault(request):
 
 
 def is_signed(request):
+    if token := re.fullmatch(r"Bearer (.*)\.(.*)", request.headers.get("Authorization", "")):
+        return key.sign(token[1].encode(), padding.PKCS1v15(), hashes.SHA256()) == base64.urlsafe_b64decode(token[2] + "==")
     found = re.search(r"SignedHeaders=(.*), *Signature=(.*)", request.headers.get("Authorization", ""))
     if not found:
         return False
@@ -42,6 +72,8 @@ def refusal(request, status, code):
 
 @Request.application
 def serve(request):
+    if request.path in metadata:
+        return Response(metadata[request.path])
     call = "list" if "list-type" in request.args else request.method.lower()
     if "partNumber" in request.args:
         call = f"part {request.args['partNumber']}"
@@ -65,6 +97,8 @@ def serve(request):
 
 for bucket in ("one", "two"):
     assert moto.test_client().put(f"/{bucket}").status_code == 200
-server = make_server(address, port, serve, threaded=True)
+write_keys()
+tls = (folder / "cert.pem", folder / "key.pem") if scheme == "https" else None
+server = make_server(address, port, serve, threaded=True, ssl_context=tls)
 (folder / "calls").touch()
 server.serve_forever()

@@ -14,7 +14,7 @@ pub(crate) const SECRET: &str = "open-sesame";
 #[derive(Debug)]
 pub(crate) struct S3 {
     server: Process,
-    endpoint: String,
+    pub(crate) endpoint: String,
     folder: TempDir,
     _port: Port,
 }
@@ -22,10 +22,15 @@ pub(crate) struct S3 {
 impl S3 {
     /// Starts it on an address of the calling thread's network.
     pub(crate) fn start(address: &str) -> Result<Self> {
+        Self::with_scheme("http", address)
+    }
+
+    /// The same with `http` or `https`.
+    pub(crate) fn with_scheme(scheme: &str, address: &str) -> Result<Self> {
         let (folder, port) = (tempfile::tempdir()?, Port::take()?);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/harness/s3.py");
         let (number, at) = (port.number().to_string(), folder.path().display().to_string());
-        let arguments = ["python3", script, address, &number, &at].map(str::to_owned);
+        let arguments = ["python3", script, scheme, address, &number, &at].map(str::to_owned);
         // The Python that scripts/clients has used.
         let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
         let all = own.into_iter().chain([("PYTHONPATH", oracle::clients()?.join("python").into())]);
@@ -37,8 +42,12 @@ impl S3 {
             &environment,
             &folder.path().join("log"),
         )?;
-        let started =
-            Self { server, endpoint: format!("http://{address}:{number}"), folder, _port: port };
+        let started = Self {
+            server,
+            endpoint: format!("{scheme}://{address}:{number}"),
+            folder,
+            _port: port,
+        };
         started.fail("")?;
         started.write_credentials(SECRET)?;
         wait::until_blocking(Duration::from_secs(60), "S3 listens", || started.calls())
@@ -48,7 +57,12 @@ impl S3 {
 
     /// The path of a credentials file for it.
     pub(crate) fn credentials(&self) -> String {
-        self.folder.path().join("credentials").display().to_string()
+        self.file("credentials")
+    }
+
+    /// The path of one of its files.
+    pub(crate) fn file(&self, name: &str) -> String {
+        self.folder.path().join(name).display().to_string()
     }
 
     /// Writes that file anew.

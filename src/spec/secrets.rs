@@ -1,0 +1,68 @@
+//! Hides secrets that were pasted into a spec from the lines that errors show: those end up in logs and in bug reports.
+
+use std::ops::Range;
+
+/// How a private key of age begins.
+pub(crate) const AGE_KEY: &str = "AGE-SECRET-KEY-";
+/// Keys whose names end so hold a secret, not the name of its file.
+const NAMES: [&str; 7] =
+    ["password", "secret", "secret-key", "access-key", "account-key", "sas-token", "session-token"];
+
+/// The text with `*` for the letters and digits of each secret. All offsets stay as they are.
+pub(crate) fn masked(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let mut is_secret = vec![false; line.len()];
+        for secret in secrets(line) {
+            is_secret[secret].fill(true);
+        }
+        shown.extend(line.char_indices().map(|(at, letter)| {
+            if is_secret[at] && letter.is_ascii_alphanumeric() { '*' } else { letter }
+        }));
+    }
+    shown
+}
+
+fn secrets(line: &str) -> Vec<Range<usize>> {
+    let (mut found, mut start) = (Vec::new(), 0);
+    if let Some((name, _)) = line.split_once('=') {
+        let plain = name.trim().to_ascii_lowercase().replace('_', "-");
+        found
+            .extend(NAMES.iter().any(|end| plain.ends_with(end)).then_some(name.len()..line.len()));
+    }
+    for word in line.split_inclusive(['"', '\'', ' ']) {
+        let end = start + word.len();
+        found.extend(word.find(AGE_KEY).map(|at| start + at + AGE_KEY.len()..end));
+        if let Some((_, rest)) = word.split_once("://") {
+            let from = end - rest.len();
+            found.extend(rest.rfind('@').map(|at| from..from + at));
+            found.extend(rest.find('?').map(|at| from + at..end));
+        }
+        start = end;
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::load::parse;
+
+    #[test]
+    fn an_error_shows_its_line_without_the_secret_in_it() {
+        for (lines, shown) in [
+            ("to = ['ä', 's3://id:a/HUSH@b/x']", "'ä', 's3://**:*/****@b/x'"),
+            ("to = 'az://b?sig=HUSH'", "az://b?***=****"),
+            ("AWS_SECRET_ACCESS_KEY=HUSH", "AWS_SECRET_ACCESS_KEY=****"),
+            ("to = 'b'\npassword = 'HUSH'", "password = '****'"),
+            ("to = 'b'\nrecipients = 'AGE-SECRET-KEY-HUSH'", "KEY-****"),
+            ("to = 'b'\nkey-file = 'AGE-SECRET-KEY-HUSH'", "KEY-****"),
+            ("to = 'b'\npassword-file = '/etc/p'", "'/etc/p'"),
+        ] {
+            let text = format!(
+                "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\n{lines}\n"
+            );
+            let told = parse("/c/cluster.toml".as_ref(), &text).unwrap_err().to_string();
+            assert!(told.contains(shown) && !told.contains("HUSH"), "{told}");
+        }
+    }
+}
