@@ -7,6 +7,7 @@ mod given;
 mod table;
 mod value;
 mod variables;
+mod yaml;
 
 pub use arguments::{Arguments, read_arguments};
 pub use file::read_file;

@@ -261,3 +261,42 @@ async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -
     assert!(ours.iter().map(|it| &it.1).eq(real.iter().map(|it| &it.1)), "{ours:?} {real:?}");
     Ok(())
 }
+
+/// A byte order mark, `no`, a doubled key, an empty item, and a name beside its address.
+#[tokio::test]
+async fn an_untidy_configuration_file_starts_a_member_that_logs_what_tools_wait_for() -> Result<()>
+{
+    for kind in [Kind::Ours, Kind::Real35, Kind::Real34] {
+        let mut cluster = Cluster::prepare(&[kind], &[])?;
+        let node = &mut cluster.nodes[0];
+        let (client, peer, file) = (node.url(), node.peer_url(), node.root().join("etcd.yml"));
+        let text = format!(
+            "\u{feff}name: first\r\nname: last\r\nlogger: zap\nEnable-Pprof: no\nsnapshot-count: 10_000\nenable-grpc-gateway: True\n\
+             data-dir: {}\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
+             initial-advertise-peer-urls: {peer}\ninitial-cluster: last={},\n",
+            node.data_dir().display(),
+            // The real ones resolve every name but this.
+            if kind == Kind::Ours { peer.replace("127.0.0.1", "localhost") } else { peer.clone() },
+        );
+        disk::replace(&disk::RealDisk, &file, text.as_bytes())?;
+        node.set_flag("--config-file", &file.display().to_string());
+        node.start()?;
+        for words in [
+            "enabled capabilities for version",
+            "published local member",
+            "ready to serve client requests",
+        ] {
+            wait::until_blocking(READY, words, || {
+                let log = fs::read_to_string(node.root().join("m0.log"))?;
+                // 3.4 says the last only with its older logger.
+                ensure!(
+                    log.contains(words) || kind == Kind::Real34 && words.starts_with("ready"),
+                    "{kind:?}: {log}"
+                );
+                Ok(())
+            })?;
+        }
+        assert_eq!(node.api()?.members().await?[0].name, "last");
+    }
+    Ok(())
+}

@@ -3,7 +3,7 @@
 
 use serde_yaml_ng::Value;
 
-use crate::flags::{Given, Kind, Refusal, find};
+use crate::flags::{Given, Kind, Refusal, find, yaml};
 
 /// Keys that differ from the flag's name.
 const RENAMED: &[(&str, &str)] =
@@ -30,14 +30,14 @@ const SECURITY: &[(&str, &str, &str)] = &[
 /// # Errors
 /// It is not YAML, or a value is not legal.
 pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
-    let document: Value = serde_yaml_ng::from_str(text)
+    let document = yaml::parse(text)
         .map_err(|error| Refusal::invalid(format!("error converting YAML to JSON: {error}")))?;
     let mut reader = Reader { given: Given::default(), notes: Vec::new() };
     match document {
         Value::Null => {}
         Value::Mapping(settings) => {
             for (key, value) in settings {
-                reader.setting(&text_of(&key).unwrap_or_default(), &value)?;
+                reader.setting(&name_of(&key), &value)?;
             }
         }
         _ => return Err(Refusal::invalid("the configuration file is no YAML mapping".to_owned())),
@@ -82,7 +82,7 @@ impl Reader {
         flag_of: impl Fn(&str) -> Option<&'static str>,
     ) -> Result<(), Refusal> {
         for (key, value) in nested {
-            let key = text_of(key).unwrap_or_default();
+            let key = name_of(key);
             let shown = format!("{outer}.{key}");
             match flag_of(&key) {
                 Some(flag) => self.flag(&shown, flag, value)?,
@@ -107,9 +107,15 @@ impl Reader {
         let Some(mut text) = text_of(value) else {
             return Err(wrong("is neither a plain value nor a list of such".to_owned()));
         };
-        // Go's durations in JSON are nanoseconds.
-        if flag.kind == Kind::Duration && value.is_number() {
-            text.push_str("ns");
+        if flag.kind == Kind::Bool {
+            text = yaml::truth(&text).map_or(text, |truth| truth.to_string());
+        } else if let Some(digits) = yaml::whole_number(&text) {
+            if flag.kind == Kind::Duration && (value.is_number() || text.contains('_')) {
+                // Go's durations in JSON are nanoseconds.
+                text = digits + "ns";
+            } else if flag.validate(&text).is_err() {
+                text = digits;
+            }
         }
         // An empty text is what Go takes for a key that is not there.
         if text.is_empty() {
@@ -123,6 +129,11 @@ impl Reader {
     fn unknown(&mut self, key: &str) {
         self.notes.push(format!("unrecognized key {key:?} in the configuration file"));
     }
+}
+
+/// Go finds a field whatever the case of its key.
+fn name_of(key: &Value) -> String {
+    text_of(key).unwrap_or_default().to_ascii_lowercase()
 }
 
 /// A plain value or a list of such, as it would stand on a command line.
@@ -181,6 +192,29 @@ client-transport-security:
                 "unrecognized key \"peer-transport-security.odd\" in the configuration file"
             ]
         );
+    }
+
+    #[test]
+    fn the_spellings_that_go_takes_mean_the_same() {
+        for text in [
+            "\u{feff}snapshot-count: 5000\r\npre-vote: False\r\n",
+            "snapshot-count: 5_000\npre-vote: no",
+            "Snapshot-Count: 5e3\npre-vote: OFF",
+            "snapshot-count: many\npre-vote: yes\nsnapshot-count: 5000\npre-vote: n",
+            "common: &common {snapshot-count: 5000, pre-vote: on}\n<<: *common\npre-vote: off",
+            "---\nsnapshot-count: 5000\npre-vote: false\n---\npre-vote: true",
+        ] {
+            let (given, _) = read_file(text).unwrap();
+            assert_eq!(
+                (given.integer("snapshot-count"), given.switch("pre-vote")),
+                (5000, false),
+                "{text}"
+            );
+        }
+        let text = "name: no\ndata-dir: 1_0\npeer-transport-security: {cert-file: /c}\npeer-transport-security: {auto-tls: no, auto-tls: Yes}";
+        let (given, _) = read_file(text).unwrap();
+        assert_eq!((given.text("name"), given.text("data-dir")), ("no", "1_0"));
+        assert!(given.switch("peer-auto-tls") && !given.has("peer-cert-file"));
     }
 
     #[test]

@@ -86,10 +86,10 @@ fn urls_need_a_scheme_and_a_port_and_nothing_more() {
 #[test]
 fn an_initial_cluster_is_pairs_of_name_and_url() {
     assert_eq!(
-        parse_members("a=http://h:1,b=http://h:2,a=http://h:3").unwrap(),
+        parse_members(",a=http://h:1,b=http://h:2,,a=http://h:3,").unwrap(),
         [("a", "http://h:1"), ("b", "http://h:2"), ("a", "http://h:3")]
     );
-    for bad in ["a", "=http://h:1", "a=h:1", "a=http://h:1,"] {
+    for bad in ["a", "=http://h:1", "a=h:1", "a=http://h:1, ", ",,"] {
         assert!(parse_members(bad).is_err(), "{bad}");
     }
 }

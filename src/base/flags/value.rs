@@ -186,7 +186,7 @@ pub fn parse_url(text: &str) -> Result<(&str, &str), InvalidValue> {
 /// A pair is malformed.
 pub fn parse_members(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
     let mut pairs = Vec::new();
-    for pair in text.split(',').filter(|_| !text.is_empty()) {
+    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
         let Some((name, url)) = pair.split_once('=') else {
             return invalid(format!("{pair:?} is not of the form NAME=URL"));
         };
@@ -195,6 +195,10 @@ pub fn parse_members(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
         }
         parse_url(url)?;
         pairs.push((name.trim(), url.trim()));
+    }
+    // Variables that were not set must not make a cluster of one.
+    if pairs.is_empty() && !text.is_empty() {
+        return invalid("names no member");
     }
     Ok(pairs)
 }

@@ -28,7 +28,10 @@ impl NewCluster {
     pub(crate) fn checked(settings: &Config) -> Result<Self, StartupError> {
         let (cluster, own) = (&settings.cluster, &settings.settings);
         cluster.verify_listed(&own.name)?;
-        cluster.verify_advertised(&own.name, &own.peer_urls)?;
+        // A name in the one and its address in the other are the same place.
+        if !cluster.members.get(&own.name).is_some_and(|urls| same_urls(urls, &own.peer_urls)) {
+            cluster.verify_advertised(&own.name, &own.peer_urls)?;
+        }
         Self::compute(settings)
     }
 
@@ -67,16 +70,9 @@ impl NewCluster {
 /// Checks the settings, and asks the other members whether this one was part of the cluster before:
 /// then its data is lost, and starting it as new would break its votes.
 pub(super) async fn check(start: &Start<'_>) -> Result<NewCluster, StartupError> {
-    let (listed, own) = (&start.config.cluster, &start.config.settings);
-    listed.verify_listed(&own.name)?;
-    if let Err(refusal) = listed.verify_advertised(&own.name, &own.peer_urls) {
-        // A name in the one and its address in the other are the same place.
-        let urls = listed.members.get(&own.name).map(Vec::as_slice).unwrap_or_default();
-        if !same_urls(urls, &own.peer_urls).await {
-            return Err(refusal.into());
-        }
-    }
-    let cluster = NewCluster::compute(start.config)?;
+    let config = start.config.clone();
+    let checked = tokio::task::spawn_blocking(move || NewCluster::checked(&config)).await;
+    let cluster = checked.map_err(|error| StartupError::Settings(error.to_string()))??;
     let others = cluster.members.iter().filter(|member| member.id != cluster.member);
     let urls = others.flat_map(|member| &member.peer_urls);
     let asked = urls.map(|url| knows_us(start, url, cluster.member));

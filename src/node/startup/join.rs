@@ -1,7 +1,12 @@
 //! Joins a cluster that runs: ids come from its members, matched by peer URLs; the log begins empty
 //! and is filled by the leader.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{SocketAddr, ToSocketAddrs},
+    sync::Arc,
+    time::Duration,
+};
 
 use base::{ClusterId, ErrorChain, Index, MemberId, flags};
 use consensus::Durable;
@@ -77,7 +82,9 @@ async fn match_members(
     for existing in &running.members {
         let mut found = None;
         for (other, urls) in &listed.members {
-            if same_urls(urls, &existing.peer_urls).await {
+            let (listed, running) = (urls.clone(), existing.peer_urls.clone());
+            let is_same = tokio::task::spawn_blocking(move || same_urls(&listed, &running));
+            if is_same.await.unwrap_or(false) {
                 found = Some(other);
                 break;
             }
@@ -96,23 +103,23 @@ async fn match_members(
     me.ok_or_else(|| wrong(format!("no running member has the peer URLs of {name:?}")))
 }
 
-/// Whether two lists name the same places, host names resolved.
-pub(super) async fn same_urls(one: &[String], other: &[String]) -> bool {
+/// Whether two lists name the same places, host names resolved. It waits for the resolver.
+pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
     let plain = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<String>>();
     if plain(one) == plain(other) {
         return true;
     }
-    match (resolve(one).await, resolve(other).await) {
+    match (resolve(one), resolve(other)) {
         (Some(one), Some(other)) => one == other,
         _ => false,
     }
 }
 
-async fn resolve(urls: &[String]) -> Option<BTreeSet<SocketAddr>> {
+fn resolve(urls: &[String]) -> Option<BTreeSet<SocketAddr>> {
     let mut places = BTreeSet::new();
     for url in urls {
         let (_, address) = flags::parse_url(url).ok()?;
-        let mut found: Vec<SocketAddr> = tokio::net::lookup_host(address).await.ok()?.collect();
+        let mut found: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
         // As Go does: the first address of the preferred family stands for the name.
         found.sort_unstable_by_key(SocketAddr::is_ipv6);
         places.insert(*found.first()?);

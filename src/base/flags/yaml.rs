@@ -1,0 +1,71 @@
+//! YAML as Go's reader takes it, where the library is stricter.
+
+use std::fmt;
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, Visitor},
+};
+use serde_yaml_ng::{Error, Mapping, Value};
+
+/// The first document, with `<<` merged. Of a key that stands twice the last value counts.
+pub(super) fn parse(text: &str) -> Result<Value, Error> {
+    let mut documents = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
+    let Some(first) = documents.next() else { return Ok(Value::Null) };
+    let mut value = Node::deserialize(first)?.into_value();
+    value.apply_merge()?;
+    Ok(value)
+}
+
+/// The truth values that only YAML 1.1 has.
+pub(super) fn truth(word: &str) -> Option<bool> {
+    match word.to_ascii_lowercase().as_str() {
+        "y" | "yes" | "on" => Some(true),
+        "n" | "no" | "off" => Some(false),
+        _ => None,
+    }
+}
+
+/// The digits of a whole number that is written as `10_000`, or was read from `1e4`.
+pub(super) fn whole_number(text: &str) -> Option<String> {
+    let digits = text.strip_suffix(".0").unwrap_or(text).replace('_', "");
+    digits.parse::<i128>().is_ok().then_some(digits)
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Node {
+    Mapping(#[serde(deserialize_with = "last_wins")] Mapping),
+    Other(Value),
+}
+
+impl Node {
+    fn into_value(self) -> Value {
+        match self {
+            Self::Mapping(mapping) => Value::Mapping(mapping),
+            Self::Other(value) => value,
+        }
+    }
+}
+
+fn last_wins<'de, D: Deserializer<'de>>(from: D) -> Result<Mapping, D::Error> {
+    struct LastWins;
+
+    impl<'de> Visitor<'de> for LastWins {
+        type Value = Mapping;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a mapping")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Mapping, A::Error> {
+            let mut mapping = Mapping::new();
+            while let Some((key, value)) = entries.next_entry::<Value, Node>()? {
+                mapping.insert(key, value.into_value());
+            }
+            Ok(mapping)
+        }
+    }
+
+    from.deserialize_map(LastWins)
+}
