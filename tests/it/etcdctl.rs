@@ -1,11 +1,13 @@
 //! The real etcdctl 3.4.23 and 3.5.1 against ours and a real etcd 3.5.1: the same commands, the same output,
 //! in simple, json, fields and table formats; only ids, terms, ports, sizes and times may differ.
 
+mod formats;
 pub(crate) mod masks;
 mod mirror;
 
 use anyhow::{Result, ensure};
 use masks::masked;
+use wire::etcdserverpb::MoveLeaderRequest;
 
 use crate::harness::{
     cluster::Cluster,
@@ -152,6 +154,10 @@ async fn move_leader_moves_the_leader() -> Result<()> {
             refused.code != 0 && refused.err.contains("no leader endpoint given"),
             "{refused:?}"
         );
+        let request = MoveLeaderRequest { target_id: u64::from_str_radix(id, 16)? };
+        let refused = cluster.nodes[leader].api()?.maintenance.move_leader(request).await.err();
+        let refused = refused.as_ref().map(|status| (status.code(), status.message()));
+        assert_eq!(refused, Some((tonic::Code::FailedPrecondition, "etcdserver: not leader")));
     }
     Ok(())
 }

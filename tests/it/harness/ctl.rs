@@ -158,7 +158,8 @@ impl Running {
 
     /// Its standard output so far.
     pub(crate) fn out(&self) -> String {
-        fs::read_to_string(self.folder.path().join("out")).unwrap_or_default()
+        String::from_utf8_lossy(&fs::read(self.folder.path().join("out")).unwrap_or_default())
+            .into_owned()
     }
 
     /// Its standard error so far.
