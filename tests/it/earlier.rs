@@ -35,7 +35,8 @@ async fn one_is_earlier() -> Result<Option<Cluster>> {
 async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> {
     let Some(mut cluster) = one_is_earlier().await? else { return Ok(()) };
     let url = cluster.nodes[1].url();
-    for change in [&["role", "add", "reader"][..], &["user", "add", "ann:ann"]] {
+    for change in [&["role", "add", "reader"][..], &["user", "add", "ann:ann"], &["auth", "enable"]]
+    {
         let said = ctl::run(Version::V35, &url, change)?;
         ensure!(said.code != 0 && said.err.contains("not capable"), "{said:?}");
     }

@@ -6,6 +6,7 @@
 mod access;
 mod routes;
 mod streams;
+mod users;
 mod wrong;
 
 use anyhow::{Context, Result, ensure};

@@ -164,3 +164,38 @@ fn a_machine_that_lost_all_data_dirs_goes_on_from_a_backup() -> Result<()> {
     ensure!(revision > Some(1_000_000_000), "no client sees it go back: {found}");
     Ok(())
 }
+
+#[test]
+fn users_and_their_permissions_outlive_a_recovery_and_a_restore() -> Result<()> {
+    let tables = "[auth]\nuser = 'root'\npassword-file = 'password'\n[backup]\nto = 'backups'\n[defaults.flags]\nbcrypt-cost = 4\n";
+    let managed = Managed::new(3, tables)?;
+    disk::replace(&disk::RealDisk, &managed.root().join("password"), b"secret")?;
+    managed.ended(&["apply"], 0)?;
+    let users = "etcdctl user add root:secret; etcdctl user grant-role root root; etcdctl user add ann:ann; etcdctl role add r
+        etcdctl role grant-permission r read k; etcdctl user grant-role ann r; etcdctl put k kept; etcdctl auth enable";
+    ctl::shell(Version::V35, &managed.endpoints(), users)?;
+    let all_know_them = || {
+        for url in managed.urls() {
+            for (command, words) in [
+                (["--user=ann:ann", "get", "k"], "kept"),
+                (["--user=ann:ann", "del", "k"], "permission denied"),
+                (["--user=", "get", "k"], "user name is empty"),
+            ] {
+                let said = ctl::run(Version::V35, &url, &command)?;
+                ensure!(
+                    said.out.contains(words) || said.err.contains(words),
+                    "{url} {command:?}: {said:?}"
+                );
+            }
+        }
+        Ok(())
+    };
+    strike(&managed, &["n2", "n3"])?;
+    managed.ended(&ANY, 0)?;
+    all_know_them()?;
+    managed.ended(&["backup", "create"], 0)?;
+    managed.ended(&["backup", "export", "saved.db"], 0)?;
+    ctl::ok(Version::V35, &managed.endpoints(), &["--user=root:secret", "user", "delete", "ann"])?;
+    managed.ended(&["restore", "--from-snapshot", "saved.db", "--confirm", "it"], 0)?;
+    all_know_them()
+}

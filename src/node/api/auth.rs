@@ -43,8 +43,9 @@ impl AuthService {
         request: InternalRaftRequest,
     ) -> Result<Option<ResponseHeader>, Status> {
         let outcome = async {
-            let who = self.server.identify(caller).await?;
-            self.server.all_know_users().await?;
+            let who = self.server.identify_somebody(caller).await?;
+            let enables = request.auth_enable.is_some() && !self.server.auth().is_enabled();
+            self.server.all_know_users(enables).await?;
             self.server.propose_as(who.as_ref(), request).await
         };
         let Applied::Auth { header, .. } = outcome.await.map_err(|error| refuse(&error))? else {

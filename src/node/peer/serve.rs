@@ -1,4 +1,4 @@
-//! Serves the peer port: accepts connections and ends those that stall. Streams, posts and gRPC
+//! Serves the peer port: accepts connections and ends those that stall. Streams and posts
 //! share it (HTTP/1.1 and HTTP/2 are told apart by their first bytes).
 
 use std::{

@@ -18,6 +18,8 @@ use crate::auth::{self, Credentials, Tokens};
 const LOGIN_ROUNDS_MAX: usize = 8;
 /// Longest wait for a member that is asked whether it knows of users.
 const KNOWS_USERS_MAX: Duration = Duration::from_secs(1);
+/// The same where its silence refuses the call; shorter than the 5 s that etcdctl waits.
+const ENABLE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 impl Server {
     /// Users, roles, and what they may do.
@@ -100,26 +102,36 @@ impl Server {
         self.propose_as(own.as_ref(), request).await
     }
 
-    /// Whether each member that answers knows of users: one of an earlier build would end at such an entry.
+    /// Whether the other members know of users: one of an earlier build would end at such an entry. If the entry `enables` auth, all
+    /// must answer: one that caught up by a snapshot later would serve everybody.
     ///
     /// # Errors
-    /// `NotCapable`.
-    pub(crate) async fn all_know_users(&self) -> Result<(), ApiError> {
-        let members = self.membership.members();
-        let lacks = |member: Member| async move {
+    /// `NotCapable`, `Unhealthy`.
+    pub(crate) async fn all_know_users(&self, enables: bool) -> Result<(), ApiError> {
+        let limit = if enables { ENABLE_ANSWER_MAX } else { KNOWS_USERS_MAX };
+        let ask = |member: Member| async move {
             for url in &member.peer_urls {
-                if let Ok(tells) = self.fetcher.tells_of_leases(url, KNOWS_USERS_MAX).await {
-                    return (!tells).then_some(member.name);
+                match self.fetcher.tells_of_leases(url, limit).await {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => {
+                        tracing::warn!(
+                            member = member.name,
+                            "a member's build is too old to know of users"
+                        );
+                        return Err(ApiError::NotCapable);
+                    }
+                    Err(_) => {}
                 }
             }
-            None
+            if !enables {
+                return Ok(());
+            }
+            tracing::warn!(member = %member.id, name = member.name, "auth is not enabled while a member does not answer: start it or remove it");
+            Err(ApiError::Unhealthy)
         };
-        let others = members.into_iter().filter(|member| member.id != self.member);
-        let Some(name) = join_all(others.map(lacks)).await.into_iter().flatten().next() else {
-            return Ok(());
-        };
-        tracing::warn!(member = name, "a member's build is too old to know of users");
-        Err(ApiError::NotCapable)
+        let others =
+            self.membership.members().into_iter().filter(|member| member.id != self.member);
+        join_all(others.map(ask)).await.into_iter().collect()
     }
 
     /// Checks a password and gives a token for it.

@@ -138,3 +138,58 @@ async fn restarts_keep_users_and_end_simple_tokens() -> Result<()> {
     assert!(!log.contains("$2a$"), "no hash is logged");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_stranger_adds_nothing_to_the_raft_log() -> Result<()> {
+    let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
+    let mut session = Session::open(&cluster.nodes[0])?;
+    prepare(&mut session).await?;
+    let index = async |session: &mut Session| {
+        let request = session.call("root", StatusRequest {});
+        anyhow::Ok(session.api.maintenance.status(request).await?.into_inner().raft_index)
+    };
+    let before = index(&mut session).await?;
+    let role = AuthRoleAddRequest { name: "mine".to_owned() };
+    assert_eq!(refusal!(session, "", auth.role_add(role)), nobody());
+    assert_eq!(refusal!(session, "", auth.auth_enable(AuthEnableRequest {})), nobody());
+    let put = PutRequest { key: "k".into(), ..Default::default() };
+    assert_eq!(refusal!(session, "", kv.put(put)), nobody());
+    assert_eq!(index(&mut session).await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_most_verbose_log_has_no_password_hash_or_token() -> Result<()> {
+    let secret = tempfile::NamedTempFile::new()?;
+    std::io::Write::write_all(&mut secret.as_file(), b"the key that signs")?;
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.path().display());
+    for tokens in ["--auth-token=simple", &jwt] {
+        let flags =
+            [CHEAP, tokens, "--log-level=debug", "--experimental-warning-apply-duration=1ns"];
+        let mut cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
+        let (node, password) = (&mut cluster.nodes[0], "open-sesame");
+        let mut session = Session::open(node)?;
+        prepare(&mut session).await?;
+        let add = AuthUserAddRequest {
+            name: "bob".into(),
+            password: password.into(),
+            ..Default::default()
+        };
+        assert_eq!(refusal!(session, "root", auth.user_add(add)), None);
+        assert!(session.login("ann", password).await.is_err());
+        let token = session.login("bob", password).await?;
+        for (token, code) in [(token.clone(), 403), (format!("x{token}"), 401)] {
+            let rest = format!("Authorization: {token}\r\n\r\n{{\"key\":\"aw==\"}}");
+            assert_eq!(http::request_with("POST", &node.url(), "/v3/kv/put", &rest)?.code, code);
+        }
+        node.stop()?;
+        let log = std::fs::read_to_string(node.root().join("m0.log"))?;
+        assert!(log.contains("the password is wrong"), "{log}");
+        // A hash of bcrypt, also in base64.
+        let secrets = [password, "the key that signs", "$2a$", "JDJhJ"];
+        for secret in token.split('.').filter(|part| part.len() > 8).chain(secrets) {
+            assert!(!log.contains(secret), "{secret} is in {log}");
+        }
+    }
+    Ok(())
+}

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use tonic::Code;
-use wire::etcdserverpb::{AuthStatusRequest, PutRequest, RangeRequest};
+use wire::etcdserverpb::{AuthEnableRequest, AuthStatusRequest, PutRequest, RangeRequest};
 
 use super::{CHEAP, checks::prepare, session::Session};
 use crate::harness::{
@@ -101,7 +101,7 @@ async fn users_and_tokens_are_the_same_beside_3_4() -> Result<()> {
     mixed(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 
-/// The third member misses the users, and is sent them in a snapshot.
+/// The third member misses the users, and the second sends them in a snapshot. The first is a real one, which enables auth meanwhile.
 async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> {
     let mut cluster = Cluster::prepare(&kinds, &[CHEAP, "--snapshot-count=200"])?;
     for node in cluster.nodes.iter_mut().filter(|node| node.kind == Kind::Ours) {
@@ -113,6 +113,7 @@ async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> 
     cluster.ready().await?;
     cluster.nodes[2].stop()?;
     cluster.ready().await?;
+    wait::until(READY, "the second member leads", || cluster.lead(1)).await?;
     prepare(&mut Session::open(&cluster.nodes[0])?).await?;
     let session = knows(&cluster.nodes[0], "ann", "ann").await?;
     let mut writers = Vec::new();
@@ -155,11 +156,25 @@ async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn our_snapshot_carries_users_to_3_5() -> Result<()> {
-    snapshot_carries_users([Kind::Ours, Kind::Ours, Kind::Real35], 1500).await
+    snapshot_carries_users([Kind::Real35, Kind::Ours, Kind::Real35], 1500).await
 }
 
 /// Go keeps 5000 entries for those who come late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_of_3_5_carries_users_to_ours() -> Result<()> {
     snapshot_carries_users([Kind::Real35, Kind::Real35, Kind::Ours], 6000).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn auth_is_enabled_only_when_every_member_answers() -> Result<()> {
+    let mut cluster = Cluster::start(Kind::Ours, 3, &[CHEAP]).await?;
+    cluster.nodes[2].stop()?;
+    cluster.ready().await?;
+    let mut session = Session::open(&cluster.nodes[0])?;
+    let refused = prepare(&mut session).await.err().context("it is enabled")?;
+    ensure!(refused.to_string().contains("unhealthy cluster"), "{refused}");
+    cluster.nodes[2].start()?;
+    cluster.ready().await?;
+    session.api.auth.auth_enable(AuthEnableRequest {}).await?;
+    knows(&cluster.nodes[2], "ann", "ann").await.map(drop)
 }

@@ -18,27 +18,37 @@ use crate::harness::{
 };
 
 /// A request whose answer goes on.
-struct Lines {
+pub(super) struct Lines {
     stream: TcpStream,
     bytes: Vec<u8>,
 }
 
 impl Lines {
     fn begin(cluster: &Cluster, path: &str, body: &str) -> Result<Self> {
+        Self::begin_as(cluster, None, path, body)
+    }
+
+    pub(super) fn begin_as(
+        cluster: &Cluster,
+        token: Option<&str>,
+        path: &str,
+        body: &str,
+    ) -> Result<Self> {
+        let user = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
         let url = cluster.nodes[0].url();
         let authority = url.trim_start_matches("http://");
         let mut stream = TcpStream::connect(authority)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
         let length = body.len();
         stream.write_all(
-            format!("POST {path} HTTP/1.1\r\nHost: {authority}\r\nContent-Length: {length}\r\n\r\n{body}")
+            format!("POST {path} HTTP/1.1\r\nHost: {authority}\r\n{user}Content-Length: {length}\r\n\r\n{body}")
                 .as_bytes(),
         )?;
         Ok(Self { stream, bytes: Vec::new() })
     }
 
     /// The next line of JSON; lengths of chunks and the head are passed over.
-    fn next(&mut self) -> Result<String> {
+    pub(super) fn next(&mut self) -> Result<String> {
         let mut part = [0; 4096];
         loop {
             while let Some(end) = self.bytes.iter().position(|byte| *byte == b'\n') {
@@ -55,7 +65,7 @@ impl Lines {
     }
 }
 
-fn post(cluster: &Cluster, path: &str, body: &str) -> Result<()> {
+pub(super) fn post(cluster: &Cluster, path: &str, body: &str) -> Result<()> {
     let rest = format!("X: y\r\n\r\n{body}");
     let answer = http::request_with("POST", &cluster.nodes[0].url(), path, &rest)?;
     ensure!(answer.code == 200, "{path} {body}: {answer:?}");

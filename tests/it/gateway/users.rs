@@ -1,0 +1,127 @@
+//! Keys, watches, leases, locks and elections with auth on, beside the real ones: as a user who has the keys from `k` (`aw==`) and not
+//! `z` (`eg==`), as nobody, and with a token that was never given.
+
+use anyhow::{Result, ensure};
+
+use super::{
+    same,
+    streams::{Lines, post},
+};
+use crate::{
+    auth::{CHEAP, checks::prepare, session::Session},
+    harness::{
+        cluster::Cluster,
+        http::{self, Answer},
+        oracle::Kind,
+    },
+};
+
+/// Each with the status that the user gets.
+const CALLS: &[(&str, &str, u16)] = &[
+    ("kv/put", r#"{"key":"aw=="}"#, 200),
+    ("kv/range", r#"{"key":"eg=="}"#, 403),
+    ("kv/put", r#"{"key":"aw==","lease":9}"#, 403),
+    ("lease/revoke", r#"{"ID":9}"#, 403),
+    ("lock/lock", r#"{"name":"aw==","lease":1}"#, 200),
+    ("lock/lock", r#"{"name":"eg==","lease":1}"#, 500),
+    ("lock/unlock", r#"{"key":"ay8x"}"#, 200),
+    ("lock/unlock", r#"{"key":"ei85"}"#, 500),
+    ("election/campaign", r#"{"name":"aw==","lease":1,"value":"dg=="}"#, 200),
+    ("election/campaign", r#"{"name":"eg==","lease":1}"#, 500),
+    ("election/proclaim", r#"{"leader":{"name":"aw==","key":"ay8x","rev":6,"lease":1}}"#, 200),
+    ("election/proclaim", r#"{"leader":{"name":"eg==","key":"ei85","rev":2,"lease":9}}"#, 500),
+    ("election/leader", r#"{"name":"aw=="}"#, 200),
+    ("election/leader", r#"{"name":"eg=="}"#, 500),
+    ("election/resign", r#"{"leader":{"name":"aw==","key":"ay8x","rev":6,"lease":1}}"#, 200),
+    ("election/resign", r#"{"leader":{"name":"eg==","key":"ei85","rev":2,"lease":9}}"#, 500),
+    ("election/campaign", r#"{"name":"aw==","lease":1}"#, 200),
+    ("maintenance/snapshot", "{}", 500),
+];
+
+/// Lease 1 is empty, and by lease 9 another leads the election `z`. With the tokens of the three callers.
+async fn start(kind: Kind) -> Result<(Cluster, [Option<String>; 3])> {
+    let cluster = Cluster::start(kind, 1, &[CHEAP]).await?;
+    post(&cluster, "/v3/lease/grant", r#"{"ID":1,"TTL":600}"#)?;
+    post(&cluster, "/v3/lease/grant", r#"{"ID":9,"TTL":600}"#)?;
+    post(&cluster, "/v3/election/campaign", r#"{"name":"eg==","lease":9}"#)?;
+    prepare(&mut Session::open(&cluster.nodes[0])?).await?;
+    let login = ask(&cluster, None, "auth/authenticate", r#"{"name":"ann","password":"ann"}"#)?;
+    let login: serde_json::Value = serde_json::from_str(&login.body)?;
+    Ok((cluster, [login["token"].as_str().map(str::to_owned), None, Some("x.1".to_owned())]))
+}
+
+fn ask(cluster: &Cluster, token: Option<&str>, call: &str, body: &str) -> Result<Answer> {
+    let user = token.map(|token| format!("\r\nAuthorization: {token}")).unwrap_or_default();
+    let rest = format!("Content-Type: application/json{user}\r\n\r\n{body}");
+    http::request_with("POST", &cluster.nodes[0].url(), &format!("/v3/{call}"), &rest)
+}
+
+fn first_line(cluster: &Cluster, token: Option<&str>, call: &str, body: &str) -> Result<String> {
+    Lines::begin_as(cluster, token, &format!("/v3/{call}"), body)?.next()
+}
+
+#[tokio::test]
+async fn each_caller_is_served_or_refused_as_by_the_real_ones() -> Result<()> {
+    for kind in [Kind::Real35, Kind::Real34] {
+        let ((ours, my_tokens), (real, their_tokens)) =
+            (start(Kind::Ours).await?, start(kind).await?);
+        for (caller, (mine, theirs)) in my_tokens.iter().zip(&their_tokens).enumerate() {
+            let (mine, theirs, is_user) = (mine.as_deref(), theirs.as_deref(), caller == 0);
+            for (call, body, code) in CALLS {
+                let (answer, what) =
+                    (ask(&ours, mine, call, body)?, format!("{kind:?} {mine:?} {call} {body}"));
+                ensure!(
+                    if is_user { answer.code == *code } else { answer.code != 200 },
+                    "{what}: {answer:?}"
+                );
+                same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
+            }
+            // Watches are refused as by 3.4.23 and later patches of 3.5.
+            let is_late = kind == Kind::Real34;
+            for (call, body, is_alike) in [
+                (
+                    "watch",
+                    r#"{"create_request":{"key":"aw==","range_end":"bA=="}}"#,
+                    is_user || is_late,
+                ),
+                ("watch", r#"{"create_request":{"key":"aw==","range_end":"eg=="}}"#, is_late),
+                ("watch", r#"{"create_request":{"key":"eg==","watch_id":5}}"#, is_late),
+                ("election/observe", r#"{"name":"aw=="}"#, is_user),
+                ("lease/keepalive", r#"{"ID":1}"#, is_user),
+            ] {
+                if is_alike {
+                    assert_eq!(
+                        first_line(&ours, mine, call, body)?,
+                        first_line(&real, theirs, call, body)?,
+                        "{kind:?} {mine:?} {body}"
+                    );
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// docs/compatibility.md
+#[tokio::test]
+async fn what_the_real_ones_let_pass_is_refused() -> Result<()> {
+    let (ours, tokens) = start(Kind::Ours).await?;
+    for (token, words) in
+        tokens.iter().zip(["permission denied", "user name is empty", "invalid auth token"])
+    {
+        let token = token.as_ref().map(|token| format!("Bearer {token}"));
+        for (call, body) in [
+            ("lease/keepalive", r#"{"ID":9}"#),
+            ("lease/timetolive", r#"{"ID":9,"keys":true}"#),
+            ("lease/leases", "{}"),
+            ("election/observe", r#"{"name":"eg=="}"#),
+        ] {
+            let answer = ask(&ours, token.as_deref(), call, body)?;
+            ensure!(answer.body.contains(words), "{token:?} {call}: {answer:?}");
+        }
+        let to_the_end = r#"{"create_request":{"key":"aw==","range_end":"AA=="}}"#;
+        let answer = first_line(&ours, token.as_deref(), "watch", to_the_end)?;
+        ensure!(answer.contains(words), "{token:?}: {answer}");
+    }
+    Ok(())
+}
