@@ -2,23 +2,26 @@
 //! of the bundle, good for what they are used for, and valid for the hosts they are shown as.
 
 use std::{
+    io,
     path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use rustls::{
-    RootCertStore,
-    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    client::verify_server_cert_signed_by_trust_anchor,
+    pki_types::{CertificateDer, UnixTime},
     server::{ParsedCertificate, WebPkiClientVerifier},
 };
 
 use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
+    fallback::Leaf,
     identity::{self, Identity},
-    pem, provider, roots,
+    pem, provider,
+    roots::{self, Bundle},
     settings::{CertificateFiles, Suites},
+    verify::{in_words, is_valid_for},
 };
 
 /// What a certificate must be good for.
@@ -56,14 +59,7 @@ pub fn check(
     verify(&chain, roots::load(authorities)?, usage, now).map_err(|reason| {
         TlsError::Untrusted { file: file.clone(), authorities: authorities.to_owned(), reason }
     })?;
-    let parsed = ParsedCertificate::try_from(&chain[0]).map_err(|error| {
-        TlsError::BadCertificate { file: file.clone(), reason: error.to_string() }
-    })?;
-    let covers = |host: &String| {
-        ServerName::try_from(host.as_str())
-            .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-    };
-    if let Some(host) = hosts.iter().find(|host| !covers(host)) {
+    if let Some(host) = hosts.iter().find(|host| !is_valid_for(&chain[0], host)) {
         let (host, names) = (host.clone(), certificate.names().join(", "));
         return Err(TlsError::LacksHost { file, subject, host, names });
     }
@@ -77,34 +73,36 @@ pub fn check(
 pub fn is_signed_by(file: &Path, authority: &str, now: SystemTime) -> Result<bool, TlsError> {
     let chain = pem::certificates(file)?;
     let der = pem::first_certificate(authority.as_bytes(), file)?;
-    let mut roots = RootCertStore::empty();
-    let added = roots.add(der);
     let certificate = identity::parse(file, &chain[0])?;
     // A moment of its own life: the question is only who signed it.
     let then = now.clamp(certificate.not_before, certificate.not_after.max(certificate.not_before));
-    Ok(added.is_ok() && verify(&chain, roots, Usage::Client, then).is_ok())
+    Ok(Bundle::new(vec![der]).is_ok_and(|roots| verify(&chain, roots, Usage::Client, then).is_ok()))
 }
 
 fn verify(
     chain: &[CertificateDer<'static>],
-    roots: RootCertStore,
+    roots: Bundle,
     usage: Usage,
     now: SystemTime,
 ) -> Result<(), String> {
     let provider = provider::provider(&Suites::default());
     let at = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     let (leaf, issuers) = chain.split_first().ok_or("no certificate")?;
+    if let Some(leaf) = Leaf::parse(leaf) {
+        return leaf
+            .verify(issuers, &roots, usage, at)
+            .map_err(|error| in_words(io::Error::other(error)).to_string());
+    }
     if usage != Usage::Client {
         let parsed = ParsedCertificate::try_from(leaf).map_err(|error| error.to_string())?;
         let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, issuers, at, algorithms)
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots.anchors, issuers, at, algorithms)
             .map_err(|error| error.to_string())?;
     }
     if usage != Usage::Server {
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(std::sync::Arc::new(roots), provider)
-                .build()
-                .map_err(|error| error.to_string())?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.anchors, provider)
+            .build()
+            .map_err(|error| error.to_string())?;
         let verified = verifier.verify_client_cert(leaf, issuers, at);
         verified.map(drop).map_err(|error| error.to_string())?;
     }

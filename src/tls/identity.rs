@@ -6,12 +6,17 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use rustls::{InconsistentKeys, crypto::CryptoProvider, pki_types::UnixTime, sign::CertifiedKey};
+use rustls::{
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, UnixTime},
+    server::ParsedCertificate,
+    sign::CertifiedKey,
+};
 
 use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
-    pem,
+    fallback, pem,
     settings::{CertificateFiles, Own},
 };
 
@@ -35,16 +40,14 @@ impl Identity {
         let signer = provider.key_provider.load_private_key(key).map_err(|error| {
             TlsError::BadKey { file: files.key.clone(), reason: error.to_string() }
         })?;
-        let key = CertifiedKey::new(chain, signer);
-        match key.keys_match() {
-            Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
-            Err(_) => {
-                return Err(TlsError::KeyMismatch {
-                    certificate: files.certificate.clone(),
-                    key: files.key.clone(),
-                });
-            }
+        let certified = public_key(&files.certificate, &chain[0])?;
+        if signer.public_key().is_some_and(|own| *own != *certified) {
+            return Err(TlsError::KeyMismatch {
+                certificate: files.certificate.clone(),
+                key: files.key.clone(),
+            });
         }
+        let key = CertifiedKey::new(chain, signer);
         Ok(Self { key: Arc::new(key), files: files.clone(), certificate })
     }
 
@@ -121,6 +124,18 @@ impl Identity {
         }
         faults
     }
+}
+
+/// The `SubjectPublicKeyInfo` of a certificate, read as the other end of a handshake reads it.
+fn public_key(file: &Path, der: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
+    if let Some(parsed) = fallback::version_1(der) {
+        return Ok(parsed.public_key().raw.to_vec());
+    }
+    let parsed = ParsedCertificate::try_from(der).map_err(|error| TlsError::BadCertificate {
+        file: file.to_owned(),
+        reason: error.to_string(),
+    })?;
+    Ok(parsed.subject_public_key_info().to_vec())
 }
 
 /// Reads a certificate of a file.

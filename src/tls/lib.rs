@@ -7,6 +7,7 @@ mod certificate;
 mod check;
 mod client;
 mod error;
+mod fallback;
 mod identity;
 mod io;
 mod listen;

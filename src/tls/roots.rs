@@ -1,8 +1,11 @@
 //! Whom to trust: a bundle of certificate authorities.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use rustls::RootCertStore;
+use rustls::{RootCertStore, pki_types::CertificateDer};
 
 use crate::{error::TlsError, pem, settings::Roots};
 
@@ -16,16 +19,31 @@ const SYSTEM_BUNDLES: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// Every certificate of a bundle.
-pub(crate) fn load(file: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for der in pem::certificates(file)? {
-        roots.add(der).map_err(|error| TlsError::BadCertificate {
-            file: file.to_owned(),
-            reason: error.to_string(),
-        })?;
+/// Trusted certificates.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    /// As issuers: their names, keys and name constraints.
+    pub(crate) anchors: Arc<RootCertStore>,
+    /// Whole, to recognize one that is shown as a leaf.
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+}
+
+impl Bundle {
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
+        let mut anchors = RootCertStore::empty();
+        for der in &certificates {
+            anchors.add(der.clone())?;
+        }
+        Ok(Self { anchors: Arc::new(anchors), certificates })
     }
-    Ok(roots)
+}
+
+/// Every certificate of a bundle.
+pub(crate) fn load(file: &Path) -> Result<Bundle, TlsError> {
+    Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
+        file: file.to_owned(),
+        reason: error.to_string(),
+    })
 }
 
 /// The file that says whom to trust; none if anyone is.
@@ -41,8 +59,11 @@ pub(crate) fn file_of(roots: &Roots) -> Result<Option<PathBuf>, TlsError> {
 }
 
 /// The machine's bundle: a certificate that cannot be read is left out, as by Go.
-pub(crate) fn load_system(file: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(pem::certificates(file)?);
-    if added == 0 { Err(TlsError::NoSystemRoots) } else { Ok(roots) }
+pub(crate) fn load_system(file: &Path) -> Result<Bundle, TlsError> {
+    let (mut anchors, mut certificates) = (RootCertStore::empty(), pem::certificates(file)?);
+    certificates.retain(|der| anchors.add(der.clone()).is_ok());
+    if certificates.is_empty() {
+        return Err(TlsError::NoSystemRoots);
+    }
+    Ok(Bundle { anchors: Arc::new(anchors), certificates })
 }

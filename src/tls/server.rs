@@ -199,7 +199,8 @@ fn read(settings: &ServerSettings) -> Result<Parts, TlsError> {
     let verifier = match &settings.clients {
         Clients::Anonymous => WebPkiClientVerifier::no_client_auth(),
         Clients::Certified { authorities, allowed, .. } => {
-            verify::clients(roots::load(authorities)?, allowed.clone(), provider.clone())?
+            let roots = roots::load(authorities)?;
+            verify::clients(roots, allowed.clone(), settings.own.as_ref(), provider.clone())?
         }
     };
     let mut config = ServerConfig::builder_with_provider(provider)

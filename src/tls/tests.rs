@@ -1,5 +1,6 @@
 //! Tests of the whole: real files, real handshakes over loopback.
 
+mod fallback;
 mod files;
 mod handshakes;
 mod issuing;
@@ -13,6 +14,9 @@ use std::{
 };
 
 use base::{Clock, SystemClock};
+use rcgen::{
+    CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
+};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -129,4 +133,25 @@ async fn meet(
 
 fn certificates(io: &TlsIo) -> Vec<Certificate> {
     io.peer_certificates().iter().map(|der| Certificate::parse(der).unwrap()).collect()
+}
+
+fn revocation_list(serials: &[&[u8]]) -> String {
+    let key = KeyPair::generate().unwrap();
+    let params = authority::params("crl", now(), Duration::from_secs(60)).unwrap();
+    let issuer = Issuer::new(params, key);
+    let revoked = serials.iter().map(|serial| RevokedCertParams {
+        serial_number: SerialNumber::from_slice(serial),
+        revocation_time: now().into(),
+        reason_code: None,
+        invalidity_date: None,
+    });
+    let list = CertificateRevocationListParams {
+        this_update: now().into(),
+        next_update: (now() + Duration::from_secs(60)).into(),
+        crl_number: SerialNumber::from(1u64),
+        issuing_distribution_point: None,
+        revoked_certs: revoked.collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    list.signed_by(&issuer).unwrap().pem().unwrap()
 }

@@ -1,4 +1,4 @@
-//! Verification of the other end: rustls's own, and then etcd's lists of allowed names.
+//! Verification of the other end: rustls's own or that of `fallback`, and then etcd's lists of allowed names.
 
 use std::{
     fmt, io,
@@ -8,13 +8,13 @@ use std::{
 
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
-    OtherError, RootCertStore, SignatureScheme,
+    OtherError, SignatureScheme,
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         ParsedCertificate, WebPkiClientVerifier,
@@ -24,14 +24,22 @@ use rustls::{
 
 use crate::{
     certificate::{Certificate, shown},
+    check::Usage,
     error::TlsError,
-    settings::Allowed,
+    fallback::{self, Leaf, verify_tls12_signature, verify_tls13_signature},
+    roots::Bundle,
+    settings::{Allowed, Own},
 };
 
 /// In etcd's words.
 #[derive(Debug, thiserror::Error)]
 #[error("client certificate authentication failed")]
 struct NotAllowed;
+
+/// In Go's words.
+#[derive(Debug, thiserror::Error)]
+#[error("x509: certificate is not valid for any names, but wanted to match {0}")]
+struct NoNames(String);
 
 impl Allowed {
     fn check(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
@@ -41,16 +49,22 @@ impl Allowed {
                 let certificate = Certificate::parse(leaf);
                 certificate.is_ok_and(|certificate| names.contains(&certificate.common_name))
             }
-            Self::Hosts(hosts) => {
-                let parsed = ParsedCertificate::try_from(leaf)?;
-                hosts.iter().any(|host| {
-                    ServerName::try_from(host.as_str())
-                        .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-                })
-            }
+            Self::Hosts(hosts) => hosts.iter().any(|host| is_valid_for(leaf, host)),
         };
         if allowed { Ok(()) } else { Err(other(NotAllowed)) }
     }
+}
+
+/// Whether a host or IP address is among a certificate's subject alternative names.
+pub(crate) fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
+    ServerName::try_from(host).is_ok_and(|name| verify_name(leaf, &name).is_ok())
+}
+
+fn verify_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+    if fallback::version_1(leaf).is_some() {
+        return Err(other(NoNames(name.to_str().into_owned())));
+    }
+    verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
 }
 
 /// A failed handshake with its reason in words: rustls shows those of ours as they are in memory, and what the other end
@@ -101,25 +115,30 @@ fn alert_in_words(alert: AlertDescription) -> String {
     .to_owned()
 }
 
-fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+pub(crate) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }
 
 /// Lets in who has a certificate of the roots that is allowed.
 pub(crate) fn clients(
-    roots: RootCertStore,
+    roots: Bundle,
     allowed: Allowed,
+    own: Option<&Own>,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let inner = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|error| TlsError::Settings(error.to_string()))?;
-    Ok(Arc::new(Clients { inner, allowed }))
+    let inner =
+        WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots.anchors), provider.clone())
+            .build()
+            .map_err(|error| TlsError::Settings(error.to_string()))?;
+    Ok(Arc::new(Clients { inner, fallback: own.is_none().then_some(roots), allowed, provider }))
 }
 
 struct Clients {
     inner: Arc<dyn ClientCertVerifier>,
+    /// Whom to trust for a [`Leaf`]. None on a listener with a role: an agent owes no compatibility with Go.
+    fallback: Option<Bundle>,
     allowed: Allowed,
+    provider: Arc<CryptoProvider>,
 }
 
 impl fmt::Debug for Clients {
@@ -139,9 +158,15 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(leaf, intermediates, now)?;
+        if let Some(roots) = &self.fallback
+            && let Some(parsed) = Leaf::parse(leaf)
+        {
+            parsed.verify(intermediates, roots, Usage::Client, now)?;
+        } else {
+            self.inner.verify_client_cert(leaf, intermediates, now)?;
+        }
         self.allowed.check(leaf)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -150,7 +175,8 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -159,7 +185,8 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -170,15 +197,19 @@ impl ClientCertVerifier for Clients {
 /// Accepts a listener that has a certificate of the roots for the dialled name, and that is allowed. Without roots
 /// every certificate is accepted; that its holder has its key is verified all the same.
 pub(crate) fn servers(
-    roots: Option<RootCertStore>,
+    roots: Option<Bundle>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     let inner = roots
         .map(|roots| {
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-                .build()
-                .map_err(|error| TlsError::Settings(error.to_string()))
+            WebPkiServerVerifier::builder_with_provider(
+                Arc::clone(&roots.anchors),
+                provider.clone(),
+            )
+            .build()
+            .map(|inner| (inner, roots))
+            .map_err(|error| TlsError::Settings(error.to_string()))
         })
         .transpose()?;
     Ok(Arc::new(Servers { inner, allowed, provider }))
@@ -186,7 +217,7 @@ pub(crate) fn servers(
 
 #[derive(Debug)]
 struct Servers {
-    inner: Option<Arc<WebPkiServerVerifier>>,
+    inner: Option<(Arc<WebPkiServerVerifier>, Bundle)>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -200,8 +231,13 @@ impl ServerCertVerifier for Servers {
         stapled: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(inner) = &self.inner {
-            inner.verify_server_cert(leaf, intermediates, name, stapled, now)?;
+        if let Some((inner, roots)) = &self.inner {
+            if let Some(parsed) = Leaf::parse(leaf) {
+                parsed.verify(intermediates, roots, Usage::Server, now)?;
+                verify_name(leaf, name)?;
+            } else {
+                inner.verify_server_cert(leaf, intermediates, name, stapled, now)?;
+            }
         }
         self.allowed.check(leaf)?;
         Ok(ServerCertVerified::assertion())

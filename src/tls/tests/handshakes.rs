@@ -1,9 +1,5 @@
 //! Who is let in, and who is not.
 
-use rcgen::{
-    CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
-};
-
 use super::*;
 
 #[tokio::test]
@@ -109,27 +105,7 @@ async fn a_revoked_certificate_is_refused_and_the_list_is_read_again() {
     let pki = Pki::new();
     let files = pki.issue("r", &[], Purpose::Client);
     let serial = authority::inspect(&files.certificate).unwrap()[0].serial.clone();
-    let list = |serials: &[&[u8]]| {
-        let key = KeyPair::generate().unwrap();
-        let params = authority::params("crl", now(), Duration::from_secs(60)).unwrap();
-        let issuer = Issuer::new(params, key);
-        let revoked = serials.iter().map(|serial| RevokedCertParams {
-            serial_number: SerialNumber::from_slice(serial),
-            revocation_time: now().into(),
-            reason_code: None,
-            invalidity_date: None,
-        });
-        let list = CertificateRevocationListParams {
-            this_update: now().into(),
-            next_update: (now() + Duration::from_secs(60)).into(),
-            crl_number: SerialNumber::from(1u64),
-            issuing_distribution_point: None,
-            revoked_certs: revoked.collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        list.signed_by(&issuer).unwrap().pem().unwrap()
-    };
-    put(&pki.path("crl.pem"), &list(&[b"\x01\x02"]));
+    put(&pki.path("crl.pem"), &revocation_list(&[b"\x01\x02"]));
     let mut settings =
         ServerSettings::mutual(pki.issue("n", &["127.0.0.1"], Purpose::Server), pki.bundle());
     settings.clients = Clients::Certified {
@@ -141,7 +117,7 @@ async fn a_revoked_certificate_is_refused_and_the_list_is_read_again() {
     let server = ServerTls::new(settings).unwrap();
     let client = pki.client(Some(files));
     meet(&server, &client, "127.0.0.1").await.0.unwrap();
-    put(&pki.path("crl.pem"), &list(&[b"\x01\x02", &serial]));
+    put(&pki.path("crl.pem"), &revocation_list(&[b"\x01\x02", &serial]));
     let refused = meet(&server, &client, "127.0.0.1").await.0.unwrap_err();
     assert!(refused.starts_with("transport: certificate serial"), "{refused}");
     let chain = pem::certificates(&pki.path("r.pem")).unwrap();
@@ -154,7 +130,7 @@ async fn a_revoked_certificate_is_refused_and_the_list_is_read_again() {
     let identity = pki.issue("d", &[], Purpose::Client);
     let dialer = ClientTls::new(ClientSettings { identity: Some(identity), ..settings }).unwrap();
     meet(&server, &dialer, "127.0.0.1").await.1.unwrap();
-    put(&pki.path("crl.pem"), &list(&[&serial]));
+    put(&pki.path("crl.pem"), &revocation_list(&[&serial]));
     let refused = meet(&server, &dialer, "127.0.0.1").await.1.unwrap_err();
     assert!(refused.starts_with("transport: certificate serial"), "{refused}");
     assert!(dialer.still_trusts("127.0.0.1", &shown).is_err());

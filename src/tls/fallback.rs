@@ -1,0 +1,200 @@
+//! Verifies the two kinds of leaf that Go accepts and webpki does not. openssl makes both when it has no extensions file:
+//! X.509 version 1 (`openssl x509 -req`) and `CA:TRUE` (`openssl req -x509`).
+//!
+//! No chain is built here: the leaf is in the bundle, or is signed by an authority that is. Names and revocation are
+//! checked by the callers, as for every other leaf. See docs/decisions/0010.
+
+use std::time::Duration;
+
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    crypto::{self, WebPkiSupportedAlgorithms},
+    pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime},
+    server::ParsedCertificate,
+};
+use x509_parser::{
+    asn1_rs::{Any, Tag},
+    prelude::{ASN1Time, FromDer, X509Certificate, X509Version},
+};
+
+use crate::{
+    certificate::Certificate, check::Usage, provider, roots::Bundle, settings::Suites,
+    verify::other,
+};
+
+/// A leaf of version 1 or with `CA:TRUE`, not yet verified.
+pub(crate) struct Leaf<'a> {
+    der: &'a CertificateDer<'a>,
+    parsed: X509Certificate<'a>,
+}
+
+/// A chain that Go would go on to verify.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a certificate of version 1 or with CA:TRUE must be in the trusted CA file, or be signed \
+     directly by an authority in that file that has no name constraints"
+)]
+struct UnsupportedChain;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the signature algorithm is not supported, or does not fit the key")]
+struct UnsupportedAlgorithm;
+
+impl<'a> Leaf<'a> {
+    /// None for a certificate that is left to webpki. That includes all with a role, so nothing verified here counts
+    /// among agents.
+    pub(crate) fn parse(der: &'a CertificateDer<'a>) -> Option<Self> {
+        let parsed = version_1(der).or_else(|| authority(der))?;
+        Certificate::parse(der).ok()?.role().is_none().then_some(Self { der, parsed })
+    }
+
+    /// Checks validity period, extended key usage and issuer. `intermediates` only decide which error is returned.
+    pub(crate) fn verify(
+        &self,
+        intermediates: &[CertificateDer<'_>],
+        bundle: &Bundle,
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.verify_validity(now)?;
+        self.verify_usage(usage)?;
+        if bundle.certificates.contains(self.der) {
+            return Ok(());
+        }
+        let (issuer, _) = sequence(self.parsed.issuer().as_raw())?;
+        let mut error = match intermediates {
+            [] => CertificateError::UnknownIssuer.into(),
+            _ => other(UnsupportedChain),
+        };
+        // During a rotation several authorities may have the same name.
+        for anchor in bundle.anchors.roots.iter().filter(|anchor| *anchor.subject == *issuer) {
+            match self.verify_issuer(anchor) {
+                Ok(()) => return Ok(()),
+                Err(reason) => error = reason,
+            }
+        }
+        Err(error)
+    }
+
+    fn verify_validity(&self, time: UnixTime) -> Result<(), CertificateError> {
+        let unix = |time: ASN1Time| {
+            let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
+            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+        };
+        let validity = self.parsed.validity();
+        let (not_before, not_after) = (unix(validity.not_before), unix(validity.not_after));
+        if time < not_before {
+            return Err(CertificateError::NotValidYetContext { time, not_before });
+        }
+        if time > not_after {
+            return Err(CertificateError::ExpiredContext { time, not_after });
+        }
+        Ok(())
+    }
+
+    fn verify_usage(&self, usage: Usage) -> Result<(), CertificateError> {
+        let listed = self.parsed.extended_key_usage().or(Err(CertificateError::BadEncoding))?;
+        let permitted = listed.is_none_or(|listed| match usage {
+            Usage::Server => listed.value.server_auth,
+            Usage::Client => listed.value.client_auth,
+            Usage::Both => listed.value.server_auth && listed.value.client_auth,
+        });
+        if permitted { Ok(()) } else { Err(CertificateError::InvalidPurpose) }
+    }
+
+    fn verify_issuer(&self, anchor: &TrustAnchor<'_>) -> Result<(), Error> {
+        if anchor.name_constraints.is_some() {
+            return Err(other(UnsupportedChain));
+        }
+        // A certificate is a sequence of the signed part, the algorithm and the signature.
+        let (fields, _) = sequence(self.der)?;
+        let (_, rest) = sequence(fields)?;
+        let (id, signature) = sequence(rest)?;
+        let all = provider::provider(&Suites::default()).signature_verification_algorithms.all;
+        let named = all.iter().copied().filter(|one| *one.signature_alg_id() == *id);
+        let signed = self.parsed.tbs_certificate.as_ref();
+        verify_signature(named, &anchor.subject_public_key_info, signed, bit_string(signature)?)
+    }
+}
+
+/// Parses a well-formed certificate of version 1. It has no extensions, so no host names and no role.
+pub(crate) fn version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (rest, parsed) = X509Certificate::from_der(der).ok()?;
+    let well_formed = rest.is_empty()
+        && parsed.extensions().is_empty()
+        && parsed.signature_algorithm == parsed.tbs_certificate.signature;
+    (parsed.version() == X509Version::V1 && well_formed).then_some(parsed)
+}
+
+/// Parses a certificate with `CA:TRUE`. webpki's parser refuses bad encodings and unknown critical extensions.
+fn authority<'a>(der: &'a CertificateDer<'a>) -> Option<X509Certificate<'a>> {
+    ParsedCertificate::try_from(der).ok()?;
+    let (_, parsed) = X509Certificate::from_der(der).ok()?;
+    parsed.is_ca().then_some(parsed)
+}
+
+/// rustls's check that the other end has its certificate's key in TLS 1.2, extended to version 1.
+pub(crate) fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(parsed) = version_1(certificate) else {
+        return crypto::verify_tls12_signature(message, certificate, signature, algorithms);
+    };
+    let tls13_only =
+        [SignatureScheme::ML_DSA_44, SignatureScheme::ML_DSA_65, SignatureScheme::ML_DSA_87];
+    let mut offered = algorithms.mapping.iter().filter(|(scheme, _)| !tls13_only.contains(scheme));
+    let (_, named) = offered
+        .find(|(scheme, _)| *scheme == signature.scheme)
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    let (key, _) = sequence(parsed.public_key().raw)?;
+    verify_signature(named.iter().copied(), key, message, signature.signature())?;
+    Ok(HandshakeSignatureValid::assertion())
+}
+
+/// rustls's check that the other end has its certificate's key in TLS 1.3, extended to version 1.
+pub(crate) fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(parsed) = version_1(certificate) else {
+        return crypto::verify_tls13_signature(message, certificate, signature, algorithms);
+    };
+    let key = parsed.public_key().raw.into();
+    crypto::verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
+}
+
+/// Verifies with the algorithm that fits `key`, the contents of a `SubjectPublicKeyInfo`.
+fn verify_signature(
+    mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+    key: &[u8],
+    message: &[u8],
+    signature: &[u8],
+) -> Result<(), Error> {
+    let (id, key) = sequence(key)?;
+    let algorithm = algorithms.find(|one| *one.public_key_alg_id() == *id);
+    let algorithm = algorithm.ok_or_else(|| other(UnsupportedAlgorithm))?;
+    let verified = algorithm.verify_signature(bit_string(key)?, message, signature);
+    verified.map_err(|_invalid| CertificateError::BadSignature.into())
+}
+
+/// The contents of the leading DER sequence, and what follows it.
+fn sequence(der: &[u8]) -> Result<(&[u8], &[u8]), CertificateError> {
+    match Any::from_der(der) {
+        Ok((rest, value)) if value.tag() == Tag::Sequence => Ok((value.data, rest)),
+        _ => Err(CertificateError::BadEncoding),
+    }
+}
+
+/// The contents of a DER bit string of whole bytes that nothing follows.
+fn bit_string(der: &[u8]) -> Result<&[u8], CertificateError> {
+    match Any::from_der(der).map(|(rest, value)| (value.tag(), value.data, rest)) {
+        Ok((Tag::BitString, [0, bytes @ ..], [])) => Ok(bytes),
+        _ => Err(CertificateError::BadEncoding),
+    }
+}
