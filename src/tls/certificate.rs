@@ -46,10 +46,11 @@ impl Certificate {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         let mut certificate = Self {
             subject: parsed.subject().to_string(),
+            // Of several Go takes the last: in `CN=Users, CN=ann` that is the holder.
             common_name: parsed
                 .subject()
                 .iter_common_name()
-                .next()
+                .last()
                 .and_then(|name| name.as_str().ok())
                 .unwrap_or_default()
                 .to_owned(),

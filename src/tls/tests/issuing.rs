@@ -100,3 +100,13 @@ fn a_self_signed_certificate_is_made_once_and_again_when_it_expired() {
     let none = self_signed::ensure(&RealDisk, &place, &hosts, 0, now()).unwrap_err();
     assert!(none.to_string().contains("selfSignedCertValidity"));
 }
+
+#[test]
+fn of_two_common_names_the_last_counts() {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "Users");
+    params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "ann");
+    let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let parsed = Certificate::parse(signed.der()).unwrap();
+    assert_eq!((&*parsed.subject, &*parsed.common_name), ("CN=Users, CN=ann", "ann"));
+}
