@@ -48,15 +48,17 @@ impl Server {
         Ok(named.map(|name| Identity { user: name.to_owned(), revision }))
     }
 
-    /// A member that lags behind the login's entry waits until it has applied it.
+    /// A member that lags behind the login's entry waits until it has applied it. A token of before a recovery or a restore may name an
+    /// index that never comes: a read-index barrier shows that, before the client's deadline.
     async fn holder(&self, token: &str) -> Result<Identity, ApiError> {
         let index = self.accounts.tokens.known_from(token)?;
         let mut applied = self.applied.subscribe();
-        let known = applied.wait_for(|applied| *applied >= index);
-        match tokio::time::timeout(self.settings.request_timeout(), known).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => return Err(ApiError::Stopped),
-            Err(_) => return Err(ApiError::InvalidAuthToken),
+        if *applied.borrow() < index {
+            tokio::select! {
+                known = applied.wait_for(|applied| *applied >= index) => drop(known.or(Err(ApiError::Stopped))?),
+                Ok(()) = Box::pin(self.linearizable_read()) => {}
+                () = tokio::time::sleep(self.settings.request_timeout()) => return Err(ApiError::InvalidAuthToken),
+            }
         }
         // Before the holder is looked up: who changes in between is known by an old revision.
         let revision = self.accounts.auth.revision();
