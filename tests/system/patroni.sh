@@ -2,7 +2,7 @@
 # Two Patronis with PostgreSQL on three nodes on loopback, through the death of etcd's leader, a failover and a switchover:
 # patroni.sh PROGRAMS ETCD_DIR AUTH [BINARY]. PROGRAMS has etcd-manager and etcd-node, ETCD_DIR a real etcdctl, AUTH is off or
 # on; BINARY is another etcd to run as the nodes, to compare with. The folder with the logs stays after a failure, and with
-# KEEP=1; USE_PROXIES=true keeps Patroni from asking for etcd's members.
+# KEEP=1.
 # Needs Debian's packages (docs/testing.md). Run by hand, as root.
 set -u
 refuse() { echo "patroni.sh: $*" >&2; exit 2; }
@@ -143,7 +143,6 @@ postgresql:
     replication: {username: replicator, password: $password}
 etcd3:
   hosts: $endpoints
-  use_proxies: ${USE_PROXIES:-false}
 END
     [ "$auth" = off ] || printf '  username: patroni\n  password: %s\n' "$password" >>"$1.yml"
 }

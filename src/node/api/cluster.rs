@@ -12,7 +12,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{
-    guard::{OnLearner, admit_management, credentials, only_admin, only_somebody},
+    guard::{OnLearner, admit_management, credentials, only_admin},
     status::refuse,
 };
 use crate::server::{Server, Standing, parse_peer_urls};
@@ -59,11 +59,10 @@ impl Cluster for ClusterService {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         admit_management(&self.server, &request, OnLearner::Refuses)?;
-        let caller = credentials(&request);
+        // For everybody: Patroni asks for the members before it logs in.
         if request.get_ref().linearizable {
             self.server.linearizable_read().await.map_err(|error| refuse(&error))?;
         }
-        only_somebody(&self.server, &caller).await?;
         let members = all_shown(self.server.membership().members());
         Ok(Response::new(MemberListResponse { header: self.header(), members }))
     }

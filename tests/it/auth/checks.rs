@@ -1,4 +1,4 @@
-//! What ours checks though 3.5.1 does not (docs/compatibility.md): no call passes without a user while auth is on.
+//! What ours checks though 3.5.1 does not (docs/compatibility.md): while auth is on, only the member list is told without a user.
 
 use anyhow::Result;
 use tonic::Code;
@@ -53,7 +53,7 @@ fn denied() -> Option<(Code, String)> {
 }
 
 #[tokio::test]
-async fn no_call_passes_without_a_user_and_maintenance_is_for_root() -> Result<()> {
+async fn calls_need_a_user_and_maintenance_is_for_root() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
     let mut session = Session::open(&cluster.nodes[0])?;
     prepare(&mut session).await?;
@@ -75,7 +75,7 @@ async fn no_call_passes_without_a_user_and_maintenance_is_for_root() -> Result<(
     }
     let list = MemberListRequest { linearizable: true };
     for (who, expected) in [("", nobody()), ("ann", None), ("root", None)] {
-        assert_eq!(refusal!(session, who, cluster.member_list(list)), expected);
+        assert_eq!(refusal!(session, who, cluster.member_list(list)), None);
         assert_eq!(refusal!(session, who, maintenance.status(StatusRequest {})), expected);
         let look = AlarmRequest::default();
         assert_eq!(refusal!(session, who, maintenance.alarm(look)), expected);

@@ -76,6 +76,8 @@ async fn each_caller_is_served_or_refused_as_by_the_real_ones() -> Result<()> {
                 );
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }
+            let list = "cluster/member/list";
+            same(&ask(&ours, mine, list, "{}")?, &ask(&real, theirs, list, "{}")?, kind, list)?;
             // Watches are refused as by 3.4.23 and later patches of 3.5.
             let is_late = kind == Kind::Real34;
             for (call, body, is_alike) in [
