@@ -54,7 +54,7 @@ pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Resul
     Ok(plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history))
 }
 
-/// Tries the folders, keys and object stores of a `[backup]` that changes, as the agent would.
+/// Tries the keys and object stores of a `[backup]` that changes, as the agent would.
 fn check_backups(
     spec: &ClusterSpec,
     state: &ControlState,
@@ -65,10 +65,6 @@ fn check_backups(
         .as_ref()
         .and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok()?.spec.backup);
     let Some(wanted) = spec.backup.as_ref().filter(|_| spec.backup != now) else { return Ok(()) };
-    if let Some(why) = wanted.to.iter().chain(&wanted.scratch).find_map(|it| disk::not_writable(it))
-    {
-        return Err(why);
-    }
     let disk = &*environment.disk;
     if let Some(file) = &wanted.key_file {
         let keyring = Keyring::load(disk, file, &wanted.recipients)?;

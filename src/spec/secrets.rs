@@ -25,11 +25,18 @@ pub(crate) fn masked(text: &str) -> String {
 
 fn secrets(line: &str) -> Vec<Range<usize>> {
     let (mut found, mut start) = (Vec::new(), 0);
-    if let Some((name, _)) = line.split_once('=') {
-        let plain = name.trim().to_ascii_lowercase().replace('_', "-");
-        found
-            .extend(NAMES.iter().any(|end| plain.ends_with(end)).then_some(name.len()..line.len()));
+    for part in line.split_inclusive(['=', ':']) {
+        start += part.len();
+        let name = part
+            .trim_end_matches(|it: char| !it.is_alphanumeric())
+            .to_ascii_lowercase()
+            .replace('_', "-");
+        if NAMES.iter().any(|end| name.ends_with(end)) {
+            found.push(start..line.len());
+            break;
+        }
     }
+    start = 0;
     for word in line.split_inclusive(['"', '\'', ' ']) {
         let end = start + word.len();
         found.extend(word.find(AGE_KEY).map(|at| start + at + AGE_KEY.len()..end));
@@ -51,6 +58,8 @@ mod tests {
     fn an_error_shows_its_line_without_the_secret_in_it() {
         for (lines, shown) in [
             ("to = ['ä', 's3://id:a/HUSH@b/x']", "'ä', 's3://**:*/****@b/x'"),
+            ("to = { user = 'u', 'password' = 'HUSH' }", "'u', 'password' = '****'"),
+            ("password: HUSH", "password: ****"),
             ("to = 'az://b?sig=HUSH'", "az://b?***=****"),
             ("AWS_SECRET_ACCESS_KEY=HUSH", "AWS_SECRET_ACCESS_KEY=****"),
             ("to = 'b'\npassword = 'HUSH'", "password = '****'"),

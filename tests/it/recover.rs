@@ -192,10 +192,10 @@ fn users_and_their_permissions_outlive_a_recovery_and_a_restore() -> Result<()> 
     };
     strike(&managed, &["n2", "n3"])?;
     managed.ended(&ANY, 0)?;
-    all_know_them()?;
+    wait::until_blocking(SOON, "each member knows them", all_know_them)?;
     managed.ended(&["backup", "create"], 0)?;
     managed.ended(&["backup", "export", "saved.db"], 0)?;
     ctl::ok(Version::V35, &managed.endpoints(), &["--user=root:secret", "user", "delete", "ann"])?;
     managed.ended(&["restore", "--from-snapshot", "saved.db", "--confirm", "it"], 0)?;
-    all_know_them()
+    wait::until_blocking(SOON, "each member knows them", all_know_them)
 }

@@ -289,10 +289,12 @@ async fn a_restore_takes_a_name_and_its_address_for_the_same_member() -> Result<
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let node = &mut cluster.nodes[0];
     node.stop()?;
-    for (address, code) in [("127.0.0.2", 1), ("127.0.0.1", 0)] {
+    for (address, code) in
+        [("http://127.0.0.2", 1), ("https://127.0.0.1", 1), ("http://127.0.0.1", 0)]
+    {
         let said = ours(&[
             "--initial-cluster=default=http://localhost:2380".to_owned(),
-            format!("--initial-advertise-peer-urls=http://{address}:2380"),
+            format!("--initial-advertise-peer-urls={address}:2380"),
             format!("--data-dir={}", node.root().join("restored").display()),
             node.data_dir().display().to_string(),
         ])?;

@@ -37,7 +37,7 @@ pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
         Value::Null => {}
         Value::Mapping(settings) => {
             for (key, value) in settings {
-                reader.setting(&name_of(&key), &value)?;
+                reader.setting(&text_of(&key).unwrap_or_default(), &value)?;
             }
         }
         _ => return Err(Refusal::invalid("the configuration file is no YAML mapping".to_owned())),
@@ -82,7 +82,7 @@ impl Reader {
         flag_of: impl Fn(&str) -> Option<&'static str>,
     ) -> Result<(), Refusal> {
         for (key, value) in nested {
-            let key = name_of(key);
+            let key = text_of(key).unwrap_or_default();
             let shown = format!("{outer}.{key}");
             match flag_of(&key) {
                 Some(flag) => self.flag(&shown, flag, value)?,
@@ -129,11 +129,6 @@ impl Reader {
     fn unknown(&mut self, key: &str) {
         self.notes.push(format!("unrecognized key {key:?} in the configuration file"));
     }
-}
-
-/// Go finds a field whatever the case of its key.
-fn name_of(key: &Value) -> String {
-    text_of(key).unwrap_or_default().to_ascii_lowercase()
 }
 
 /// A plain value or a list of such, as it would stand on a command line.
@@ -201,7 +196,8 @@ client-transport-security:
             "snapshot-count: 5_000\npre-vote: no",
             "Snapshot-Count: 5e3\npre-vote: OFF",
             "snapshot-count: many\npre-vote: yes\nsnapshot-count: 5000\npre-vote: n",
-            "common: &common {snapshot-count: 5000, pre-vote: on}\n<<: *common\npre-vote: off",
+            "a: &a {snapshot-count: 5000, Pre-Vote: on}\nb: &b {<<: *a}\n<<: *b\npre-vote: off",
+            "note: !tag text\nsnapshot-count: 5000\npre-vote: false",
             "---\nsnapshot-count: 5000\npre-vote: false\n---\npre-vote: true",
         ] {
             let (given, _) = read_file(text).unwrap();

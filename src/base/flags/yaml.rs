@@ -8,13 +8,33 @@ use serde::{
 };
 use serde_yaml_ng::{Error, Mapping, Value};
 
-/// The first document, with `<<` merged. Of a key that stands twice the last value counts.
+/// The first document, with `<<` merged and keys in lower case, for Go ignores their case. Of a key that stands twice the last value counts.
 pub(super) fn parse(text: &str) -> Result<Value, Error> {
-    let mut documents = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
-    let Some(first) = documents.next() else { return Ok(Value::Null) };
-    let mut value = Node::deserialize(first)?.into_value();
-    value.apply_merge()?;
-    Ok(value)
+    let first =
+        || serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
+    // `Value` takes no doubled key, and `Node` no tag.
+    let value = match first().map(Value::deserialize) {
+        Some(Ok(value)) => value,
+        _ => first().map(Node::deserialize).transpose()?.map_or(Value::Null, Node::into_value),
+    };
+    normalized(value)
+}
+
+/// From the leaves up, so that what is merged may itself merge.
+fn normalized(value: Value) -> Result<Value, Error> {
+    match value {
+        Value::Sequence(items) => items.into_iter().map(normalized).collect(),
+        Value::Mapping(entries) => {
+            let lower =
+                |key: Value| key.as_str().map(str::to_ascii_lowercase).map_or(key, Value::String);
+            let entries =
+                entries.into_iter().map(|(key, value)| Ok((lower(key), normalized(value)?)));
+            let mut mapping = Value::Mapping(entries.collect::<Result<_, Error>>()?);
+            mapping.apply_merge()?;
+            Ok(mapping)
+        }
+        plain => Ok(plain),
+    }
 }
 
 /// The truth values that only YAML 1.1 has.

@@ -11,7 +11,7 @@ use axum::{
 use super::status::refuse;
 use crate::{auth::Credentials, server::Server};
 
-/// Services whose every call asks who calls and what it may do, or (health) is for everybody. A service is added here
+/// Services whose every call but MemberList asks who calls and what it may do, or (health) is for everybody. A service is added here
 /// by the change that has it ask.
 const CHECKED: &[&str] = &[
     "etcdserverpb.KV",

@@ -115,14 +115,14 @@ pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
     }
 }
 
-fn resolve(urls: &[String]) -> Option<BTreeSet<SocketAddr>> {
+fn resolve(urls: &[String]) -> Option<BTreeSet<(&str, SocketAddr)>> {
     let mut places = BTreeSet::new();
     for url in urls {
-        let (_, address) = flags::parse_url(url).ok()?;
+        let (scheme, address) = flags::parse_url(url).ok()?;
         let mut found: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
         // As Go does: the first address of the preferred family stands for the name.
         found.sort_unstable_by_key(SocketAddr::is_ipv6);
-        places.insert(*found.first()?);
+        places.insert((scheme, *found.first()?));
     }
     Some(places)
 }

@@ -106,7 +106,7 @@ fn of_two_common_names_the_last_counts() {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "Users");
     params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "ann");
-    let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
     let parsed = Certificate::parse(signed.der()).unwrap();
     assert_eq!((&*parsed.subject, &*parsed.common_name), ("CN=Users, CN=ann", "ann"));
 }

@@ -56,7 +56,19 @@ fn run(version: Version, node: &Node, command: &str, words: &[&str]) -> Result<(
         let mut out = String::new();
         wait::until_blocking(READY, command, || {
             let before = std::mem::replace(&mut out, running.out());
-            ensure!(out == before && !out.is_empty(), "{out} {}", running.err());
+            // Formats of several lines are printed line by line.
+            let last = match words {
+                ["watch", .., "simple"] => "two\n",
+                ["watch", .., "fields"] => "\"Lease\" : 7\n",
+                ["elect", .., "simple"] => "me\n",
+                [.., "fields"] => "\"Count\"",
+                _ => "",
+            };
+            ensure!(
+                out == before && !out.is_empty() && out.contains(last),
+                "{out} {}",
+                running.err()
+            );
             Ok(())
         })?;
         running.interrupt()?;

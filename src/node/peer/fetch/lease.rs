@@ -54,10 +54,12 @@ impl Fetcher {
     /// they know leases and users; earlier ones do not have it.
     ///
     /// # Errors
-    /// See [`FetchError`]; none that is a `Status`.
+    /// See [`FetchError`]; a `Status` only of a member that is starting, or of a proxy before it.
     pub async fn tells_of_leases(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
         match self.ask(url, "/leases", Question::get(limit)).await {
-            Err(FetchError::Status { status, .. }) => Ok(status != StatusCode::NOT_FOUND),
+            Err(FetchError::Status { status, .. }) if !status.is_server_error() => {
+                Ok(status != StatusCode::NOT_FOUND)
+            }
             Err(error) => Err(error),
             Ok(_) => Ok(true),
         }
