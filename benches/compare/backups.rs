@@ -1,6 +1,12 @@
 //! What backups cost: puts with and without deltas, how far behind these are, and a backup and a restore of many keys.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    path::Path,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result};
 use base::{Clock as _, SystemClock};
@@ -89,7 +95,8 @@ async fn large(keys: u64) -> Result<()> {
     let listed: Value =
         serde_json::from_str(&cluster.run(&["backup", "list", "--output", "json"])?)?;
     let id = listed[0]["id"].as_str().context("a backup")?;
-    let restored = timed(&["restore", "--id", id, "--no-backup", "--confirm", "bench"])?;
+    let (restored, largest) =
+        with_peak(pid, || timed(&["restore", "--id", id, "--no-backup", "--confirm", "bench"]))?;
     let figure =
         |name: &str, value: String| report::figure(&format!("{keys} keys: {name}"), &value);
     let mib = |bytes: u64| (bytes >> 20).to_string();
@@ -99,5 +106,34 @@ async fn large(keys: u64) -> Result<()> {
     figure("largest RSS of the agent, MiB", mib(peak));
     figure("`backup verify`, s", format!("{:.1}", verified.as_secs_f64()));
     figure("`restore`, to all members serving, s", format!("{:.1}", restored.as_secs_f64()));
+    figure("`restore`, largest RSS of one process, MiB", mib(largest));
     Ok(())
+}
+
+/// The processes of this build's programs.
+fn processes() -> Vec<u32> {
+    let folder = Path::new(env!("CARGO_BIN_EXE_etcd-manager")).parent();
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let own = all
+        .filter(|it| fs::read_link(it.path().join("exe")).is_ok_and(|exe| exe.parent() == folder));
+    own.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// With the largest RSS of the agent, or of any process that starts meanwhile.
+fn with_peak<T>(agent: u32, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
+    let (before, (working, ended), mut peak) = (processes(), mpsc::channel::<()>(), 0);
+    let done = thread::scope(|scope| {
+        let peak = &mut peak;
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+                let new =
+                    processes().into_iter().filter(|pid| *pid == agent || !before.contains(pid));
+                *peak = new.filter_map(|pid| servers::peak_bytes(pid).ok()).fold(*peak, u64::max);
+            }
+        });
+        let done = work();
+        drop(working);
+        done
+    });
+    Ok((done?, peak))
 }

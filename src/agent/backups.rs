@@ -301,7 +301,11 @@ pub(crate) async fn verify(cluster: Arc<Cluster>, name: String) -> Result<Progre
     let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
     let id = find(&places, &name).await?;
     Ok(in_task(move |progress| async move {
-        match verify::verify(&cluster, (Some(id), Copies::All), &progress).await {
+        let done = async {
+            let text = verify::verify(&cluster, (Some(id), Copies::All), &progress).await?;
+            verify::read_later_deltas(&places, id).await.map(|()| text)
+        };
+        match done.await {
             Ok(text) => progress.end(Outcome::Converged, text).await,
             Err(reason) => progress.end(Outcome::Failed, reason).await,
         }

@@ -19,7 +19,7 @@ pub(crate) struct Which {
     /// The state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00; where no deltas are, that of the last
     /// backup before
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
-    at: Option<SystemTime>,
+    pub(crate) at: Option<SystemTime>,
     /// The state at this revision, of the newest lineage
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["id", "at"])]
     revision: Option<i64>,

@@ -226,7 +226,11 @@ pub(crate) fn unpack(
         }
     }
     let (to, damage) = (to.display(), damage.join("; "));
-    let other = if revision > id.revision { "a backup alone" } else { "another backup" };
-    let text = format!("{to} is not written: {damage}; `--id` takes {other}");
+    let whole = all.iter().filter_map(|it| it.store.damaged_delta(id, revision).ok()?).max();
+    let remedy = whole.map_or_else(
+        || "`--id` takes any one backup, without deltas".to_owned(),
+        |(last, _)| format!("`--revision {last}` takes the last state before the damage"),
+    );
+    let text = format!("{to} is not written: {damage}; {remedy}");
     Err(Failure::failed(text))
 }

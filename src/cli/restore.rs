@@ -94,8 +94,10 @@ pub(crate) async fn restore(
     let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
     if let (Source::Backup(chosen), None, Some(lineage)) =
         (&source, &arguments.place.from, &lineage)
-        && let Some(text) = check_epoch(chosen.state, lineage, is_latest)?
+        && let Some(text) = check_epoch(chosen.manifest.id, lineage, is_latest)?
     {
+        let last = last_recovery(&mut agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
+        check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
         screen.error(&text);
     }
     for line in announcement(&source, (&spec, is_new, arguments.no_backup), environment) {
@@ -211,6 +213,13 @@ async fn put_back(
         }
         Err(status) => Err(status.into()),
     };
+    // Alarms come with a snapshot, as in etcd.
+    if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
+        && let Ok(status) = connect::status(agent).await
+        && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
+    {
+        screen.error("warning: the restored state has a full space quota, and takes no writes: `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
+    }
     if is_made {
         let is_over = matches!(&done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
         forget(&file, is_over, agent, (environment, screen)).await?;
@@ -257,6 +266,22 @@ fn check_epoch(
     )))
 }
 
+/// A state of an earlier epoch is not that of a moment after the recovery began: it may be the very one that was given up.
+fn check_time(
+    state: BackupId,
+    at: Option<SystemTime>,
+    begun_ms: Option<u64>,
+) -> Result<(), Failure> {
+    if at.zip(begun_ms).is_none_or(|(at, begun_ms)| base::unix_ms(at) <= begun_ms) {
+        return Ok(());
+    }
+    let text = format!(
+        "that moment is not recorded: the cluster was being recovered or restored, or had no backup of its new epoch yet; name a later time, or an earlier one for a state of epoch {}",
+        state.epoch
+    );
+    Err(Failure::new(USAGE, text))
+}
+
 /// What is restored, and what that costs.
 fn announcement(
     source: &Source<'_>,
@@ -280,9 +305,13 @@ fn announcement(
     if is_new {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let (name, nodes) = (&spec.name, nodes.join(", "));
-        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, and serves clients once the keys are there."));
+        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, with a UUID and a cluster ID of its own, and serves clients once the keys are there."));
         return lines;
     }
+    lines.push(
+        "The cluster keeps its name and UUID, and gets a new epoch, cluster ID and member IDs."
+            .to_owned(),
+    );
     let before = if spec.backup.is_some() && !no_backup {
         "; if the cluster serves, a backup of now is taken first"
     } else {
@@ -384,5 +413,14 @@ mod tests {
         assert!(
             told.is_some_and(|told| told.contains("of epoch 1, and the cluster is in epoch 2"))
         );
+    }
+
+    #[test]
+    fn a_moment_after_a_recovery_began_is_not_taken_from_the_epoch_before() {
+        let state = BackupId { epoch: 1, revision: 9, at_s: 5 };
+        let at = |seconds| Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
+        assert!(check_time(state, at(6), Some(7000)).is_ok());
+        assert!(check_time(state, None, Some(7000)).is_ok());
+        assert_eq!(check_time(state, at(8), Some(7000)).unwrap_err().code, USAGE);
     }
 }

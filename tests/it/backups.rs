@@ -438,3 +438,43 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     assert_eq!(list(&managed)?[0]["keys"], 7);
     Ok(())
 }
+
+#[test]
+fn without_deltas_a_member_leaves_after_a_backup() -> Result<()> {
+    let table = "[backup]\nto = 'backups'\ndeltas = false\n";
+    let managed = Managed::new(3, table)?;
+    managed.ended(&["apply"], 0)?;
+    verified_with(&managed, 0)?;
+    put(&managed, 0..2)?;
+    let said = managed.ended(&["member", "replace", "n3"], 0)?;
+    assert_eq!(said.matches("is taken: revision 3").count(), 1, "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() -> Result<()> {
+    let managed = Managed::new(1, "[backup]\nto = 'backups'\ndelta-every = '1s'\n")?;
+    managed.ended(&["apply"], 0)?;
+    let backup = verified_with(&managed, 0)?;
+    for key in 0..2 {
+        put(&managed, key..key + 1)?;
+        wait::until_blocking(SOON, "a delta", || {
+            ensure!(list(&managed)?[0]["reaches_revision"] == key + 2);
+            Ok(())
+        })?;
+    }
+    managed.ended(&["backup", "verify"], 0)?;
+    let files = fs::read_dir(backup["folder"].as_str().context("a folder")?)?.flatten();
+    let last =
+        files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(".delta.zst")).max();
+    OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
+    let said = managed.ended(&["backup", "verify"], 1)?;
+    ensure!(said.contains("leads to revision 2 only"), "{said}");
+    ensure!(managed.status()?["warnings"].to_string().contains(".delta.zst is damaged"));
+    let said = managed.ended(&["backup", "export", "out.db"], 1)?;
+    ensure!(said.contains("`--revision 2`"), "{said}");
+    managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
+    let said = managed.ended(&["backup", "create"], 1)?;
+    ensure!(said.contains("-r3 is verified, but the deltas"), "{said}");
+    managed.ended(&["backup", "export", "all.db"], 0).map(drop)
+}

@@ -209,3 +209,20 @@ async fn keys_that_fill_the_quota_are_told_and_the_rest_is_done_when_they_are_go
     })
     .await
 }
+
+#[tokio::test]
+async fn a_restore_of_a_full_quota_says_how_it_is_cured() -> Result<()> {
+    let managed = Managed::new(1, &format!("[defaults.flags]\nquota-backend-bytes = {QUOTA}\n"))?;
+    managed.ended(&["apply"], 0)?;
+    ensure!(write(&managed, (90, 3)).await?, "old revisions fill the quota");
+    let file = managed.root().join("full.db").display().to_string();
+    wait::until_blocking(SOON, "the alarm", || {
+        ctl::shell(Version::V35, &managed.endpoints(), "etcdctl alarm list | grep NOSPACE")
+    })?;
+    ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
+    let said = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
+    ensure!(said.contains("takes no writes: `etcd-manager defrag --compact`"), "{said}");
+    managed.ended(&["defrag", "--compact"], 0)?;
+    ensure!(!write(&managed, (1, 1)).await?);
+    Ok(())
+}

@@ -114,6 +114,37 @@ pub(super) async fn verify(
     Ok(format!("backup {id} is verified: a member that was made of it serves what the cluster had"))
 }
 
+/// Reads the deltas after a backup, in each folder and object store: a restore after a disaster needs them all.
+///
+/// # Errors
+/// Which are damaged, or cannot be read.
+pub(super) async fn read_later_deltas(places: &Places, id: BackupId) -> Result<(), String> {
+    let mut damage = Vec::new();
+    for store in places.stores.iter().chain(&remote::stores(places).await.0) {
+        let (folder, listed, read) = (store.folder(), store.clone(), store.clone());
+        let found = async {
+            let bytes =
+                chain_bytes(id, &places.work(folder, move || listed.deltas()).await?, i64::MAX);
+            places.work_on((folder, bytes), move || read.damaged_delta(id, i64::MAX)).await
+        };
+        let found = found.await.map_err(|why| {
+            format!("the deltas after {id} are not read: {}: {why}", folder.display())
+        })?;
+        damage.extend(found.map(|(last, why)| {
+            format!("in {} it leads to revision {last} only, for {why}", folder.display())
+        }));
+    }
+    if damage.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "backup {id} is whole, but {}; `etcd-manager backup create` takes one of the present state",
+        damage.join("; ")
+    );
+    note_failure(&places.cluster, None, reason.clone()).await;
+    Err(reason)
+}
+
 /// Whether the backup before this one and the deltas between them lead to what this one has.
 async fn verify_deltas(
     places: &Places,
@@ -160,7 +191,10 @@ async fn verify_deltas(
             return Err(format!("the deltas before {id} are not verified: {why}"));
         }
     };
-    let reason = format!("the deltas after backup {} do not lead to {id}: {why}", base.id);
+    let reason = format!(
+        "backup {id} is verified, but the deltas after backup {} do not lead to it: {why}",
+        base.id
+    );
     note_failure(&places.cluster, None, reason.clone()).await;
     Err(reason)
 }

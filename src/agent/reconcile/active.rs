@@ -24,8 +24,8 @@ pub(crate) struct Active {
     has_told_of_clocks: bool,
     /// How often each node was started for it.
     starts: BTreeMap<String, u32>,
-    /// When a backup was taken for it, or tried.
-    pub(crate) backed_up: Option<Instant>,
+    /// Whether a backup was taken for it; none if that was not tried.
+    pub(crate) backed_up: Option<bool>,
 }
 
 impl Active {

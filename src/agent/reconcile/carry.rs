@@ -93,8 +93,8 @@ pub(crate) fn only_fatal(error: ControlError) -> Result<(), ControlError> {
 }
 
 impl Reconciler {
-    /// Takes a backup before the first step of an upgrade, and before the end of the cluster; none if that is not due, or was done.
-    /// Without one no upgrade begins. What is destroyed goes to the archives all the same.
+    /// Takes a backup before the first step of an upgrade, before the end of the cluster, and, where no deltas are recorded, before a member
+    /// leaves or moves; none if that is not due, or was done. Only an upgrade does not begin without one: the rest may be a repair.
     pub(crate) async fn back_up_first(
         &self,
         active: &mut Active,
@@ -103,19 +103,27 @@ impl Reconciler {
         let ends = matches!(goal, Goal::Destroy { .. });
         let is_upgrade = matches!(action, Action::RestartNode { changes, .. }
             if changes.iter().any(LaunchChange::is_of_program));
-        if active.backed_up.is_some() || !ends && !is_upgrade {
+        let is_risky =
+            matches!(
+                action,
+                Action::RemoveMember { .. } | Action::UpdateMember { .. } | Action::MoveData { .. }
+            ) && self.cluster.spec().ok()??.backup.as_ref().is_some_and(|it| it.deltas.is_none());
+        let is_due = active
+            .backed_up
+            .map_or(ends || is_upgrade || is_risky, |is_taken| is_upgrade && !is_taken);
+        if !is_due {
             return None;
         }
         let begun = Instant::now();
-        active.backed_up = Some(begun);
         let taken = Box::pin(backups::take_first(&self.cluster, &active.progress)).await;
+        active.backed_up = Some(taken.is_ok());
         if ends && taken.is_ok() {
             Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;
         }
         // The time is for what was asked for.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {
-            if !ends {
+            if is_upgrade {
                 let reason = format!(
                     "{action}: not begun, for the backup before it failed: {why}; mend that, or take [backup] out of the spec"
                 );

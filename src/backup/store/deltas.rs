@@ -9,9 +9,9 @@ use std::{
 
 use disk::Open;
 
-use super::{NOT_READ_BACK, Store};
+use super::{NOT_READ_BACK, Store, if_found};
 use crate::{
-    chain::to_merge,
+    chain::{chain, to_merge},
     delta::{Delta, DeltaId, Position, revision_of},
     id::BackupId,
     keyring::NO_KEY,
@@ -81,6 +81,24 @@ impl Store {
         let mut content = Vec::new();
         decoder.take(BYTES_MAX).read_to_end(&mut content).map_err(told)?;
         Delta::decode(id, &content)
+    }
+
+    /// Reads the deltas from a backup up to a revision. Of the first that is damaged: the last revision before it, and what is wrong.
+    ///
+    /// # Errors
+    /// The system's, or no key opens one.
+    pub fn damaged_delta(&self, from: BackupId, until: i64) -> io::Result<Option<(i64, String)>> {
+        let deltas: Vec<DeltaId> = deltas_in(&self.files()?).into_keys().collect();
+        for id in chain(from, &deltas, until) {
+            // One that is gone was merged, and so read, just now.
+            match if_found(self.read_delta(id)) {
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    return Ok(Some((id.after.max(from.revision), error.to_string())));
+                }
+                read => drop(read?),
+            }
+        }
+        Ok(None)
     }
 
     /// Adds what a delta has beyond those that are there; `host` tells the unfinished files of several writers apart.
