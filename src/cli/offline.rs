@@ -54,7 +54,7 @@ pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Resul
     Ok(plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history))
 }
 
-/// Tries the keys and object stores of a `[backup]` that changes, as the agent would.
+/// Loads the key file and probes the new object stores, if `[backup]` changes.
 fn check_backups(
     spec: &ClusterSpec,
     state: &ControlState,

@@ -266,7 +266,7 @@ fn check_epoch(
     )))
 }
 
-/// A state of an earlier epoch is not that of a moment after the recovery began: it may be the very one that was given up.
+/// Refuses an `--at` after the start of the last recovery, for which only a state of an earlier epoch was found.
 fn check_time(
     state: BackupId,
     at: Option<SystemTime>,

@@ -56,7 +56,7 @@ pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
     (stores, faults)
 }
 
-/// Of the backups in all stores that answer.
+/// The manifests of the backups in all stores that answer.
 pub(super) async fn manifests(places: &Places) -> Vec<Manifest> {
     let list = |store: Store| blocking(move || store.list().map_err(|error| error.to_string()));
     let listed = join_all(stores(places).await.0.into_iter().map(list)).await;

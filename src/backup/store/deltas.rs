@@ -90,7 +90,7 @@ impl Store {
     pub fn damaged_delta(&self, from: BackupId, until: i64) -> io::Result<Option<(i64, String)>> {
         let deltas: Vec<DeltaId> = deltas_in(&self.files()?).into_keys().collect();
         for id in chain(from, &deltas, until) {
-            // One that is gone was merged, and so read, just now.
+            // A delta may have been merged or pruned since the listing.
             match if_found(self.read_delta(id)) {
                 Err(error) if error.kind() == ErrorKind::InvalidData => {
                     return Ok(Some((id.after.max(from.revision), error.to_string())));

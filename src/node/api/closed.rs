@@ -11,8 +11,8 @@ use axum::{
 use super::status::refuse;
 use crate::{auth::Credentials, server::Server};
 
-/// Services whose every call but MemberList asks who calls and what it may do, or (health) is for everybody. A service is added here
-/// by the change that has it ask.
+/// Services that check permissions themselves; health and MemberList are open to all. A service is added here
+/// by the change that adds its checks.
 const CHECKED: &[&str] = &[
     "etcdserverpb.KV",
     "etcdserverpb.Watch",

@@ -18,7 +18,7 @@ use crate::auth::{self, Credentials, Tokens};
 const LOGIN_ROUNDS_MAX: usize = 8;
 /// Longest wait for a member that is asked whether it knows of users.
 const KNOWS_USERS_MAX: Duration = Duration::from_secs(1);
-/// The same where its silence refuses the call; shorter than the 5 s that etcdctl waits.
+/// The same for `auth enable`, which needs every answer; shorter than the 5 s that etcdctl waits.
 const ENABLE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 impl Server {
