@@ -19,7 +19,7 @@ pub use value::{
 };
 pub use variables::read_variables;
 
-/// The one variable of `etcd-node` that is no flag of etcd: the id of a cluster that is formed only to have a backup restored into it, and
+/// A variable of `etcd-node` that is no flag of etcd: the id of a cluster that is formed only to have a backup restored into it, and
 /// whose members serve no keys. The restored cluster has another id, so a node serves that even if it is started with its old environment.
 pub const AWAITS_RESTORE: &str = "EM_AWAITS_RESTORE";
 

@@ -22,6 +22,8 @@ mod loopback;
 mod maintenance;
 mod measure;
 mod members;
+mod messages;
+mod metered;
 mod probes;
 mod status;
 mod watch;

@@ -155,6 +155,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         config.settings.awaits_restore = Some(value.parse().map_err(invalid)?);
         notes.push(format!("{name}: no keys are served as a member of cluster {value}"));
     }
+    config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
     refuse_to_force_a_managed_dir(&config)?;
     notes.extend(disposition::judge(&given)?);
     notes.extend(config.tls.notes(&config.listen));

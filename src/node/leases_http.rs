@@ -1,12 +1,12 @@
 //! What the peer port answers about the time of leases: other members pass their clients' questions on to the leader.
-//! Format: etcd's `leasehttp` (docs/etcd-behaviour.md, "Between members").
+//! Format: etcd's `leasehttp` (docs/etcd-behaviour.md, "Between members"), and `/leases/batch` of our own.
 
 use std::sync::Arc;
 
 use axum::{
     Router,
     body::Bytes,
-    extract::{DefaultBodyLimit, State},
+    extract::State,
     http::{Method, StatusCode, header},
     response::{IntoResponse, Response},
     routing::any,
@@ -17,17 +17,17 @@ use wire::{
     leasepb::{LeaseInternalRequest, LeaseInternalResponse},
 };
 
-use crate::server::{LeaseError, Server};
-
-/// Largest question.
-const QUESTION_BYTES_MAX: usize = 16 * 1024;
+use crate::{
+    peer::fetch::{LeaseBatchRequest, LeaseBatchResponse},
+    server::{LeaseError, Server},
+};
 
 /// The routes, to be merged with those of raft's traffic.
 pub(crate) fn router(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/leases", any(renew))
+        .route("/leases/batch", any(renew_all))
         .route("/leases/internal", any(time_to_live))
-        .layer(DefaultBodyLimit::max(QUESTION_BYTES_MAX))
         .with_state(Arc::clone(server))
 }
 
@@ -38,6 +38,17 @@ async fn renew(State(server): State<Arc<Server>>, method: Method, body: Bytes) -
     };
     let renewed = server.renew_as_leader(request.id).await;
     say(renewed.map(|ttl| LeaseKeepAliveResponse { header: None, id: request.id, ttl }))
+}
+
+async fn renew_all(State(server): State<Arc<Server>>, method: Method, body: Bytes) -> Response {
+    let request = match read::<LeaseBatchRequest>(&method, body) {
+        Ok(request) => request,
+        Err(refused) => return *refused,
+    };
+    say(server
+        .renew_all_as_leader(&request.ids)
+        .await
+        .map(|renewed| LeaseBatchResponse { renewed }))
 }
 
 async fn time_to_live(State(server): State<Arc<Server>>, method: Method, body: Bytes) -> Response {

@@ -6,6 +6,7 @@
 //!                          run, logging
 //! ```
 
+mod admission;
 pub mod allocator;
 mod api;
 pub mod auth;

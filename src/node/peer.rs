@@ -47,12 +47,12 @@ use base::MemberId;
 use parking_lot::Mutex;
 use wire::raftpb;
 
+pub(crate) use self::serve::{Terms, serve, with_short_bodies};
 pub use self::{
     connect::Connector,
     events::{OutgoingSnapshot, PeerEvents, SnapshotError},
     link::{Timeouts, TransportConfig},
     metrics::PeerCounters,
-    serve::serve,
     snapshot_folder::SnapshotFolder,
 };
 use self::{

@@ -1,7 +1,6 @@
 //! The life of a member's process: bind the ports, start, open the client port once published, wait
 //! for an end, stop in order.
 
-mod descriptors;
 mod listeners;
 mod ports;
 mod signals;
@@ -21,9 +20,11 @@ use tokio::{
     sync::watch,
 };
 
-pub use self::{descriptors::TooFewDescriptors, listeners::ListenError, signals::Signals};
+pub use self::{listeners::ListenError, signals::Signals};
 use self::{listeners::Listeners, ports::Ports, tls::Tls};
+pub use crate::admission::TooFewDescriptors;
 use crate::{
+    admission,
     config::{ClientPort, Config},
     managed::Forbidden,
     peer::fetch::Fetcher,
@@ -175,9 +176,11 @@ async fn live(config: &Config, signals: &Signals, clients: &Handle) -> Result<En
     let tls = Tls::prepare(config, &RealDisk, &SystemClock)?;
     let mut config = config.clone();
     config.settings.peer_tls = tls.dialer.clone();
-    let room = descriptors::for_clients()?;
+    let limits = admission::limits_of_machine(config.client_port.memory_bytes)?;
+    let memory = base::shown_bytes(u64::try_from(limits.bytes).unwrap_or(u64::MAX));
+    tracing::info!(connections = limits.connections, memory, "limits of all clients together");
     let listeners = Listeners::bind(&config.listen, &tls)?;
-    let ports = Ports::bind(listeners, (room, clients), config.settings.peer_timeouts);
+    let ports = Ports::bind(listeners, (limits, clients), config.settings.peer_timeouts);
     let ended = live_on(&config, signals, &ports).await;
     ports.close().await;
     ended

@@ -107,6 +107,10 @@ pub struct Server {
     waiters: Waiters,
     /// Readers that wait for the next read-index round.
     readers: mpsc::Sender<read::Waiting>,
+    /// Renewals that wait to be passed on to the leader.
+    renewals: mpsc::Sender<leases::batch::Waiting>,
+    /// Turns of single questions to the leader about a lease.
+    lease_questions: Semaphore,
     apply: Sender<apply::Input>,
     /// Written by the apply thread after each batch.
     applied: watch::Sender<u64>,

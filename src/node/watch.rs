@@ -33,6 +33,7 @@ use self::{
     outbox::Tally,
     span::Span,
 };
+use crate::admission::Account;
 
 /// A stream of a client, as the hub knows it.
 #[derive(Debug, Clone)]
@@ -94,10 +95,11 @@ impl Hub {
         self.wake.try_send(()).unwrap_or_default();
     }
 
-    /// Begins a stream.
-    pub(crate) fn open(&self) -> StreamHandle {
-        let outbox = Arc::new(Outbox::new(self.outbox_bytes, Arc::clone(&self.tally)));
-        let number = self.groups.lock().open(Arc::clone(&outbox));
+    /// Begins a stream. Its watchers and the replies that wait are charged to the account.
+    pub(crate) fn open(&self, account: Option<&Account>) -> StreamHandle {
+        let charge = || account.map(|account| account.charge(0)).unwrap_or_default();
+        let outbox = Arc::new(Outbox::new(self.outbox_bytes, Arc::clone(&self.tally), charge()));
+        let number = self.groups.lock().open(Arc::clone(&outbox), charge());
         StreamHandle { number, outbox }
     }
 

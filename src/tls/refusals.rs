@@ -1,11 +1,9 @@
 //! Says that connections were refused, without letting those who knock fill the log.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::server::HandshakeError;
 
 /// Lines in each [`PERIOD`]; further refusals are counted.
 const LINES_MAX: u32 = 10;
@@ -24,7 +22,7 @@ struct State {
 
 impl Refusals {
     /// Logs a refused connection in etcd's words, at a limited rate.
-    pub fn log(&self, from: SocketAddr, error: &HandshakeError) {
+    pub fn log(&self, from: impl Display, error: &impl Display) {
         if let Some(unsaid) = self.may_say(Instant::now()) {
             tracing::warn!(remote_addr = %from, error = %error, not_logged = unsaid, "rejected connection");
         }

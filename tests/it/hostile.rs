@@ -1,8 +1,10 @@
 //! Slow and hostile clients, byte by byte: whatever they do, the node's memory stays bounded, and others are served
 //! meanwhile.
 
+mod descriptors;
 mod http1;
 mod http2;
+mod memory;
 mod messages;
 mod raw;
 
@@ -10,7 +12,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::harness::{api::Api, cluster::Cluster, oracle::Kind};
+use crate::harness::{
+    api::Api,
+    cluster::{Cluster, Node},
+    oracle::Kind,
+};
 
 /// Another client's call takes no longer than this while the node is attacked, on two busy cores.
 const SERVED_WITHIN: Duration = Duration::from_secs(5);
@@ -23,7 +29,13 @@ where
     F: Future<Output = Result<()>> + Send + 'static,
 {
     let cluster = Cluster::start(Kind::Ours, 1, flags).await?;
-    let node = &cluster.nodes[0];
+    others_are_served_by(&cluster.nodes[0], attack).await
+}
+
+async fn others_are_served_by<F>(node: &Node, attack: impl FnOnce(String) -> F) -> Result<()>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
     let pid = node.process.as_ref().context("it runs")?.pid().as_raw();
     let mut other = node.api()?;
     call(&mut other).await?;
@@ -53,6 +65,10 @@ async fn call(api: &mut Api) -> Result<()> {
     let answer = tokio::time::timeout(SERVED_WITHIN, calls).await.context("in time")??;
     ensure!(answer.count == 1, "{answer:?}");
     Ok(())
+}
+
+fn log_of(node: &Node) -> Result<String> {
+    Ok(node.process.as_ref().context("a process")?.log())
 }
 
 fn resident_bytes(pid: i32) -> Result<u64> {

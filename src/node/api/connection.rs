@@ -1,5 +1,5 @@
 //! Wraps an accepted connection, TLS taken off, with what must hold of its bytes whatever is served on it: the first
-//! must come soon, what is written must be taken in the end, and HTTP/2 pings may not come too often, by grpc-go's
+//! must come soon, an HTTP/2 frame that is begun must be finished, what is written must be taken in the end, and HTTP/2 pings may not come too often, by grpc-go's
 //! rules ([`pings`]). [`super::listen`] gives the connection, the HTTP server reads from it.
 
 mod frames;
@@ -25,18 +25,23 @@ use self::{
     pings::Pings,
 };
 
-/// A client that opens a connection says something in this time; more is the HTTP server's affair.
-const FIRST_BYTES: Duration = Duration::from_secs(30);
+/// A client says in this time which protocol it speaks, and of HTTP/2 its settings, each frame and each block of headers.
+const OWED_MAX: Duration = Duration::from_secs(30);
 /// A client takes some of what is written to it in this time.
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How every HTTP/2 connection begins.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+const FLAG_END_HEADERS: u8 = 4;
 
 /// A connection that keeps to the rules, or ends.
 #[derive(Debug)]
 pub(super) struct Guarded<S> {
     connection: S,
     opening: Opening,
+    /// Runs from the first wait for bytes that the client owes.
+    owed: Option<Pin<Box<Sleep>>>,
     /// Runs while a write waits.
     stalled: Option<Pin<Box<Sleep>>>,
     has_written: bool,
@@ -52,10 +57,13 @@ enum Opening {
     /// This much of the preface was read.
     Undecided {
         read: usize,
-        limit: Pin<Box<Sleep>>,
     },
     Http1,
-    Http2(Walker),
+    Http2 {
+        frames: Walker,
+        /// Another frame must follow: the first one, or the rest of a block of headers.
+        is_continued: bool,
+    },
 }
 
 /// Polls a connection each time after all tasks that are ready: what several calls answer at once leaves in one write, as
@@ -81,7 +89,8 @@ impl<S> Guarded<S> {
     pub(super) fn new(connection: S, ping_interval: Duration) -> Self {
         Self {
             connection,
-            opening: Opening::Undecided { read: 0, limit: Box::pin(sleep(FIRST_BYTES)) },
+            opening: Opening::Undecided { read: 0 },
+            owed: None,
             stalled: None,
             has_written: false,
             outgoing: Walker::default(),
@@ -92,7 +101,7 @@ impl<S> Guarded<S> {
 
     /// Looks at what was read; true if the client has pinged too often.
     fn has_read(&mut self, mut bytes: &[u8]) -> bool {
-        if let Opening::Undecided { read, .. } = &mut self.opening {
+        if let Opening::Undecided { read } = &mut self.opening {
             let rest = &PREFACE[*read..];
             let same = rest.iter().zip(bytes).take_while(|(one, other)| one == other).count();
             if same < rest.len().min(bytes.len()) {
@@ -101,19 +110,38 @@ impl<S> Guarded<S> {
                 *read += same;
             } else {
                 bytes = &bytes[same..];
-                self.opening = Opening::Http2(Walker::default());
+                self.opening = Opening::Http2 { frames: Walker::default(), is_continued: true };
             }
         }
-        let Opening::Http2(walker) = &mut self.opening else { return false };
-        let (pings, now) = (&mut self.pings, Instant::now());
-        walker.walk(bytes, |frame| pings.received(frame, now));
+        let Opening::Http2 { frames, is_continued } = &mut self.opening else { return false };
+        let (pings, owed, now) = (&mut self.pings, &mut self.owed, Instant::now());
+        frames.walk(bytes, |frame| {
+            pings.received(frame, now);
+            if !*is_continued {
+                *owed = None;
+            }
+            *is_continued =
+                matches!(frame.kind, HEADERS | CONTINUATION) && frame.flags & FLAG_END_HEADERS == 0;
+        });
+        if !*is_continued && frames.is_between_frames() {
+            *owed = None;
+        }
         self.pings.are_too_many()
+    }
+
+    /// Whether the client has begun something that it must finish. The HTTP/1 server has limits of its own.
+    fn is_owed(&self) -> bool {
+        match &self.opening {
+            Opening::Undecided { .. } => true,
+            Opening::Http1 => false,
+            Opening::Http2 { frames, is_continued } => *is_continued || !frames.is_between_frames(),
+        }
     }
 
     fn on_written(&mut self, slices: &[io::IoSlice<'_>], mut count: usize) {
         self.stalled = None;
         self.has_written = true;
-        if !matches!(self.opening, Opening::Http2(_)) {
+        if !matches!(self.opening, Opening::Http2 { .. }) {
             return;
         }
         let pings = &mut self.pings;
@@ -166,11 +194,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guarded<S> {
         }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut this.connection).poll_read(context, buffer);
-        if polled.is_pending()
-            && let Opening::Undecided { limit, .. } = &mut this.opening
-        {
+        if polled.is_pending() && this.is_owed() {
+            let limit = this.owed.get_or_insert_with(|| Box::pin(sleep(OWED_MAX)));
             ready!(limit.as_mut().poll(context));
-            let error = io::Error::new(io::ErrorKind::TimedOut, "the client says nothing");
+            let error = io::Error::new(io::ErrorKind::TimedOut, "the client has fallen silent");
             return Poll::Ready(Err(error));
         }
         ready!(polled)?;

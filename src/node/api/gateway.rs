@@ -39,6 +39,7 @@ use super::{
     http::plain,
     wording::{moved, redirect},
 };
+use crate::admission::Account;
 
 /// How much larger than its message a JSON text may be: base64 takes a third more, and there may be spaces.
 const TEXT_PER_MESSAGE: usize = 4;
@@ -90,9 +91,10 @@ impl Gateway {
     async fn answer(self, method: &'static Method, request: Request) -> Result<Response, Status> {
         let limit = metadata::timeout(request.headers())?;
         let deadline = limit.map(|limit| Instant::now() + limit);
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let values = Values::new(body.into_data_stream(), self.text_bytes_max);
-        let call = Call { method, headers: parts.headers, deadline };
+        let call =
+            Call { method, headers: parts.headers, account: parts.extensions.remove(), deadline };
         if method.gives_many { self.many(call, values).await } else { self.one(call, values).await }
     }
 
@@ -132,6 +134,8 @@ impl Gateway {
 struct Call {
     method: &'static Method,
     headers: HeaderMap,
+    /// Of the connection.
+    account: Option<Account>,
     deadline: Option<Instant>,
 }
 
@@ -139,6 +143,9 @@ impl Call {
     fn request<T>(&self, message: T) -> Result<tonic::Request<T>, Status> {
         let mut request = tonic::Request::new(message);
         *request.metadata_mut() = metadata::of_request(&self.headers)?;
+        if let Some(account) = &self.account {
+            request.extensions_mut().insert(account.clone());
+        }
         Ok(request)
     }
 }

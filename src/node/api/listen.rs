@@ -1,25 +1,37 @@
 //! Serves a router on a listener, HTTP/1.1 and HTTP/2 by what the connection says first.
 
+#[cfg(test)]
+mod tests;
+
 use std::{sync::Arc, time::Duration};
 
 use axum::{Router, extract::Request};
-use hyper::body::Incoming;
+use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::{conn::auto, graceful::GracefulShutdown},
-    service::TowerToHyperService,
+    server::{
+        conn::auto,
+        graceful::{GracefulShutdown, Watcher},
+    },
 };
 use tls::{Certificate, Refusals, ServerTls, TlsIo};
-use tokio::sync::{Semaphore, watch};
-use tower::ServiceExt;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::watch,
+};
 use tracing::debug;
 
 use super::{
     authority::MendedAuthority,
     connection::{Guarded, after_others},
     listener::Listener,
+    metered,
 };
-use crate::{auth::CertifiedName, config::KeepAlive};
+use crate::{
+    admission::{Account, Pool},
+    auth::CertifiedName,
+    config::KeepAlive,
+};
 
 /// A client that does not finish its request's head in this time is cut off.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,13 +54,12 @@ const DRAIN: Duration = Duration::from_secs(3);
 pub(crate) struct Terms {
     /// Pings, and calls at a time.
     pub(crate) keep_alive: KeepAlive,
-    /// One for each connection that may be open.
-    pub(crate) room: Arc<Semaphore>,
+    /// Admits connections, and closes those that take too much.
+    pub(crate) pool: Arc<Pool>,
 }
 
 /// Accepts until `stop` turns true, then lets running requests finish for a moment. With `tls` only what passes its
-/// handshake is served; a slow handshake holds up nobody else. Beyond the room there is connections wait in the
-/// listener's backlog, as with etcd.
+/// handshake is served; a slow handshake holds up nobody else.
 pub(crate) async fn serve(
     listener: Listener,
     tls: Option<ServerTls>,
@@ -57,15 +68,11 @@ pub(crate) async fn serve(
     mut stop: watch::Receiver<bool>,
 ) {
     let graceful = GracefulShutdown::new();
-    let server = Arc::new(builder(&terms.keep_alive));
+    let http = Arc::new(Http::new(router, &terms.keep_alive));
     let refusals = Refusals::default();
     loop {
-        let accepted = async {
-            let room = Arc::clone(&terms.room).acquire_owned().await;
-            (room.expect("it is never closed"), listener.accept().await)
-        };
-        let (room, accepted) = tokio::select! {
-            accepted = accepted => accepted,
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
             _ = stop.wait_for(|stop| *stop) => break,
         };
         let caller = match accepted {
@@ -77,42 +84,72 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let router = router.clone();
-        let (server, tls, refusals) = (Arc::clone(&server), tls.clone(), refusals.clone());
-        let (watcher, mut stop) = (graceful.watcher(), stop.clone());
-        let ping_interval = terms.keep_alive.ping_interval_min;
-        tokio::spawn(async move {
-            let _room = room;
-            let from = caller.from();
+        let from = caller.from();
+        let Some(ticket) = terms.pool.admit(from).await else { continue };
+        let (http, tls, refusals) = (Arc::clone(&http), tls.clone(), refusals.clone());
+        let (watcher, mut stop, account) =
+            (graceful.watcher(), stop.clone(), ticket.account().clone());
+        let served = async move {
             let admitted = tokio::select! {
                 admitted = caller.admitted(tls.as_ref()) => admitted,
                 _ = stop.wait_for(|stop| *stop) => return,
             };
-            let io = match admitted {
-                Ok(io) => io,
-                Err(error) => {
-                    if let Some(from) = from {
-                        refusals.log(from, &error);
-                    }
-                    return;
+            match (admitted, from) {
+                (Ok(io), _) => {
+                    let certified = certified_name(&io);
+                    http.serve(io, Client { account, certified }, watcher).await;
                 }
-            };
-            let certified = certified_name(&io);
-            let named = router.map_request(move |mut request: Request<Incoming>| {
-                if let Some(name) = &certified {
-                    request.extensions_mut().insert(name.clone());
-                }
-                request
-            });
-            let guarded = MendedAuthority::new(Guarded::new(io, ping_interval));
-            let (io, service) = (TokioIo::new(guarded), TowerToHyperService::new(named));
-            let connection = server.serve_connection_with_upgrades(io, service);
-            if let Err(error) = after_others(watcher.watch(connection)).await {
-                debug!(error = %error, "client connection ended");
+                (Err(error), Some(from)) => refusals.log(from, &error),
+                (Err(_), None) => {}
             }
-        });
+        };
+        tokio::spawn(ticket.hold(Box::pin(served)));
     }
     drop(tokio::time::timeout(DRAIN, graceful.shutdown()).await);
+}
+
+/// The HTTP server of one listener.
+#[derive(Debug)]
+struct Http {
+    builder: auto::Builder<TokioExecutor>,
+    router: Router,
+    ping_interval_min: Duration,
+}
+
+/// Who is at the other end of a connection.
+#[derive(Debug)]
+struct Client {
+    account: Account,
+    certified: Option<CertifiedName>,
+}
+
+impl Http {
+    fn new(router: Router, keep_alive: &KeepAlive) -> Self {
+        Self {
+            builder: builder(keep_alive),
+            router,
+            ping_interval_min: keep_alive.ping_interval_min,
+        }
+    }
+
+    /// Serves one connection, TLS taken off, to its end.
+    async fn serve<S>(&self, io: S, client: Client, watcher: Watcher)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let router = self.router.clone();
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            if let Some(name) = &client.certified {
+                request.extensions_mut().insert(name.clone());
+            }
+            metered::call(router.clone(), client.account.clone(), request)
+        });
+        let io = TokioIo::new(MendedAuthority::new(Guarded::new(io, self.ping_interval_min)));
+        let connection = self.builder.serve_connection_with_upgrades(io, service);
+        if let Err(error) = after_others(watcher.watch(connection)).await {
+            debug!(error = %error, "client connection ended");
+        }
+    }
 }
 
 /// The common name of the client's certificate, which the handshake has verified; empty if it has none.

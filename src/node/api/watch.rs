@@ -50,7 +50,7 @@ impl Watch for WatchService {
         let caller =
             Caller { credentials: credentials(&request), wants_leader: wants_leader(&request) };
         let server = Arc::clone(&self.server);
-        let stream = server.watches().open();
+        let stream = server.watches().open(request.extensions().get());
         let requests = request.into_inner();
         let reader = tokio::spawn(run(Arc::clone(&server), stream.clone(), requests, caller));
         Ok(Response::new(Replies::new(server, stream, reader)))

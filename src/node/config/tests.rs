@@ -29,6 +29,18 @@ fn without_any_flag_a_member_has_etcd_s_defaults() {
 }
 
 #[test]
+fn the_memory_for_clients_is_a_number_of_mib() {
+    let given = |value: &str| match load(&[], &[("EM_CLIENT_MEMORY_MIB".into(), value.into())]) {
+        Ok(Command::Run { config, .. }) => Ok(config.client_port.memory_bytes),
+        other => Err(format!("{other:?}")),
+    };
+    assert_eq!(given("512"), Ok(Some(512 << 20)));
+    for wrong in ["", "31", "-1", "1GiB"] {
+        assert!(given(wrong).unwrap_err().contains("32 at least"), "{wrong}");
+    }
+}
+
+#[test]
 fn a_log_is_rotated_only_if_it_is_one_file_and_the_rules_can_be_read() {
     let (config, notes) = run(&[
         "--enable-log-rotation",

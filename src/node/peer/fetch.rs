@@ -17,6 +17,7 @@ use hyper_util::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::lease::{LeaseBatchRequest, LeaseBatchResponse};
 pub use self::snapshot::Requester;
 use super::{
     connect::Connector,

@@ -3,48 +3,67 @@
 
 use std::{
     io::{self, IoSlice},
-    pin::Pin,
-    sync::Arc,
+    pin::{Pin, pin},
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use axum::Router;
+use axum::{
+    Router,
+    body::to_bytes,
+    extract::Request,
+    http::StatusCode,
+    middleware::{self, Next},
+    response::IntoResponse,
+};
+use hyper::body::Incoming;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
     service::TowerToHyperService,
 };
-use tls::{Refusals, ServerTls, TlsIo};
+use tls::{Refusals, ServerTls};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpListener,
-    sync::Semaphore,
     time::{Instant, Sleep, sleep_until},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::ServiceExt;
 
 use super::Timeouts;
+use crate::admission::{Account, CALL_BYTES, Pool};
 
-/// Connections at a time; further ones wait in the listener's backlog.
-const CONNECTIONS_MAX: usize = 1024;
+/// Largest question of a peer, raft's traffic apart.
+const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
 /// Pause after a failed accept (out of file descriptors, mostly).
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// How connections of peers are served.
+#[derive(Debug, Clone)]
+pub(crate) struct Terms {
+    pub(crate) timeouts: Timeouts,
+    /// Peers' own places, enough for a cluster at work.
+    pub(crate) reserved: Arc<Pool>,
+    /// Where further connections are admitted, beside those of clients: a Go member opens one for each renewal of a lease
+    /// that it passes on.
+    pub(crate) shared: Arc<Pool>,
+}
+
 /// Serves `router` on a peer listener until cancelled; resolves when all connections have ended. With `tls` only what
 /// passes its handshake is served.
-pub async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<ServerTls>,
-    (router, timeouts): (Router, Timeouts),
+    router: Router,
+    terms: Terms,
     cancel: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
     let refusals = Refusals::default();
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accept = async {
         loop {
-            let Ok(permit) = room.clone().acquire_owned().await else { return };
             let (io, from) = match tls::accept(&listener).await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -53,18 +72,21 @@ pub async fn serve(
                     continue;
                 }
             };
-            let (router, cancel) = (router.clone(), cancel.clone());
+            let ticket = match terms.reserved.try_admit(Some(from)) {
+                None => terms.shared.admit(Some(from)).await,
+                reserved => reserved,
+            };
+            let Some(ticket) = ticket else { continue };
+            let (router, account, timeouts) =
+                (router.clone(), ticket.account().clone(), terms.timeouts);
             let (tls, refusals) = (tls.clone(), refusals.clone());
-            tasks.spawn(async move {
-                let serve = async {
-                    match tls::admit(tls.as_ref(), io, from).await {
-                        Ok(io) => serve_connection(io, router, timeouts).await,
-                        Err(error) => refusals.log(from, &error),
-                    }
-                };
-                cancel.run_until_cancelled(serve).await;
-                drop(permit);
-            });
+            let served = async move {
+                match tls::admit(tls.as_ref(), io, from).await {
+                    Ok(io) => serve_connection(io, router, account, timeouts).await,
+                    Err(error) => refusals.log(from, &error),
+                }
+            };
+            tasks.spawn(cancel.clone().run_until_cancelled_owned(ticket.hold(Box::pin(served))));
         }
     };
     cancel.run_until_cancelled(accept).await;
@@ -72,34 +94,59 @@ pub async fn serve(
     tasks.wait().await;
 }
 
-async fn serve_connection(io: TlsIo, router: Router, timeouts: Timeouts) {
+/// Lets `router` have only requests whose short body has arrived within the read timeout.
+pub(crate) fn with_short_bodies(router: Router, timeouts: Timeouts) -> Router {
+    router.layer(middleware::from_fn(move |request: Request, next: Next| async move {
+        let (head, body) = request.into_parts();
+        match tokio::time::timeout(timeouts.read, to_bytes(body, SHORT_BODY_BYTES_MAX)).await {
+            Ok(Ok(body)) => next.run(Request::from_parts(head, body.into())).await,
+            Ok(Err(_)) => StatusCode::PAYLOAD_TOO_LARGE.into_response(),
+            Err(_elapsed) => StatusCode::REQUEST_TIMEOUT.into_response(),
+        }
+    }))
+}
+
+/// Ends a connection whose first request has not come within the read timeout.
+async fn serve_connection<S>(io: S, router: Router, account: Account, timeouts: Timeouts)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // Also ends connections kept alive without a request, as etcd does.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(timeouts.read);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(Duration::from_secs(10));
-    let io = TokioIo::new(Deadlines::new(io, timeouts));
-    let service = TowerToHyperService::new(router);
-    if let Err(error) = builder.serve_connection_with_upgrades(io, service).await {
+    // From its first request on a connection counts as in use.
+    let in_use = Arc::new(OnceLock::new());
+    let noted = Arc::clone(&in_use);
+    let service =
+        TowerToHyperService::new(router.map_request(move |request: Request<Incoming>| {
+            noted.get_or_init(|| account.charge(CALL_BYTES));
+            request
+        }));
+    let io = TokioIo::new(WriteDeadline::new(io, timeouts.write));
+    let mut served = pin!(builder.serve_connection_with_upgrades(io, service));
+    let ended = match tokio::time::timeout(timeouts.read, &mut served).await {
+        Ok(ended) => ended,
+        Err(_elapsed) if in_use.get().is_some() => served.await,
+        Err(elapsed) => Err(elapsed.into()),
+    };
+    if let Err(error) = ended {
         tracing::debug!(%error, "a peer's connection ended");
     }
 }
 
-/// A connection that fails when its first bytes do not come, or when it takes no bytes for
-/// too long.
+/// A connection that fails when it takes no bytes for too long.
 #[derive(Debug)]
-pub(crate) struct Deadlines<T> {
+struct WriteDeadline<T> {
     io: T,
     write_max: Duration,
-    /// Until the first byte was read.
-    first_read: Option<Pin<Box<Sleep>>>,
     /// While a write waits.
     write: Option<Pin<Box<Sleep>>>,
 }
 
-impl<T> Deadlines<T> {
-    pub(crate) fn new(io: T, timeouts: Timeouts) -> Self {
-        let first_read = Some(Box::pin(sleep_until(Instant::now() + timeouts.read)));
-        Self { io, write_max: timeouts.write, first_read, write: None }
+impl<T> WriteDeadline<T> {
+    fn new(io: T, write_max: Duration) -> Self {
+        Self { io, write_max, write: None }
     }
 
     /// Passes a write's outcome on, unless it has waited for too long.
@@ -119,26 +166,17 @@ impl<T> Deadlines<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Deadlines<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for WriteDeadline<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let outcome = Pin::new(&mut self.io).poll_read(cx, buffer);
-        if outcome.is_ready() {
-            self.first_read = None;
-            return outcome;
-        }
-        if let Some(timer) = &mut self.first_read {
-            ready!(timer.as_mut().poll(cx));
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
-        Poll::Pending
+        Pin::new(&mut self.io).poll_read(cx, buffer)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Deadlines<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for WriteDeadline<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -181,7 +219,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_takes_nothing_fails_after_the_deadline() {
         let (io, _peer) = tokio::io::duplex(16);
-        let mut io = Deadlines::new(io, Timeouts::DEFAULT);
+        let mut io = WriteDeadline::new(io, Timeouts::DEFAULT.write);
         let started = Instant::now();
         let error = io.write_all(&[0; 17]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -191,7 +229,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_but_steady_reader_is_waited_for() {
         let (io, mut peer) = tokio::io::duplex(16);
-        let mut io = Deadlines::new(io, Timeouts::DEFAULT);
+        let mut io = WriteDeadline::new(io, Timeouts::DEFAULT.write);
         let write = async {
             io.write_all(&[0; 64]).await.unwrap();
             drop(io);
@@ -209,17 +247,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_never_asks_fails_but_a_stream_may_be_silent() {
-        let (io, mut peer) = tokio::io::duplex(16);
-        let mut io = Deadlines::new(io, Timeouts::DEFAULT);
-        assert_eq!(io.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-
-        let (other, mut other_peer) = tokio::io::duplex(16);
-        let mut other = Deadlines::new(other, Timeouts::DEFAULT);
-        other_peer.write_u8(1).await.unwrap();
-        assert_eq!(other.read_u8().await.unwrap(), 1);
-        let silent = tokio::time::timeout(Timeouts::DEFAULT.read * 3, other.read_u8()).await;
-        assert!(silent.is_err(), "still waiting");
-        peer.shutdown().await.unwrap();
+    async fn a_connection_that_never_asks_ends_but_a_stream_may_be_silent() {
+        let ends_after = async |said: &[u8]| {
+            let (io, mut peer) = tokio::io::duplex(4096);
+            peer.write_all(said).await.unwrap();
+            let router = Router::new().fallback(std::future::pending::<()>);
+            let ticket = Pool::new(crate::admission::PEERS).try_admit(None).unwrap();
+            let served = serve_connection(io, router, ticket.account().clone(), Timeouts::DEFAULT);
+            let started = Instant::now();
+            let ended = tokio::time::timeout(Timeouts::DEFAULT.read * 3, served).await;
+            ended.ok().map(|()| started.elapsed())
+        };
+        for said in ["", "P", "GET /raft HTTP/1.1\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
+            assert_eq!(ends_after(said.as_bytes()).await, Some(Timeouts::DEFAULT.read), "{said:?}");
+        }
+        assert_eq!(ends_after(b"GET /raft HTTP/1.1\r\n\r\n").await, None);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::SystemClock;
 use tokio::{
     runtime::Handle,
-    sync::{Semaphore, mpsc, watch},
+    sync::{mpsc, watch},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -14,6 +14,7 @@ use super::{
     starting::Routes,
 };
 use crate::{
+    admission::{self, Limits, Pool},
     api::{self, Offer, Traffic},
     config::{ClientPort, traces_endpoint},
     leases_http, members_http,
@@ -33,46 +34,49 @@ pub(super) struct Ports {
     clients: TaskTracker,
     stop_peers: CancellationToken,
     stop_clients: watch::Sender<bool>,
-    /// One for each connection that clients may have.
-    room: Arc<Semaphore>,
+    /// The connections of clients, and those of peers beyond their own pool.
+    pool: Arc<Pool>,
     /// Where clients are served.
     runtime: Handle,
 }
 
-/// Connections of those who fetch metrics from a port of its own.
-const METRICS_ROOM: usize = 32;
-
 impl Ports {
-    /// Peers get an answer at once, if only that there is no server yet; clients must wait. There is room for so many
-    /// clients, who are served by that runtime.
+    /// Peers get an answer at once, if only that there is no server yet; clients must wait. Clients have those
+    /// limits, and are served by that runtime.
     pub(super) fn bind(
         mut listeners: Listeners,
-        (room, runtime): (usize, &Handle),
+        (limits, runtime): (Limits, &Handle),
         timeouts: Timeouts,
     ) -> Self {
         let (tasks, clients) = (TaskTracker::new(), TaskTracker::new());
         let stop_peers = CancellationToken::new();
         let peer_routes = Routes::default();
+        let pool = Pool::new(limits);
+        let terms = peer::Terms {
+            timeouts,
+            reserved: Pool::new(admission::PEERS),
+            shared: Arc::clone(&pool),
+        };
         for Port { listener, tls } in listeners.peer.drain(..) {
-            let serves = (peer_routes.router(), timeouts);
-            tasks.spawn(peer::serve(listener, tls, serves, stop_peers.clone()));
+            let (router, stop) = (peer_routes.router(), stop_peers.clone());
+            tasks.spawn(peer::serve(listener, tls, router, terms.clone(), stop));
         }
         let closed = parking_lot::Mutex::new(Some(listeners));
         let stop_clients = watch::Sender::new(false);
-        let room = Arc::new(Semaphore::new(room));
         let runtime = runtime.clone();
-        Self { closed, peer_routes, tasks, clients, stop_peers, stop_clients, room, runtime }
+        Self { closed, peer_routes, tasks, clients, stop_peers, stop_clients, pool, runtime }
     }
 
     pub(super) fn serve_peers(&self, server: &Arc<Server>) {
         let raft = server.transport().map(peer::Transport::router).unwrap_or_default();
-        self.peer_routes
-            .open(raft.merge(members_http::router(server)).merge(leases_http::router(server)));
+        let questions = members_http::router(server).merge(leases_http::router(server));
+        let questions = peer::with_short_bodies(questions, server.config().peer_timeouts);
+        self.peer_routes.open(raft.merge(questions));
     }
 
     pub(super) fn serve_clients(&self, server: &Arc<Server>, settings: &ClientPort) {
         let Some(listeners) = self.closed.lock().take() else { return };
-        let terms = |room| api::Terms { keep_alive: settings.keep_alive.clone(), room };
+        let terms = |pool| api::Terms { keep_alive: settings.keep_alive.clone(), pool };
         let traffic = match listeners.client_http.is_empty() {
             true => Traffic::Both,
             false => Traffic::Grpc,
@@ -83,14 +87,14 @@ impl Ports {
         let clients = clients.map(|(port, traffic)| {
             let offer = Offer { tls: port.tls.is_some(), traffic, tracer: tracer.clone() };
             let router = api::router(server, settings, offer);
-            (port, router, terms(Arc::clone(&self.room)))
+            (port, router, terms(Arc::clone(&self.pool)))
         });
-        let metrics_room = Arc::new(Semaphore::new(METRICS_ROOM));
+        let metrics_pool = Pool::new(admission::METRICS);
         let metrics_router = api::metrics_router(server);
         let metrics = listeners
             .metrics
             .into_iter()
-            .map(|port| (port, metrics_router.clone(), terms(Arc::clone(&metrics_room))));
+            .map(|port| (port, metrics_router.clone(), terms(Arc::clone(&metrics_pool))));
         for (Port { listener, tls }, router, terms) in clients.chain(metrics) {
             let stop = self.stop_clients.subscribe();
             self.clients.spawn_on(api::serve(listener, tls, router, terms, stop), &self.runtime);

@@ -1,6 +1,7 @@
 //! Leases: granted and revoked through the log, renewed by the member that leads, and ended by it. Other members pass
-//! questions about a lease's time on to it ([`forward`]).
+//! questions about a lease's time on to it ([`forward`], [`batch`]).
 
+pub(super) mod batch;
 mod forward;
 
 use std::{
@@ -13,7 +14,8 @@ use state::{ApiError, Identity, LeaseChange, Response, quota};
 use tokio::time::MissedTickBehavior;
 use wire::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
-    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveResponse,
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveResponse,
 };
 
 use super::{Server, propose::mismatch};
@@ -26,6 +28,8 @@ const ENDS_PER_LOOK: usize = 500;
 const ENDS_AT_A_TIME: usize = 16;
 /// Leases noted in one entry.
 const CHECKPOINTS_PER_LOOK: usize = 500;
+/// Single questions that a follower has under way to the leader: each takes a connection of both.
+pub(super) const QUESTIONS_MAX: usize = 32;
 
 /// Why the leader does not tell a lease's time, or renew it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -103,6 +107,36 @@ impl Server {
                 Renewal::Ended => self.revoked_or_deposed(id, term).await?,
             }
         }
+    }
+
+    /// Renews many leases, if this member leads. One that does not exist has the time 0. One whose time is over is left out:
+    /// the others do not wait for its end.
+    pub(crate) async fn renew_all_as_leader(
+        &self,
+        ids: &[i64],
+    ) -> Result<Vec<LeaseKeepAliveResponse>, LeaseError> {
+        let term = self.confirm_primary().await?;
+        let (mut answers, mut notes) = (Vec::with_capacity(ids.len()), Vec::new());
+        for &id in ids {
+            if self.expiry.term() != Some(term) {
+                return Err(LeaseError::NotPrimary);
+            }
+            let ttl = match self.expiry.renew(id, self.now()) {
+                Renewal::Renewed { ttl, noted } => {
+                    self.metrics.leases.renewed.add(1);
+                    notes.extend(noted.then_some((id, 0)));
+                    ttl
+                }
+                Renewal::Unknown => 0,
+                Renewal::NotPrimary => return Err(LeaseError::NotPrimary),
+                Renewal::Ended => continue,
+            };
+            answers.push(LeaseKeepAliveResponse { header: None, id, ttl });
+        }
+        if !notes.is_empty() {
+            self.note(notes).await;
+        }
+        Ok(answers)
     }
 
     /// What is known of a lease's time, if this member leads. The header is the caller's to fill.

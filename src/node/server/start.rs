@@ -92,6 +92,7 @@ impl Server {
         let (apply, work) = crossbeam_channel::bounded(limits::APPLY_QUEUE_MAX);
         let (read_states, answers) = mpsc::channel(read::READ_STATES_MAX);
         let (readers, waiting) = mpsc::channel(read::READERS_MAX);
+        let (renewals, to_renew) = mpsc::channel(leases::batch::WAITING_MAX);
         let (compaction_wanted, compactions) = crossbeam_channel::bounded(1);
         let stop = watch::Sender::new(None);
         let transport = Arc::new(OnceLock::new());
@@ -107,7 +108,6 @@ impl Server {
         let first_election = parts.raft.fast_forward_election.then_some(parts.raft.election_ticks);
         let (raft, _owner) =
             Raft::start(parts.raft, parts.durable, outlets).map_err(StartError::Raft)?;
-        let ids = Ids::new(parts.member.get(), milliseconds(parts.clock.as_ref()));
         let machine = parts.machine;
         let server = Arc::new(Self {
             fetcher: Fetcher::new(connector(&settings)),
@@ -115,6 +115,7 @@ impl Server {
             accounts: Accounts::new(&settings.auth, &machine.auth),
             expiry: Expiry::new(&machine.lessor, settings.lease_checkpoints.made),
             settings,
+            ids: Ids::new(parts.member.get(), milliseconds(parts.clock.as_ref())),
             member: parts.member,
             cluster: parts.cluster,
             clock: parts.clock,
@@ -128,9 +129,10 @@ impl Server {
             raft_status: raft.status(),
             raft,
             transport,
-            ids,
             waiters: Waiters::new(),
             readers,
+            renewals,
+            lease_questions: Semaphore::new(leases::QUESTIONS_MAX),
             apply,
             applied: watch::Sender::new(applied),
             applied_term: AtomicU64::new(0),
@@ -154,7 +156,7 @@ impl Server {
         server.meet_peers(&parts.remotes)?;
         server.spawn_applier(machine, (snapshot, applied), work)?;
         server.spawn_workers(compactions)?;
-        server.spawn_tasks(waiting, answers);
+        server.spawn_tasks(waiting, answers, to_renew);
         server.spawn_for_some(parts.managed.as_ref(), first_election);
         Ok(server)
     }
@@ -222,11 +224,13 @@ impl Server {
         self: &Arc<Self>,
         waiting: mpsc::Receiver<read::Waiting>,
         answers: mpsc::Receiver<consensus::ReadState>,
+        to_renew: mpsc::Receiver<leases::batch::Waiting>,
     ) {
         tokio::spawn(read::run(Arc::clone(self), waiting, answers));
         tokio::spawn(leader::watch(Arc::clone(self)));
         tokio::spawn(leases::watch_for_leadership(Arc::clone(self)));
         tokio::spawn(leases::run(Arc::clone(self)));
+        tokio::spawn(leases::batch::run(Arc::clone(self), to_renew));
         tokio::spawn(watchers::watch_for_leader(Arc::clone(self)));
         tokio::spawn(publish::run(Arc::clone(self)));
         tokio::spawn(version::run(Arc::clone(self)));

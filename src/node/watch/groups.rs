@@ -28,6 +28,10 @@ use super::{
     outbox::{Outbox, Reply},
     span::Span,
 };
+use crate::admission::Charge;
+
+/// About what a watcher takes in all tables, besides its keys.
+const WATCHER_BYTES: usize = 512;
 
 /// How many there are, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,9 +95,9 @@ impl Groups {
         self.last_number
     }
 
-    pub(super) fn open(&mut self, outbox: Arc<Outbox>) -> Number {
+    pub(super) fn open(&mut self, outbox: Arc<Outbox>, charge: Charge) -> Number {
         let number = self.number();
-        self.streams.insert(number, Stream::new(outbox));
+        self.streams.insert(number, Stream::new(outbox, charge));
         number
     }
 
@@ -119,6 +123,7 @@ impl Groups {
             return entry.outbox.answer(Reply::Refused { reason: DUPLICATE_ID, revision });
         };
         entry.ids.insert(id, number);
+        entry.charge.set(entry.charge.bytes() + WATCHER_BYTES + span.bytes());
         if wanted.wishes.progress {
             entry.reporting.insert(number);
         }
@@ -154,6 +159,7 @@ impl Groups {
         let Some(watcher) = self.watchers.remove(&number) else { return };
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.reporting.remove(&number);
+            stream.charge.set(stream.charge.bytes() - WATCHER_BYTES - watcher.span.bytes());
         }
     }
 

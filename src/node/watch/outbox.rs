@@ -16,6 +16,8 @@ use state::ApiError;
 use tokio::sync::Notify;
 use wire::mvccpb::Event;
 
+use crate::admission::Charge;
+
 /// Counted for each reply and event, whatever is in it.
 const OVERHEAD_BYTES: usize = 128;
 
@@ -70,7 +72,8 @@ pub(crate) struct Outbox {
 #[derive(Debug, Default)]
 struct Inner {
     replies: VecDeque<Reply>,
-    bytes: usize,
+    /// The size of the replies.
+    waiting: Charge,
     /// Events were turned away since there was room.
     stalled: bool,
     ended: Option<End>,
@@ -87,15 +90,16 @@ pub(crate) enum End {
 }
 
 impl Outbox {
-    pub(super) fn new(bytes_max: usize, tally: Arc<Tally>) -> Self {
-        Self { inner: Mutex::default(), bytes_max, room: Notify::new(), tally }
+    pub(super) fn new(bytes_max: usize, tally: Arc<Tally>, waiting: Charge) -> Self {
+        let inner = Mutex::new(Inner { waiting, ..Inner::default() });
+        Self { inner, bytes_max, room: Notify::new(), tally }
     }
 
     /// Takes a reply unless it is full. Then [`Outbox::pop`] will tell when there is room.
     #[must_use]
     pub(super) fn offer(&self, reply: Reply) -> bool {
         let mut inner = self.inner.lock();
-        if inner.bytes >= self.bytes_max {
+        if inner.waiting.bytes() >= self.bytes_max {
             inner.stalled = true;
             return false;
         }
@@ -113,7 +117,7 @@ impl Outbox {
             return;
         }
         self.tally.pending.fetch_add(events_in(&reply), Ordering::Relaxed);
-        inner.bytes += size_of(&reply);
+        inner.waiting.set(inner.waiting.bytes() + size_of(&reply));
         inner.replies.push_back(reply);
         if let Some(waker) = inner.waker.take() {
             waker.wake();
@@ -123,7 +127,7 @@ impl Outbox {
     /// Whether it takes no events now; then [`Outbox::pop`] will tell when there is room.
     pub(super) fn is_full(&self) -> bool {
         let mut inner = self.inner.lock();
-        inner.stalled |= inner.bytes >= self.bytes_max;
+        inner.stalled |= inner.waiting.bytes() >= self.bytes_max;
         inner.stalled
     }
 
@@ -131,7 +135,7 @@ impl Outbox {
     pub(crate) async fn room(&self) {
         loop {
             let told = self.room.notified();
-            if self.inner.lock().bytes < self.bytes_max {
+            if self.inner.lock().waiting.bytes() < self.bytes_max {
                 return;
             }
             told.await;
@@ -148,14 +152,15 @@ impl Outbox {
             inner.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
-        let was_full = inner.bytes >= self.bytes_max;
-        inner.bytes -= size_of(&reply);
+        let was_full = inner.waiting.bytes() >= self.bytes_max;
+        let left = inner.waiting.bytes() - size_of(&reply);
+        inner.waiting.set(left);
         // Half of it free: telling earlier would read the history for a few events each time.
-        let freed = inner.stalled && inner.bytes <= self.bytes_max / 2;
+        let freed = inner.stalled && left <= self.bytes_max / 2;
         if freed {
             inner.stalled = false;
         }
-        if was_full && inner.bytes < self.bytes_max {
+        if was_full && left < self.bytes_max {
             self.room.notify_one();
         }
         let events = events_in(&reply);
@@ -173,7 +178,7 @@ impl Outbox {
         inner.ended = Some(end);
         let waiting = inner.replies.drain(..).map(|reply| events_in(&reply)).sum();
         self.tally.pending.fetch_sub(waiting, Ordering::Relaxed);
-        inner.bytes = 0;
+        inner.waiting.set(0);
         self.room.notify_one();
         if let Some(waker) = inner.waker.take() {
             waker.wake();

@@ -34,6 +34,14 @@ impl Span {
         Some(Self { from: Arc::from(key), end })
     }
 
+    /// The length of its keys.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.end {
+            End::Before(end) => self.from.len() + end.len(),
+            End::Point | End::Unbounded => self.from.len(),
+        }
+    }
+
     /// Whether a key lies in it.
     #[cfg(test)]
     pub(super) fn contains(&self, key: &[u8]) -> bool {

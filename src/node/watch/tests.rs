@@ -97,7 +97,7 @@ impl Bench {
     fn new(outbox_bytes: usize) -> Self {
         let machine = machine();
         let hub = Hub::new(Arc::clone(&machine.kv), outbox_bytes);
-        let streams = (0..STREAMS).map(|_| hub.open()).collect();
+        let streams = (0..STREAMS).map(|_| hub.open(None)).collect();
         Self {
             machine,
             hub,

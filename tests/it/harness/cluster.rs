@@ -94,7 +94,11 @@ impl Node {
         self.start_in(&environment?)
     }
 
-    fn start_in(&mut self, environment: &[(String, String)]) -> Result<()> {
+    /// Starts the process with these variables.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub(crate) fn start_in(&mut self, environment: &[(String, String)]) -> Result<()> {
         let log = self.root.join(format!("{}.log", self.name));
         let program = if self.is_earlier {
             oracle::earlier("etcd-node")?
@@ -102,6 +106,19 @@ impl Node {
             oracle::server(self.kind)?
         };
         self.process = Some(Process::start(&program, &self.arguments, environment, &log)?);
+        Ok(())
+    }
+
+    /// Starts the process with a soft and a hard limit of open files.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub(crate) fn start_with_open_files(&mut self, soft: usize, hard: usize) -> Result<()> {
+        let log = self.root.join(format!("{}.log", self.name));
+        let program = oracle::server(self.kind)?.display().to_string();
+        let arguments =
+            [&[format!("--nofile={soft}:{hard}"), program], &self.arguments[..]].concat();
+        self.process = Some(Process::start(Path::new("prlimit"), &arguments, &[], &log)?);
         Ok(())
     }
 

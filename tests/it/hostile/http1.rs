@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tokio::io::AsyncWriteExt;
 
 use super::{others_are_served, raw};
+use crate::harness::{cluster::Cluster, oracle::Kind};
 
 /// Opens many connections that all begin alike, and goes on with a byte now and then.
 async fn many_slow(url: String, count: usize, begin: &'static [u8]) -> Result<()> {
@@ -48,6 +49,42 @@ async fn connections_that_say_nothing_hold_up_nobody() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// Takes a minute. `src/node/api/listen/tests.rs` has the exact times.
+#[tokio::test]
+async fn whoever_stops_in_the_middle_of_a_request_loses_the_connection() -> Result<()> {
+    let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
+    let (client, peer) = (cluster.nodes[0].url(), cluster.nodes[0].peer_url());
+    let put = raw::call_of("/etcdserverpb.KV/Put");
+    let call = |flags| [raw::HELLO, &raw::frame(raw::HEADERS, flags, 1, &put)].concat();
+    let post = |path| {
+        format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{{").into_bytes()
+    };
+    let mut streams = Vec::new();
+    for (url, said) in [
+        (&client, Vec::new()),
+        (&client, b"GET /health HTTP/1.1\r\nX-Slow: ".to_vec()),
+        (&client, post("/v3/kv/put")),
+        (&client, post("/v2/members")),
+        (&client, post("/health")),
+        (&client, raw::HELLO[..24].to_vec()),
+        (&client, call(0)),
+        (&client, call(raw::END_HEADERS)),
+        (&peer, b"P".to_vec()),
+        (&peer, post("/raft")),
+        (&peer, post("/leases")),
+    ] {
+        let mut stream = raw::connect(url).await?;
+        stream.write_all(&said).await?;
+        streams.push((stream, said));
+    }
+    super::call(&mut cluster.nodes[0].api()?).await?;
+    for (stream, said) in &mut streams {
+        let ended = raw::read_to_end_within(stream, Duration::from_secs(90)).await;
+        ended.with_context(|| format!("after {:?}", String::from_utf8_lossy(said)))?;
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use anyhow::{Result, bail};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
 };
 
 /// What an HTTP/2 client says first, with empty settings.
@@ -27,6 +27,27 @@ pub(super) const CALM: u32 = 11;
 /// Connects to the node at a URL.
 pub(super) async fn connect(url: &str) -> Result<TcpStream> {
     Ok(TcpStream::connect(url.trim_start_matches("http://")).await?)
+}
+
+/// The same from another address of the loopback network.
+pub(super) async fn connect_from(address: [u8; 4], url: &str) -> Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((address, 0).into())?;
+    Ok(socket.connect(url.trim_start_matches("http://").parse()?).await?)
+}
+
+/// Reads up to the headers of an answer. False if the node ends the connection before.
+pub(super) async fn is_answered(stream: &mut TcpStream) -> Result<bool> {
+    let frames = async {
+        let mut head = [0; 9];
+        while head[3] != HEADERS {
+            stream.read_exact(&mut head).await?;
+            let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
+            stream.read_exact(&mut vec![0; length]).await?;
+        }
+        io::Result::Ok(())
+    };
+    Ok(tokio::time::timeout(Duration::from_secs(20), frames).await?.is_ok())
 }
 
 /// A frame with a payload.
@@ -74,10 +95,15 @@ fn is_end(error: &io::Error) -> bool {
 
 /// What the node says until it ends the connection.
 pub(super) async fn read_to_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
+    read_to_end_within(stream, Duration::from_secs(20)).await
+}
+
+/// The same where it may be silent for so long.
+pub(super) async fn read_to_end_within(stream: &mut TcpStream, limit: Duration) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut part = vec![0; 64 * 1024];
     loop {
-        let read = tokio::time::timeout(Duration::from_secs(20), stream.read(&mut part)).await?;
+        let read = tokio::time::timeout(limit, stream.read(&mut part)).await?;
         match read {
             Ok(0) => return Ok(bytes),
             Ok(count) => bytes.extend_from_slice(&part[..count]),

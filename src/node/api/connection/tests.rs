@@ -21,7 +21,7 @@ use super::*;
 const MIN_TIME: Duration = Duration::from_secs(5);
 const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 /// An empty HEADERS frame of stream 1: a call begins.
-const CALL: [u8; 9] = [0, 0, 0, 1, 0, 0, 0, 0, 1];
+const CALL: [u8; 9] = [0, 0, 0, 1, 4, 0, 0, 0, 1];
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_says_nothing_is_cut_off() {
@@ -31,7 +31,7 @@ async fn a_client_that_says_nothing_is_cut_off() {
         let mut server = Guarded::new(server, MIN_TIME);
         let before = Instant::now();
         let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
-        assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, FIRST_BYTES));
+        assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, OWED_MAX));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Questions to the leader about a lease's time. Format: etcd's `leasehttp` (docs/etcd-behaviour.md, "Between
 //! members").
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -15,6 +15,20 @@ use wire::{
 };
 
 use super::{FetchError, Fetcher, Question};
+
+/// The body of `POST /leases/batch`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LeaseBatchRequest {
+    #[prost(int64, repeated, tag = "1")]
+    pub(crate) ids: Vec<i64>,
+}
+
+/// The answer to it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LeaseBatchResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) renewed: Vec<LeaseKeepAliveResponse>,
+}
 
 impl Fetcher {
     /// `POST /leases`: gives a lease its whole time again, in seconds.
@@ -30,6 +44,22 @@ impl Fetcher {
         let request = LeaseKeepAliveRequest { id };
         let answer: LeaseKeepAliveResponse = self.post(url, "/leases", &request, limit).await?;
         Ok(answer.ttl)
+    }
+
+    /// `POST /leases/batch`, which only members of ours have: renews many leases. The answer has their times by id, 0 for
+    /// those that do not exist, and leaves out those that are about to end.
+    ///
+    /// # Errors
+    /// See [`FetchError`]; a member without that path answers 404.
+    pub async fn renew_leases(
+        &self,
+        url: &str,
+        ids: &[i64],
+        limit: Duration,
+    ) -> Result<HashMap<i64, i64>, FetchError> {
+        let request = LeaseBatchRequest { ids: ids.to_vec() };
+        let answer: LeaseBatchResponse = self.post(url, "/leases/batch", &request, limit).await?;
+        Ok(answer.renewed.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
     }
 
     /// `POST /leases/internal`: what is known of a lease's time.

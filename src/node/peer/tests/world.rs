@@ -20,10 +20,11 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use wire::raftpb::{self, MessageType};
 
+use crate::admission::{PEERS, Pool};
 use crate::peer::Connector;
 use crate::peer::{
-    OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotError, SnapshotFolder, Timeouts, Transport,
-    TransportConfig, codec::StreamKind, serve,
+    OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotError, SnapshotFolder, Terms, Timeouts,
+    Transport, TransportConfig, codec::StreamKind, serve,
 };
 
 /// The cluster of all members here.
@@ -147,7 +148,12 @@ impl Node {
         let server = tokio::spawn(serve(
             listener,
             None,
-            (transport.router(), Timeouts::DEFAULT),
+            transport.router(),
+            Terms {
+                timeouts: Timeouts::DEFAULT,
+                reserved: Pool::new(PEERS),
+                shared: Pool::new(PEERS),
+            },
             serving.clone(),
         ));
         Self { id: MemberId::new(id), url, transport, events, folder, serving, server }

@@ -93,6 +93,12 @@ impl Server {
             return Err(LeaseError::NotPrimary);
         };
         let asked = async {
+            if let Question::Renew = question
+                && let Some(ttl) = self.renew_in_batch(id).await
+            {
+                return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
+            }
+            let _turn = self.lease_questions.acquire().await;
             for url in &member.peer_urls {
                 match self.ask_at(url, id, question).await {
                     Ok(answer) => return Ok(answer),

@@ -8,10 +8,13 @@ use std::{
 use state::EventPage;
 use wire::mvccpb::{Event, event::EventType};
 
-use crate::watch::{
-    keys::{KeyIndex, Number},
-    outbox::{Events, Outbox, Reply},
-    span::Span,
+use crate::{
+    admission::Charge,
+    watch::{
+        keys::{KeyIndex, Number},
+        outbox::{Events, Outbox, Reply},
+        span::Span,
+    },
 };
 
 /// What a client wants of a watcher beside the keys.
@@ -61,10 +64,12 @@ pub(super) struct Stream {
     pub(super) progress_requests: u32,
     /// Watchers that want to hear of progress.
     pub(super) reporting: BTreeSet<Number>,
+    /// For its watchers.
+    pub(super) charge: Charge,
 }
 
 impl Stream {
-    pub(super) fn new(outbox: Arc<Outbox>) -> Self {
+    pub(super) fn new(outbox: Arc<Outbox>, charge: Charge) -> Self {
         Self {
             outbox,
             ids: HashMap::new(),
@@ -73,6 +78,7 @@ impl Stream {
             behind: 0,
             progress_requests: 0,
             reporting: BTreeSet::new(),
+            charge,
         }
     }
 

@@ -1,0 +1,122 @@
+//! What the machine leaves for connections: all file descriptors but 150, as in etcd, and a quarter of the memory.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::Limits;
+
+/// Descriptors that clients never get: etcd's number. They are for files, for connections to peers, and for [`PEERS`] and
+/// [`METRICS`].
+const RESERVED: u64 = 150;
+/// Connections of peers that no client can displace; further ones are admitted like those of clients.
+pub(crate) const PEERS: Limits = Limits { connections: 32, bytes: usize::MAX };
+/// For `--listen-metrics-urls`.
+pub(crate) const METRICS: Limits = Limits { connections: 16, bytes: 64 * 1024 * 1024 };
+
+/// What clients get on the smallest machine, and where its size is unknown.
+const BYTES_MIN: usize = 256 * 1024 * 1024;
+/// About what an idle connection takes. Connections themselves may take as much as is charged to them.
+const CONNECTION_BYTES: usize = 32 * 1024;
+
+/// The limit of open files leaves nothing for clients.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "file descriptor limit[{0}] of etcd process is too low, and should be set higher than [{RESERVED}] to ensure internal usage"
+)]
+pub struct TooFewDescriptors(u64);
+
+/// The limits of clients, with as much memory as is `given`, if any is. Raises the soft limit of open files to the hard one,
+/// as Go's runtime does.
+///
+/// # Errors
+/// If no descriptor is left for them.
+pub(crate) fn limits_of_machine(given: Option<usize>) -> Result<Limits, TooFewDescriptors> {
+    let quarter = || memory_bytes(|path| fs::read_to_string(path).ok()).unwrap_or(0) / 4;
+    limits(raise_open_files(), given.unwrap_or_else(|| quarter().max(BYTES_MIN)))
+}
+
+fn limits(open_files: u64, bytes: usize) -> Result<Limits, TooFewDescriptors> {
+    let left = open_files.checked_sub(RESERVED).filter(|left| *left > 0);
+    let left = usize::try_from(left.ok_or(TooFewDescriptors(open_files))?).unwrap_or(usize::MAX);
+    Ok(Limits { connections: left.min(bytes / CONNECTION_BYTES), bytes })
+}
+
+/// The limit that holds afterwards.
+fn raise_open_files() -> u64 {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return u64::MAX };
+    let is_raised = soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok();
+    if is_raised { hard } else { soft }
+}
+
+/// The machine's memory, or the lowest limit of the control groups that this process is in.
+fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+    let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let total_kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<usize>().ok());
+    let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    // Without a limit the file says `max`, or a huge number.
+    let limits = limit_files(&cgroups).into_iter().filter_map(|it| read(&it)?.trim().parse().ok());
+    limits.chain(total_kib.map(|kib| kib.saturating_mul(1024))).min()
+}
+
+/// The files with the memory limits of these control groups and those above them, in either version of cgroups.
+fn limit_files(cgroups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
+        let (root, file) = if controllers.is_empty() {
+            ("/sys/fs/cgroup", "memory.max")
+        } else if controllers.split(',').any(|name| name == "memory") {
+            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+        } else {
+            continue;
+        };
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        files.extend(groups.map(|group| Path::new(root).join(group).join(file)));
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: usize = 1 << 30;
+
+    #[test]
+    fn clients_get_the_descriptors_that_are_left_and_that_memory_suffices_for() {
+        assert_eq!(limits(1024, GIB).unwrap(), Limits { connections: 874, bytes: GIB });
+        assert_eq!(limits(u64::MAX, GIB).unwrap().connections, 32_768);
+        assert_eq!(limits(151, GIB).unwrap().connections, 1);
+        assert!(limits(150, GIB).unwrap_err().to_string().contains("limit[150]"));
+    }
+
+    #[test]
+    fn the_lowest_limit_of_memory_counts() {
+        let memory = |files: &[(&str, &str)]| {
+            let meminfo = [("/proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB\n")];
+            memory_bytes(|path| {
+                let found = files.iter().chain(&meminfo).find(|(name, _)| Path::new(name) == path);
+                found.map(|(_, text)| (*text).to_owned())
+            })
+        };
+        assert_eq!(memory(&[]), Some(8 * GIB));
+        let version_2 = [
+            ("/proc/self/cgroup", "0::/system.slice/etcd.service\n"),
+            ("/sys/fs/cgroup/system.slice/etcd.service/memory.max", "max\n"),
+            ("/sys/fs/cgroup/system.slice/memory.max", "2147483648\n"),
+        ];
+        assert_eq!(memory(&version_2), Some(2 * GIB));
+        let container = [
+            ("/proc/self/cgroup", "5:cpu:/a\n4:memory:/docker/1\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1073741824\n"),
+        ];
+        assert_eq!(memory(&container), Some(GIB));
+        assert_eq!(memory_bytes(|_| None), None);
+    }
+}

@@ -1,0 +1,180 @@
+//! Charges each call to its connection's [`Account`], with its request and what is not sent yet of its answer, and limits
+//! the time that a gRPC request may take to arrive. Between the HTTP server of [`super::listen`] and the router.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use axum::{Router, body::Body};
+use bytes::{Buf, Bytes};
+use http::{Request, Response};
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio::time::{Sleep, sleep};
+use tower::ServiceExt;
+
+use super::{messages::Messages, wording::is_grpc};
+use crate::admission::{Account, CALL_BYTES, Charge, Reason};
+
+/// A gRPC message arrives whole in this time, and so does the request of a call that has only one.
+pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The methods whose clients send messages when they like.
+const CLIENT_STREAMS: [&str; 2] =
+    ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+/// Most that a body which is no gRPC counts: the gateway keeps one JSON text at a time.
+const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// What the HTTP server keeps for each piece of an answer besides its bytes.
+const PIECE_BYTES: usize = 256;
+
+/// Has the router answer. Whoever keeps more for the call finds the account among the request's extensions.
+pub(super) async fn call(
+    router: Router,
+    account: Account,
+    mut request: Request<Incoming>,
+) -> Result<Response<Answer>, Infallible> {
+    let call = Arc::new(Mutex::new(account.charge(CALL_BYTES)));
+    request.extensions_mut().insert(account.clone());
+    let messages = is_grpc(request.headers()).then(Messages::default);
+    let is_stream = CLIENT_STREAMS.contains(&request.uri().path());
+    let request = request.map(|body| Asked {
+        body,
+        messages,
+        is_stream,
+        received: 0,
+        call: Arc::clone(&call),
+        deadline: None,
+        account: account.clone(),
+    });
+    let response = router.oneshot(request).await?;
+    Ok(response.map(|body| Answer { body, account, _call: call }))
+}
+
+/// The body of a request.
+#[derive(Debug)]
+struct Asked {
+    body: Incoming,
+    account: Account,
+    /// None unless it is gRPC.
+    messages: Option<Messages>,
+    is_stream: bool,
+    /// Bytes since the present message began.
+    received: usize,
+    /// Shared with the answer: the call works on with a message when its body is dropped.
+    call: Arc<Mutex<Charge>>,
+    /// Runs from the first wait for what the client owes.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl Asked {
+    fn count(&mut self, piece: &[u8]) {
+        self.received += piece.len();
+        let mut call = self.call.lock();
+        let Some(messages) = &mut self.messages else {
+            return call.set(CALL_BYTES + self.received.min(PLAIN_BODY_BYTES_MAX));
+        };
+        // The decoder's buffer stays as large as its largest message.
+        let largest = call.bytes().max(CALL_BYTES + self.received);
+        call.set(largest);
+        let (begun, _) = messages.take(piece);
+        if begun > 0 || messages.is_between() {
+            self.received = piece.len();
+            self.deadline.take_if(|_| self.is_stream);
+        }
+    }
+
+    fn is_owed(&self) -> bool {
+        self.messages.as_ref().is_some_and(|messages| !self.is_stream || !messages.is_between())
+    }
+}
+
+impl http_body::Body for Asked {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let this = self.get_mut();
+        let polled = Pin::new(&mut this.body).poll_frame(context);
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => this.count(frame.data_ref().map_or(&[], |it| it)),
+            Poll::Pending if this.is_owed() => {
+                let deadline =
+                    this.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_TIMEOUT)));
+                ready!(deadline.as_mut().poll(context));
+                this.account.close(Reason::SlowRequest);
+            }
+            Poll::Ready(_) | Poll::Pending => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body of an answer. The call is under way until this is dropped.
+#[derive(Debug)]
+pub(super) struct Answer {
+    body: Body,
+    account: Account,
+    _call: Arc<Mutex<Charge>>,
+}
+
+impl http_body::Body for Answer {
+    type Data = Unsent;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Unsent>, axum::Error>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        let unsent = |bytes: Bytes| {
+            let _charge = this.account.charge_answer(bytes.len() + PIECE_BYTES);
+            Unsent { bytes, _charge }
+        };
+        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(unsent))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A piece of an answer; the HTTP server drops it when it is written.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl Buf for Unsent {
+    fn remaining(&self) -> usize {
+        self.bytes.remaining()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.bytes.chunk()
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}

@@ -1,0 +1,164 @@
+//! Clients that keep to the protocol and still have the node hold much for them: they lose their connections.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use h2::{
+    SendStream,
+    client::{ResponseFuture, SendRequest},
+};
+use prost::Message;
+use tokio::task::JoinHandle;
+use tonic::codegen::http::Request;
+use wire::etcdserverpb::{
+    PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
+};
+
+use super::{log_of, others_are_served_by, raw};
+use crate::harness::{cluster::Cluster, oracle::Kind};
+
+const MIB: usize = 1024 * 1024;
+const GRPC: &str = "application/grpc";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// One HTTP/2 connection, whose answers are not read.
+struct Client {
+    url: String,
+    requests: SendRequest<Bytes>,
+    connection: JoinHandle<()>,
+    calls: Vec<(ResponseFuture, SendStream<Bytes>)>,
+}
+
+impl Client {
+    /// The node may send so many bytes on each stream.
+    async fn connect(url: String, window: u32) -> Result<Self> {
+        let stream = raw::connect_from([127, 0, 0, 2], &url).await?;
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(window).initial_connection_window_size(window.max(65_535));
+        let (requests, connection) = builder.handshake(stream).await?;
+        let connection = tokio::spawn(async { drop(connection.await) });
+        Ok(Self { url, requests, connection, calls: Vec::new() })
+    }
+
+    /// Begins a call so many times; `ends` says whether the body is all of it.
+    fn call(&mut self, (path, kind): (&str, &str), (body, ends): (Bytes, bool), times: usize) {
+        for _ in 0..times {
+            let request = Request::post(format!("{}{path}", self.url)).header("content-type", kind);
+            let request = request.body(()).expect("a request");
+            // The node may have closed the connection already.
+            let Ok(mut call) = self.requests.clone().send_request(request, false) else { return };
+            drop(call.1.send_data(body.clone(), ends));
+            self.calls.push(call);
+        }
+    }
+
+    async fn is_closed(self) -> Result<()> {
+        let closed = tokio::time::timeout(Duration::from_secs(40), self.connection).await;
+        Ok(closed.context("the connection is still open")??)
+    }
+}
+
+fn framed(message: &impl Message) -> Vec<u8> {
+    let length = u32::try_from(message.encoded_len()).expect("small");
+    [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()
+}
+
+fn watch(key: Vec<u8>) -> Vec<u8> {
+    let create = WatchCreateRequest { key: key.into(), start_revision: 1, ..Default::default() };
+    framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+}
+
+/// A node with 32 MiB for its clients, in which `large` was put twice with 512 KiB.
+async fn small_node() -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
+    cluster.nodes[0].start_in(&[("EM_CLIENT_MEMORY_MIB".to_owned(), "32".to_owned())])?;
+    cluster.ready().await?;
+    for _ in 0..2 {
+        cluster.nodes[0].api()?.put("large", &"v".repeat(MIB / 2)).await?;
+    }
+    Ok(cluster)
+}
+
+async fn loses_its_connection(window: u32, calls: fn(&mut Client)) -> Result<()> {
+    let cluster = small_node().await?;
+    others_are_served_by(&cluster.nodes[0], async move |url| {
+        let mut client = Client::connect(url, window).await?;
+        calls(&mut client);
+        client.is_closed().await
+    })
+    .await?;
+    let log = log_of(&cluster.nodes[0])?;
+    let said: Vec<&str> = log.lines().filter(|line| line.contains("too much memory")).collect();
+    ensure!(said.len() == 1 && said[0].contains("127.0.0.2"), "{log}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn messages_that_lack_their_last_byte() -> Result<()> {
+    loses_its_connection(0, |client| {
+        let mut put = framed(&PutRequest { value: vec![7; MIB].into(), ..Default::default() });
+        put.pop();
+        client.call(("/etcdserverpb.KV/Put", GRPC), (put.into(), false), 500);
+    })
+    .await
+}
+
+#[tokio::test]
+async fn json_texts_without_end() -> Result<()> {
+    loses_its_connection(0, |client| {
+        let text = [br#"{"key":""#.as_slice(), &vec![b'a'; MIB]].concat();
+        client.call(("/v3/kv/put", "application/json"), (text.into(), false), 500);
+    })
+    .await
+}
+
+#[tokio::test]
+async fn large_answers_that_nobody_takes() -> Result<()> {
+    loses_its_connection(0, |client| {
+        let range = framed(&RangeRequest { key: "large".into(), ..Default::default() });
+        client.call(("/etcdserverpb.KV/Range", GRPC), (range.into(), true), 1000);
+    })
+    .await
+}
+
+#[tokio::test]
+async fn events_that_nobody_takes() -> Result<()> {
+    loses_its_connection(0, |client| {
+        client.call((WATCH, GRPC), (watch("large".into()).into(), false), 500)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn streams_without_number() -> Result<()> {
+    loses_its_connection(0, |client| {
+        client.call((WATCH, GRPC), (watch("k".into()).into(), false), 10_000)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn watchers_without_number() -> Result<()> {
+    loses_its_connection(1 << 30, |client| {
+        client.call((WATCH, GRPC), (watch(vec![b'k'; 8192]).repeat(8000).into(), false), 1);
+    })
+    .await
+}
+
+#[tokio::test]
+async fn what_is_answered_or_canceled_counts_no_longer() -> Result<()> {
+    let cluster = small_node().await?;
+    let mut api = cluster.nodes[0].api()?;
+    for _ in 0..100 {
+        ensure!(api.get("large").await?.count == 1);
+        let key = Bytes::from(vec![b'k'; MIB / 2]);
+        let create = WatchCreateRequest { key, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut replies = api.watch.watch(tokio_stream::once(request)).await?.into_inner();
+        ensure!(replies.message().await?.is_some_and(|reply| reply.created));
+    }
+    let log = log_of(&cluster.nodes[0])?;
+    ensure!(!log.contains("too much memory"), "{log}");
+    Ok(())
+}
