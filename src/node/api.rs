@@ -37,7 +37,12 @@ pub(crate) use self::{
 
 use std::sync::Arc;
 
-use axum::Router;
+use axum::{
+    Router,
+    extract::{Request, State},
+    middleware::Next,
+    response::Response,
+};
 use base::limits;
 use tonic::service::Routes;
 use wire::{
@@ -132,10 +137,24 @@ fn services(server: &Arc<Server>, largest: usize) -> Router {
         .add_service(HealthServer::new(health_service::HealthService::new(Arc::clone(server))))
         .prepare()
         .into_axum_router()
-        .layer(axum::middleware::from_fn_with_state(Arc::clone(server), closed::unless_checked))
-        .layer(axum::middleware::map_response(wording::as_go_words_it))
-        .layer(axum::middleware::from_fn(wording::name_unknown_methods))
-        .layer(axum::middleware::from_fn_with_state(Arc::clone(server), measure::measure))
+        .layer(axum::middleware::from_fn_with_state(Arc::clone(server), around_each_call))
+}
+
+/// All in one layer: for every call, each layer of a router allocates a copy of those inside it.
+async fn around_each_call(
+    State(server): State<Arc<Server>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let answer = async |request: Request| {
+        let (head, body) = request.into_parts();
+        if let Err(refusal) = closed::admit(&server, &head).await {
+            return refusal.into_http();
+        }
+        let uri = head.uri.clone();
+        wording::as_go_words_it(next.run(Request::from_parts(head, body)).await, uri.path())
+    };
+    measure::measure(&server, request, answer).await
 }
 
 /// The services that are made of others.

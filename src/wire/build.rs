@@ -31,7 +31,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files: Vec<PathBuf> = FILES.iter().map(|file| proto.join(file)).collect();
     let mut descriptors = protox::compile(&files, [&proto])?;
     descriptors.file.retain(|file| !file.name().starts_with("google/"));
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .codec_path("crate::codec::Codec")
+        .compile_fds(descriptors)?;
     let mut api = protox::Compiler::new([&proto])?;
     api.include_imports(true).open_files(API)?;
     // Encoded by the compiler itself: prost's own descriptor types drop the options.

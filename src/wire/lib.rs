@@ -5,6 +5,8 @@
 //! encoded message equals Go's byte for byte. `bytes` fields are [`bytes::Bytes`]: a decoded field
 //! may keep the whole receive buffer alive, so copy what is stored for long.
 
+mod codec;
+
 macro_rules! package {
     ($(#[$doc:meta])* $module:ident, $file:literal) => {
         $(#[$doc])*

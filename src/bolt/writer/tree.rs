@@ -110,7 +110,11 @@ impl Tree {
         let edge = &mut self.levels[level];
         let mut done = None;
         if edge.open.is_full_for(key.len() + value.len()) {
-            done = edge.full.replace(std::mem::take(&mut edge.open));
+            let next = Node {
+                elements: Vec::with_capacity(edge.open.elements.len()),
+                bodies: Vec::with_capacity(PAGE_BYTES),
+            };
+            done = edge.full.replace(std::mem::replace(&mut edge.open, next));
         }
         edge.open.push(key, value, content);
         match done {

@@ -1,14 +1,9 @@
 //! Closed by default: while auth is on, a service that is not known to check its callers itself is for administrators.
 
-use std::sync::Arc;
+use http::request::Parts;
+use tonic::Status;
 
-use axum::{
-    extract::{Request, State},
-    middleware::Next,
-    response::Response,
-};
-
-use super::status::refuse;
+use super::guard::only_admin;
 use crate::{auth::Credentials, server::Server};
 
 /// Services that check permissions themselves; health and MemberList are open to all. A service is added here
@@ -26,18 +21,11 @@ const CHECKED: &[&str] = &[
 ];
 
 /// Lets a gRPC call through if its service checks callers itself or an administrator calls.
-pub(super) async fn unless_checked(
-    State(server): State<Arc<Server>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if !is_checked(request.uri().path()) && server.auth().is_enabled() {
-        let caller = Credentials::read(request.headers(), request.extensions());
-        if let Err(error) = server.identify_admin(&caller).await {
-            return refuse(&error).into_http();
-        }
+pub(super) async fn admit(server: &Server, call: &Parts) -> Result<(), Status> {
+    if is_checked(call.uri.path()) || !server.auth().is_enabled() {
+        return Ok(());
     }
-    next.run(request).await
+    only_admin(server, &Credentials::read(&call.headers, &call.extensions)).await
 }
 
 fn is_checked(path: &str) -> bool {

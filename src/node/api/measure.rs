@@ -7,13 +7,7 @@ use std::{
     time::Instant,
 };
 
-use axum::{
-    body::Body,
-    extract::{Request, State},
-    http::HeaderMap,
-    middleware::Next,
-    response::Response,
-};
+use axum::{body::Body, extract::Request, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use http_body::Frame;
 
@@ -25,12 +19,12 @@ const CANCELED: usize = 1;
 
 /// Counts one call.
 pub(super) async fn measure(
-    State(server): State<Arc<Server>>,
+    server: &Arc<Server>,
     request: Request,
-    next: Next,
+    answer: impl AsyncFnOnce(Request) -> Response,
 ) -> Response {
     let Some(place) = GrpcMetrics::place(request.uri().path()) else {
-        return next.run(request).await;
+        return answer(request).await;
     };
     let version = request.headers().get("client-api-version");
     server.grpc().client(place, version.and_then(|version| version.to_str().ok()));
@@ -39,11 +33,11 @@ pub(super) async fn measure(
     }
     let started = server.now();
     let counted = |body, direction| {
-        let (server, messages) = (Arc::clone(&server), Messages::default());
+        let (server, messages) = (Arc::clone(server), Messages::default());
         Body::new(Counted { body, server, place, direction, messages })
     };
-    let mut end = End { server: Arc::clone(&server), place, started, told: false };
-    let response = next.run(request.map(|body| counted(body, Direction::Received))).await;
+    let mut end = End { server: Arc::clone(server), place, started, told: false };
+    let response = answer(request.map(|body| counted(body, Direction::Received))).await;
     // An answer without a body tells its end in its head.
     if let Some(code) = code_of(response.headers()) {
         end.tell(code);

@@ -2,8 +2,7 @@
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
-    middleware::Next,
+    http::{HeaderMap, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use tonic::{Code, Status};
@@ -13,38 +12,32 @@ use super::http;
 /// Begin of tonic's text for a message over the limit: `… found N bytes, the limit is: M bytes`.
 const TOO_LARGE: &str = "Error, decoded message length too large: found ";
 
+/// The answer to a call of the method at `path`, reworded if it is a refusal of tonic's own.
+pub(super) fn as_go_words_it(response: Response, path: &str) -> Response {
+    // Only an answer without a body has its status in its head.
+    let Some(status) = Status::from_header_map(response.headers()) else { return response };
+    let reworded = too_large(&status).or_else(|| unknown_method(&status, path));
+    reworded.map_or(response, Status::into_http)
+}
+
 /// A message over the limit is ResourceExhausted in Go, with both numbers.
-pub(super) async fn as_go_words_it(response: Response) -> Response {
-    let Some(text) = message(response.headers()) else { return response };
-    let Some(rest) = text.strip_prefix(TOO_LARGE) else { return response };
-    let numbers: Vec<&str> = rest
+fn too_large(status: &Status) -> Option<Status> {
+    let numbers: Vec<&str> = status
+        .message()
+        .strip_prefix(TOO_LARGE)?
         .split(|letter: char| !letter.is_ascii_digit())
         .filter(|word| !word.is_empty())
         .collect();
-    let &[found, limit] = numbers.as_slice() else { return response };
+    let &[found, limit] = numbers.as_slice() else { return None };
     let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-    Status::resource_exhausted(text).into_http()
-}
-
-/// The decoded `grpc-message` of an answer without a body.
-fn message(headers: &HeaderMap) -> Option<String> {
-    headers.get("grpc-status")?;
-    Status::from_header_map(headers).map(|status| status.message().to_owned())
+    Some(Status::resource_exhausted(text))
 }
 
 /// An unknown method of a served service: Go says which.
-pub(super) async fn name_unknown_methods(request: Request, next: Next) -> Response {
-    let path = request.uri().path().to_owned();
-    let response = next.run(request).await;
-    let unnamed = response.headers().get("grpc-status").is_some_and(|code| code == "12")
-        && response.headers().get("grpc-message").is_none_or(HeaderValue::is_empty);
-    match path.trim_start_matches('/').split_once('/') {
-        Some((service, method)) if unnamed => {
-            let text = format!("unknown method {method} for service {service}");
-            Status::unimplemented(text).into_http()
-        }
-        _ => response,
-    }
+fn unknown_method(status: &Status, path: &str) -> Option<Status> {
+    let (service, method) = path.trim_start_matches('/').split_once('/')?;
+    (status.code() == Code::Unimplemented && status.message().is_empty())
+        .then(|| Status::unimplemented(format!("unknown method {method} for service {service}")))
 }
 
 /// Whether a request is a gRPC call.
