@@ -14,7 +14,7 @@ mod watch;
 
 use std::{path::PathBuf, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Parser;
 
 use load::Load;
@@ -104,11 +104,15 @@ async fn run(options: &Options) -> Result<()> {
     let keys = options.keys;
     for leases in [0, options.leases].into_iter().filter(|_| keys > 0) {
         report::progress(&format!("one node with {keys} keys on {leases} leases"));
+        let measure = async |program: &PathBuf| {
+            let seen = million::measure(program, keys, leases).await;
+            seen.with_context(|| program.display().to_string())
+        };
         let theirs = match options.only_ours {
-            false => Some((options.against.as_str(), million::measure(&real, keys, leases).await?)),
+            false => Some((options.against.as_str(), measure(&real).await?)),
             true => None,
         };
-        million::print((keys, leases), million::measure(&ours, keys, leases).await?, theirs);
+        million::print((keys, leases), measure(&ours).await?, theirs);
     }
     if options.recoveries > 0 {
         recovery::measure((&real, &options.against), (options.recoveries, keys)).await?;

@@ -67,6 +67,9 @@ pub(crate) async fn measure(program: &Path, keys: u64, leases: u64) -> Result<Se
     fill(&url, keys, leases).await?;
     let fill = start.elapsed();
     let rss_bytes = servers.rss_bytes()?;
+    // Killed right after a write, 3.5.1 may come back without it: its consistent index runs ahead of the apply.
+    KvClient::new(servers::connect(&url).await?).put(rewrite()).await?;
+    tokio::time::sleep(Duration::from_millis(500)).await;
     let start = Instant::now();
     servers.restart().await?;
     let restart = start.elapsed();
@@ -100,6 +103,11 @@ pub(crate) async fn measure(program: &Path, keys: u64, leases: u64) -> Result<Se
         snapshot_bytes,
         revoke,
     })
+}
+
+/// A put that adds no key.
+fn rewrite() -> PutRequest {
+    PutRequest { key: key(0).into(), value: "v".into(), ..Default::default() }
 }
 
 fn all() -> RangeRequest {
@@ -136,9 +144,8 @@ async fn put_beside_readers(url: &str) -> Result<Duration> {
     let mut kv = KvClient::new(servers::connect(url).await?);
     let mut took = Vec::new();
     for _ in 0..PUTS {
-        let put = PutRequest { key: key(0).into(), value: "v".into(), ..Default::default() };
         let start = Instant::now();
-        kv.put(put).await?;
+        kv.put(rewrite()).await?;
         took.push(start.elapsed());
     }
     if let Some(ended) = readers.try_join_next() {
