@@ -7,16 +7,12 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use rustls::{
-    client::verify_server_cert_signed_by_trust_anchor,
-    pki_types::{CertificateDer, UnixTime},
-    server::{ParsedCertificate, WebPkiClientVerifier},
-};
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::{
     certificate::{Certificate, shown},
+    chain::{Chain, Leaves},
     error::TlsError,
-    fallback::Leaf,
     identity::{self, Identity},
     pem, provider,
     roots::{self, Bundle},
@@ -56,8 +52,11 @@ pub fn check(
     if now < certificate.not_before {
         return Err(TlsError::NotYetValid { file, subject, from: shown(certificate.not_before) });
     }
-    verify(&chain, roots::load(authorities)?, usage, now).map_err(|reason| {
-        TlsError::Untrusted { file: file.clone(), authorities: authorities.to_owned(), reason }
+    let verified = chain_of(&chain, usage).verify(&roots::load(authorities)?, unix(now));
+    verified.map_err(|error| TlsError::Untrusted {
+        file: file.clone(),
+        authorities: authorities.to_owned(),
+        reason: in_words(io::Error::other(error)).to_string(),
     })?;
     if let Some(host) = hosts.iter().find(|host| !is_valid_for(&chain[0], host)) {
         let (host, names) = (host.clone(), certificate.names().join(", "));
@@ -66,7 +65,7 @@ pub fn check(
     Ok(certificate)
 }
 
-/// Whether the first certificate of a file is signed by this authority (PEM) and in its time.
+/// Whether the first certificate of a file is signed by this authority (PEM), even if one of them has expired.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -76,37 +75,17 @@ pub fn is_signed_by(file: &Path, authority: &str, now: SystemTime) -> Result<boo
     let certificate = identity::parse(file, &chain[0])?;
     // A moment of its own life: the question is only who signed it.
     let then = now.clamp(certificate.not_before, certificate.not_after.max(certificate.not_before));
-    Ok(Bundle::new(vec![der]).is_ok_and(|roots| verify(&chain, roots, Usage::Client, then).is_ok()))
+    let chain = chain_of(&chain, Usage::Client);
+    Ok(Bundle::new(vec![der]).and_then(|one| chain.verify_path(one.anchors(), unix(then))).is_ok())
 }
 
-fn verify(
-    chain: &[CertificateDer<'static>],
-    roots: Bundle,
-    usage: Usage,
-    now: SystemTime,
-) -> Result<(), String> {
-    let provider = provider::provider(&Suites::default());
-    let at = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-    let (leaf, issuers) = chain.split_first().ok_or("no certificate")?;
-    if let Some(leaf) = Leaf::parse(leaf) {
-        return leaf
-            .verify(issuers, &roots, usage, at)
-            .map_err(|error| in_words(io::Error::other(error)).to_string());
-    }
-    if usage != Usage::Client {
-        let parsed = ParsedCertificate::try_from(leaf).map_err(|error| error.to_string())?;
-        let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots.anchors, issuers, at, algorithms)
-            .map_err(|error| error.to_string())?;
-    }
-    if usage != Usage::Server {
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.anchors, provider)
-            .build()
-            .map_err(|error| error.to_string())?;
-        let verified = verifier.verify_client_cert(leaf, issuers, at);
-        verified.map(drop).map_err(|error| error.to_string())?;
-    }
-    Ok(())
+/// `certificates` are those of a file, so there is one at least.
+fn chain_of<'a>(certificates: &'a [CertificateDer<'a>], usage: Usage) -> Chain<'a> {
+    Chain { leaf: &certificates[0], intermediates: &certificates[1..], usage, leaves: Leaves::AsGo }
+}
+
+fn unix(time: SystemTime) -> UnixTime {
+    UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// Whether both files can be read and belong together.

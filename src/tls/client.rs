@@ -111,7 +111,7 @@ fn read(settings: &ClientSettings) -> Result<Parts, TlsError> {
         (Roots::System, Some(file)) => Some(roots::load_system(&file)?),
         (_, file) => file.as_deref().map(roots::load).transpose()?,
     };
-    let verifier = verify::servers(roots, settings.allowed.clone(), provider.clone())?;
+    let verifier = verify::servers(roots, settings.allowed.clone(), provider.clone());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&provider::versions(settings.min, settings.max)?)
         .map_err(|error| TlsError::Settings(error.to_string()))?

@@ -1,13 +1,13 @@
 //! Verifies the two kinds of leaf that Go accepts and webpki does not. openssl makes both when it has no extensions file:
 //! X.509 version 1 (`openssl x509 -req`) and `CA:TRUE` (`openssl req -x509`).
 //!
-//! No chain is built here: the leaf is in the bundle, or is signed by an authority that is. Names and revocation are
-//! checked by the callers, as for every other leaf. See docs/decisions/0010.
+//! No chain is built here: the leaf is in the bundle, or is signed by an authority that is. Any other leaf that is in the
+//! bundle is verified here too, for webpki would look for its issuer. Called by `chain`; see docs/decisions/0010.
 
 use std::time::Duration;
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme,
+    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, RootCertStore, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime},
@@ -18,15 +18,19 @@ use x509_parser::{
     prelude::{ASN1Time, FromDer, X509Certificate, X509Version},
 };
 
-use crate::{
-    certificate::Certificate, check::Usage, provider, roots::Bundle, settings::Suites,
-    verify::other,
-};
+use crate::{certificate::Certificate, check::Usage, provider, settings::Suites, verify::other};
 
-/// A leaf of version 1 or with `CA:TRUE`, not yet verified.
+/// A leaf that is not left to webpki, not yet verified.
 pub(crate) struct Leaf<'a> {
     der: &'a CertificateDer<'a>,
     parsed: X509Certificate<'a>,
+}
+
+/// A certificate's validity period.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Validity {
+    not_before: UnixTime,
+    not_after: UnixTime,
 }
 
 /// A chain that Go would go on to verify.
@@ -42,55 +46,42 @@ struct UnsupportedChain;
 struct UnsupportedAlgorithm;
 
 impl<'a> Leaf<'a> {
-    /// None for a certificate that is left to webpki. That includes all with a role, so nothing verified here counts
-    /// among agents.
+    /// A leaf of version 1 or with `CA:TRUE`. None if it has a role, so no such leaf counts among agents.
     pub(crate) fn parse(der: &'a CertificateDer<'a>) -> Option<Self> {
-        let parsed = version_1(der).or_else(|| authority(der))?;
+        let parsed = version_1(der).or_else(|| version_3(der).filter(|one| one.is_ca()))?;
         Certificate::parse(der).ok()?.role().is_none().then_some(Self { der, parsed })
     }
 
-    /// Checks validity period, extended key usage and issuer. `intermediates` only decide which error is returned.
-    pub(crate) fn verify(
+    /// A leaf of the kind that webpki accepts.
+    pub(crate) fn ordinary(der: &'a CertificateDer<'a>) -> Option<Self> {
+        version_3(der).filter(|one| !one.is_ca()).map(|parsed| Self { der, parsed })
+    }
+
+    /// Checks validity period and extended key usage.
+    pub(crate) fn verify_itself(&self, usage: Usage, now: UnixTime) -> Result<(), Error> {
+        Validity::of(&self.parsed).verify(now)?;
+        Ok(self.verify_usage(usage)?)
+    }
+
+    /// Checks that one of `anchors` signed it. `intermediates` only decide which error is returned.
+    pub(crate) fn verify_issuer(
         &self,
         intermediates: &[CertificateDer<'_>],
-        bundle: &Bundle,
-        usage: Usage,
-        now: UnixTime,
+        anchors: &RootCertStore,
     ) -> Result<(), Error> {
-        self.verify_validity(now)?;
-        self.verify_usage(usage)?;
-        if bundle.certificates.contains(self.der) {
-            return Ok(());
-        }
         let (issuer, _) = sequence(self.parsed.issuer().as_raw())?;
         let mut error = match intermediates {
             [] => CertificateError::UnknownIssuer.into(),
             _ => other(UnsupportedChain),
         };
         // During a rotation several authorities may have the same name.
-        for anchor in bundle.anchors.roots.iter().filter(|anchor| *anchor.subject == *issuer) {
-            match self.verify_issuer(anchor) {
+        for anchor in anchors.roots.iter().filter(|anchor| *anchor.subject == *issuer) {
+            match self.verify_signed_by(anchor) {
                 Ok(()) => return Ok(()),
                 Err(reason) => error = reason,
             }
         }
         Err(error)
-    }
-
-    fn verify_validity(&self, time: UnixTime) -> Result<(), CertificateError> {
-        let unix = |time: ASN1Time| {
-            let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
-            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-        };
-        let validity = self.parsed.validity();
-        let (not_before, not_after) = (unix(validity.not_before), unix(validity.not_after));
-        if time < not_before {
-            return Err(CertificateError::NotValidYetContext { time, not_before });
-        }
-        if time > not_after {
-            return Err(CertificateError::ExpiredContext { time, not_after });
-        }
-        Ok(())
     }
 
     fn verify_usage(&self, usage: Usage) -> Result<(), CertificateError> {
@@ -103,7 +94,7 @@ impl<'a> Leaf<'a> {
         if permitted { Ok(()) } else { Err(CertificateError::InvalidPurpose) }
     }
 
-    fn verify_issuer(&self, anchor: &TrustAnchor<'_>) -> Result<(), Error> {
+    fn verify_signed_by(&self, anchor: &TrustAnchor<'_>) -> Result<(), Error> {
         if anchor.name_constraints.is_some() {
             return Err(other(UnsupportedChain));
         }
@@ -118,6 +109,28 @@ impl<'a> Leaf<'a> {
     }
 }
 
+impl Validity {
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
+        let unix = |time: ASN1Time| {
+            let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
+            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+        };
+        let validity = certificate.validity();
+        Self { not_before: unix(validity.not_before), not_after: unix(validity.not_after) }
+    }
+
+    pub(crate) fn verify(self, time: UnixTime) -> Result<(), CertificateError> {
+        let Self { not_before, not_after } = self;
+        if time < not_before {
+            return Err(CertificateError::NotValidYetContext { time, not_before });
+        }
+        if time > not_after {
+            return Err(CertificateError::ExpiredContext { time, not_after });
+        }
+        Ok(())
+    }
+}
+
 /// Parses a well-formed certificate of version 1. It has no extensions, so no host names and no role.
 pub(crate) fn version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
     let (rest, parsed) = X509Certificate::from_der(der).ok()?;
@@ -127,11 +140,10 @@ pub(crate) fn version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
     (parsed.version() == X509Version::V1 && well_formed).then_some(parsed)
 }
 
-/// Parses a certificate with `CA:TRUE`. webpki's parser refuses bad encodings and unknown critical extensions.
-fn authority<'a>(der: &'a CertificateDer<'a>) -> Option<X509Certificate<'a>> {
+/// Parses a certificate of version 3. webpki's parser refuses bad encodings and unknown critical extensions.
+fn version_3<'a>(der: &'a CertificateDer<'a>) -> Option<X509Certificate<'a>> {
     ParsedCertificate::try_from(der).ok()?;
-    let (_, parsed) = X509Certificate::from_der(der).ok()?;
-    parsed.is_ca().then_some(parsed)
+    X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
 }
 
 /// rustls's check that the other end has its certificate's key in TLS 1.2, extended to version 1.

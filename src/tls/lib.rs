@@ -4,6 +4,7 @@
 
 pub mod authority;
 mod certificate;
+mod chain;
 mod check;
 mod client;
 mod error;

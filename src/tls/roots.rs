@@ -1,13 +1,21 @@
-//! Whom to trust: a bundle of certificate authorities.
+//! Whom to trust: a bundle of certificates, and which of them may issue others. The rules are Go's; see
+//! docs/decisions/0010.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
+use std::path::{Path, PathBuf};
+
+use rustls::{
+    CertificateError, Error, RootCertStore,
+    pki_types::{CertificateDer, TrustAnchor, UnixTime},
 };
+use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use rustls::{RootCertStore, pki_types::CertificateDer};
-
-use crate::{error::TlsError, pem, settings::Roots};
+use crate::{
+    error::TlsError,
+    fallback::Validity,
+    pem,
+    settings::Roots,
+    verify::{other, untimely},
+};
 
 /// Where distributions keep the authorities that they trust (the places that Go looks at).
 const SYSTEM_BUNDLES: &[&str] = &[
@@ -21,21 +29,98 @@ const SYSTEM_BUNDLES: &[&str] = &[
 
 /// Trusted certificates.
 #[derive(Debug)]
-pub(crate) struct Bundle {
-    /// As issuers: their names, keys and name constraints.
-    pub(crate) anchors: Arc<RootCertStore>,
-    /// Whole, to recognize one that is shown as a leaf.
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
+pub(crate) struct Bundle(Vec<Trusted>);
+
+/// One certificate of a bundle.
+#[derive(Debug)]
+struct Trusted {
+    der: CertificateDer<'static>,
+    /// Name, key and name constraints: all that webpki knows of an issuer.
+    anchor: TrustAnchor<'static>,
+    /// `CN=…, O=…`, for errors.
+    subject: String,
+    validity: Validity,
+    may_sign: bool,
+}
+
+/// Why a certificate of the bundle issues nothing.
+#[derive(Debug, thiserror::Error)]
+enum IssuerFault {
+    #[error(
+        "x509: certificate signed by unknown authority: \"{subject}\" in the trusted CA file is no \
+         certificate authority (it needs CA:TRUE, and keyCertSign if it lists key usages)"
+    )]
+    NoAuthority { subject: String },
+    #[error("{when}, for the authority \"{subject}\" in the trusted CA file")]
+    Untimely { subject: String, when: String },
 }
 
 impl Bundle {
-    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
-        let mut anchors = RootCertStore::empty();
-        for der in &certificates {
-            anchors.add(der.clone())?;
-        }
-        Ok(Self { anchors: Arc::new(anchors), certificates })
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
+        certificates.into_iter().map(Trusted::parse).collect::<Result<_, _>>().map(Self)
     }
+
+    /// Whether this very certificate is in it.
+    pub(crate) fn contains(&self, der: &CertificateDer<'_>) -> bool {
+        self.0.iter().any(|trusted| trusted.der == *der)
+    }
+
+    /// All certificates as trust anchors, also those that may not issue.
+    pub(crate) fn anchors(&self) -> RootCertStore {
+        self.0.iter().map(|trusted| trusted.anchor.clone()).collect()
+    }
+
+    /// The trust anchors that may issue at this time.
+    pub(crate) fn issuers(&self, now: UnixTime) -> RootCertStore {
+        let issuers = self.0.iter().filter(|trusted| trusted.may_issue(now));
+        issuers.map(|trusted| trusted.anchor.clone()).collect()
+    }
+
+    /// What is wrong with a certificate of the bundle that one of `shown` names as its issuer.
+    pub(crate) fn issuer_fault<'a>(
+        &self,
+        shown: impl Iterator<Item = &'a CertificateDer<'a>>,
+        now: UnixTime,
+    ) -> Option<Error> {
+        let parsed = shown.filter_map(|der| X509Certificate::from_der(der).ok());
+        let names: Vec<String> = parsed.map(|(_, one)| one.issuer().to_string()).collect();
+        let mut named = self.0.iter().filter(|trusted| names.contains(&trusted.subject));
+        named.find_map(|trusted| trusted.fault(now)).map(other)
+    }
+}
+
+impl Trusted {
+    fn parse(der: CertificateDer<'static>) -> Result<Self, Error> {
+        let mut store = RootCertStore::empty();
+        store.add(der.clone())?;
+        let anchor = store.roots.pop().ok_or(CertificateError::BadEncoding)?;
+        let (_, parsed) = X509Certificate::from_der(&der).or(Err(CertificateError::BadEncoding))?;
+        let (subject, validity) = (parsed.subject().to_string(), Validity::of(&parsed));
+        let may_sign = may_sign(&parsed);
+        Ok(Self { der, anchor, subject, validity, may_sign })
+    }
+
+    fn may_issue(&self, now: UnixTime) -> bool {
+        self.may_sign && self.validity.verify(now).is_ok()
+    }
+
+    fn fault(&self, now: UnixTime) -> Option<IssuerFault> {
+        let subject = self.subject.clone();
+        if !self.may_sign {
+            return Some(IssuerFault::NoAuthority { subject });
+        }
+        let when = untimely(&self.validity.verify(now).err()?)?;
+        Some(IssuerFault::Untimely { subject, when })
+    }
+}
+
+/// Whether a certificate may sign others: by its extensions, or because it is of a version that has none.
+fn may_sign(certificate: &X509Certificate<'_>) -> bool {
+    let is_authority = certificate.version() == X509Version::V1 || certificate.is_ca();
+    let signs_certificates = certificate.key_usage().is_ok_and(|listed| {
+        listed.is_none_or(|listed| listed.value.flags == 0 || listed.value.key_cert_sign())
+    });
+    is_authority && signs_certificates
 }
 
 /// Every certificate of a bundle.
@@ -60,10 +145,10 @@ pub(crate) fn file_of(roots: &Roots) -> Result<Option<PathBuf>, TlsError> {
 
 /// The machine's bundle: a certificate that cannot be read is left out, as by Go.
 pub(crate) fn load_system(file: &Path) -> Result<Bundle, TlsError> {
-    let (mut anchors, mut certificates) = (RootCertStore::empty(), pem::certificates(file)?);
-    certificates.retain(|der| anchors.add(der.clone()).is_ok());
-    if certificates.is_empty() {
+    let parsed = pem::certificates(file)?.into_iter().filter_map(|der| Trusted::parse(der).ok());
+    let trusted: Vec<Trusted> = parsed.collect();
+    if trusted.is_empty() {
         return Err(TlsError::NoSystemRoots);
     }
-    Ok(Bundle { anchors: Arc::new(anchors), certificates })
+    Ok(Bundle(trusted))
 }

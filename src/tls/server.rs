@@ -200,7 +200,7 @@ fn read(settings: &ServerSettings) -> Result<Parts, TlsError> {
         Clients::Anonymous => WebPkiClientVerifier::no_client_auth(),
         Clients::Certified { authorities, allowed, .. } => {
             let roots = roots::load(authorities)?;
-            verify::clients(roots, allowed.clone(), settings.own.as_ref(), provider.clone())?
+            verify::clients(roots, allowed.clone(), settings.own.as_ref(), provider.clone())
         }
     };
     let mut config = ServerConfig::builder_with_provider(provider)

@@ -1,4 +1,4 @@
-//! Verification of the other end: rustls's own or that of `fallback`, and then etcd's lists of allowed names.
+//! Verification of the other end: its chain (`chain`), its host name, and then etcd's lists of allowed names.
 
 use std::{
     fmt, io,
@@ -10,23 +10,22 @@ use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
     OtherError, SignatureScheme,
     client::{
-        WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
     crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
-        ParsedCertificate, WebPkiClientVerifier,
+        ParsedCertificate,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
 
 use crate::{
     certificate::{Certificate, shown},
+    chain::{Chain, Leaves},
     check::Usage,
-    error::TlsError,
-    fallback::{self, Leaf, verify_tls12_signature, verify_tls13_signature},
+    fallback::{self, verify_tls12_signature, verify_tls13_signature},
     roots::Bundle,
     settings::{Allowed, Own},
 };
@@ -73,13 +72,10 @@ pub(crate) fn in_words(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let words = match inner {
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.0.to_string(),
-        Some(Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
-            untimely(*time, "after", *not_after)
-        }
-        Some(Error::InvalidCertificate(CertificateError::NotValidYetContext {
-            time,
-            not_before,
-        })) => untimely(*time, "before", *not_before),
+        Some(Error::InvalidCertificate(reason)) => match untimely(reason) {
+            Some(words) => words,
+            None => return error,
+        },
         Some(Error::AlertReceived(alert)) => {
             format!("remote error: tls: {}", alert_in_words(*alert))
         }
@@ -88,13 +84,19 @@ pub(crate) fn in_words(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), words)
 }
 
-fn untimely(now: UnixTime, relation: &str, limit: UnixTime) -> String {
+/// Go's words for a certificate outside its validity period; none for another error.
+pub(crate) fn untimely(error: &CertificateError) -> Option<String> {
+    let (now, relation, limit) = match *error {
+        CertificateError::ExpiredContext { time, not_after } => (time, "after", not_after),
+        CertificateError::NotValidYetContext { time, not_before } => (time, "before", not_before),
+        _ => return None,
+    };
     let shown = |time: UnixTime| shown(UNIX_EPOCH + Duration::from_secs(time.as_secs()));
-    format!(
+    Some(format!(
         "x509: certificate has expired or is not yet valid: current time {} is {relation} {}",
         shown(now),
         shown(limit)
-    )
+    ))
 }
 
 fn alert_in_words(alert: AlertDescription) -> String {
@@ -125,18 +127,17 @@ pub(crate) fn clients(
     allowed: Allowed,
     own: Option<&Own>,
     provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let inner =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots.anchors), provider.clone())
-            .build()
-            .map_err(|error| TlsError::Settings(error.to_string()))?;
-    Ok(Arc::new(Clients { inner, fallback: own.is_none().then_some(roots), allowed, provider }))
+) -> Arc<dyn ClientCertVerifier> {
+    let leaves = if own.is_some() { Leaves::Strict } else { Leaves::AsGo };
+    let subjects = roots.anchors().subjects();
+    Arc::new(Clients { roots, subjects, leaves, allowed, provider })
 }
 
 struct Clients {
-    inner: Arc<dyn ClientCertVerifier>,
-    /// Whom to trust for a [`Leaf`]. None on a listener with a role: an agent owes no compatibility with Go.
-    fallback: Option<Bundle>,
+    roots: Bundle,
+    /// Those of `roots`, by which a client chooses its certificate.
+    subjects: Vec<DistinguishedName>,
+    leaves: Leaves,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -149,7 +150,7 @@ impl fmt::Debug for Clients {
 
 impl ClientCertVerifier for Clients {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -158,13 +159,8 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Some(roots) = &self.fallback
-            && let Some(parsed) = Leaf::parse(leaf)
-        {
-            parsed.verify(intermediates, roots, Usage::Client, now)?;
-        } else {
-            self.inner.verify_client_cert(leaf, intermediates, now)?;
-        }
+        let chain = Chain { leaf, intermediates, usage: Usage::Client, leaves: self.leaves };
+        chain.verify(&self.roots, now)?;
         self.allowed.check(leaf)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -190,7 +186,7 @@ impl ClientCertVerifier for Clients {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -200,24 +196,13 @@ pub(crate) fn servers(
     roots: Option<Bundle>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let inner = roots
-        .map(|roots| {
-            WebPkiServerVerifier::builder_with_provider(
-                Arc::clone(&roots.anchors),
-                provider.clone(),
-            )
-            .build()
-            .map(|inner| (inner, roots))
-            .map_err(|error| TlsError::Settings(error.to_string()))
-        })
-        .transpose()?;
-    Ok(Arc::new(Servers { inner, allowed, provider }))
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Servers { roots, allowed, provider })
 }
 
 #[derive(Debug)]
 struct Servers {
-    inner: Option<(Arc<WebPkiServerVerifier>, Bundle)>,
+    roots: Option<Bundle>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -228,16 +213,13 @@ impl ServerCertVerifier for Servers {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        stapled: &[u8],
+        _stapled: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some((inner, roots)) = &self.inner {
-            if let Some(parsed) = Leaf::parse(leaf) {
-                parsed.verify(intermediates, roots, Usage::Server, now)?;
-                verify_name(leaf, name)?;
-            } else {
-                inner.verify_server_cert(leaf, intermediates, name, stapled, now)?;
-            }
+        if let Some(roots) = &self.roots {
+            let chain = Chain { leaf, intermediates, usage: Usage::Server, leaves: Leaves::AsGo };
+            chain.verify(roots, now)?;
+            verify_name(leaf, name)?;
         }
         self.allowed.check(leaf)?;
         Ok(ServerCertVerified::assertion())

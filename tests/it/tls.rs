@@ -2,6 +2,7 @@
 //! taken without a restart.
 
 mod admission;
+mod anchors;
 mod issued;
 mod managed;
 mod members;

@@ -221,6 +221,26 @@ fn a_rotation_goes_through_its_phases_in_order_only() {
     assert!(agent[0].names().contains(&"localhost".to_owned()));
 }
 
+#[test]
+fn what_an_expired_authority_signed_is_unusable_until_a_rotation() {
+    let folder = Folder::new();
+    let mut store = folder.open();
+    store.create("it").unwrap();
+    let day = Duration::from_secs(24 * 3600);
+    store.now += authority::AUTHORITY_LIFE - day;
+    store.issue(&order("ann", Holder::Operator)).unwrap();
+    store.now += 2 * day;
+    let shown = store.show().unwrap().certificates;
+    assert_eq!(shown.iter().map(|it| it.state).collect::<Vec<_>>(), ["expired", "unusable"]);
+    let problem = shown[1].problem.as_ref().unwrap();
+    assert!(problem.contains("has expired") && problem.contains("for the authority"), "{problem}");
+    for phase in [RotationPhase::Trust, RotationPhase::Reissue, RotationPhase::Drop] {
+        store.rotate(phase, true).unwrap();
+    }
+    let shown = store.show().unwrap().certificates;
+    assert!(shown.iter().all(|it| it.state == "good"), "{shown:?}");
+}
+
 fn signed(file: &Path, authority: &str) -> bool {
     tls::is_signed_by(file, authority, SystemClock.wall()).unwrap()
 }

@@ -1,5 +1,7 @@
 //! Leaves of version 1 or with `CA:TRUE`: accepted as by Go, and checked like all others.
 
+mod anchors;
+
 use std::sync::Arc;
 
 use rcgen::{

@@ -12,7 +12,7 @@ use crate::harness::{
 };
 
 /// What a client shows and trusts.
-struct Caller {
+pub(super) struct Caller {
     what: &'static str,
     arguments: Vec<String>,
     /// `https` or `http`.
@@ -21,7 +21,7 @@ struct Caller {
     good: bool,
 }
 
-fn caller(
+pub(super) fn caller(
     what: &'static str,
     trusts: &Pki,
     shows: Option<&CertificateFiles>,
@@ -57,7 +57,12 @@ fn try_all(
     })
 }
 
-async fn admits(kind: Kind, pki: &Pki, extra: &[(&str, String)], callers: &[Caller]) -> Result<()> {
+pub(super) async fn admits(
+    kind: Kind,
+    pki: &Pki,
+    extra: &[(&str, String)],
+    callers: &[Caller],
+) -> Result<()> {
     let server = pki.member("server")?;
     let mut cluster = Cluster::prepare(&[kind], &[])?;
     secure_clients(&mut cluster, &[pki.mutual("", &server), extra.to_vec()].concat());

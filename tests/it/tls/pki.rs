@@ -8,10 +8,12 @@ use std::{
 
 use anyhow::Result;
 use base::{Clock, SystemClock};
+use disk::RealDisk;
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use tempfile::TempDir;
 use tls::{
     CertificateFiles,
-    authority::{Authority, Purpose, Request},
+    authority::{Authority, KEY_FILE, Purpose, Request},
 };
 
 /// An authority and a folder of what it issued.
@@ -77,12 +79,36 @@ impl Pki {
             life: Duration::from_secs(3600),
         };
         let issued = self.authority.issue(&request, now)?;
+        self.save(file, &issued.certificate, &issued.key)
+    }
+
+    /// For a client whose subject has two common names.
+    pub(super) fn two_names(&self, first: &str, last: &str) -> Result<CertificateFiles> {
+        let folder = self.path("authority");
+        self.authority.save(&RealDisk, &folder)?;
+        let signer = KeyPair::from_pem(&fs::read_to_string(folder.join(KEY_FILE))?)?;
+        let issuer = Issuer::from_ca_cert_pem(self.authority.certificate(), signer)?;
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        params.distinguished_name.push(DnType::CommonName, first);
+        // rcgen keeps one value for each type, so the second is given by the type's number.
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), last);
+        let certificate = params.signed_by(&key, &issuer)?;
+        self.save(&format!("{first}-{last}"), &certificate.pem(), &key.serialize_pem())
+    }
+
+    /// Writes `file`.pem and `file`-key.pem.
+    pub(super) fn save(
+        &self,
+        file: &str,
+        certificate: &str,
+        key: &str,
+    ) -> Result<CertificateFiles> {
         let files = CertificateFiles {
             certificate: self.path(&format!("{file}.pem")),
             key: self.path(&format!("{file}-key.pem")),
         };
-        put(&files.key, &issued.key)?;
-        put(&files.certificate, &issued.certificate)?;
+        put(&files.key, key)?;
+        put(&files.certificate, certificate)?;
         Ok(files)
     }
 

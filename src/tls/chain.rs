@@ -1,0 +1,77 @@
+//! Verifies the certificates that one end shows against a bundle, for handshakes (`verify`) and for files (`check`).
+//! Signatures and paths are left to webpki or `fallback`; this file decides which certificates of the bundle they get.
+
+use rustls::{
+    CertificateError, Error, RootCertStore,
+    client::verify_server_cert_signed_by_trust_anchor,
+    pki_types::{CertificateDer, UnixTime},
+    server::{ParsedCertificate, WebPkiClientVerifier},
+};
+
+use crate::{check::Usage, fallback::Leaf, provider, roots::Bundle, settings::Suites};
+
+/// What one end shows, and what for.
+pub(crate) struct Chain<'a> {
+    pub(crate) leaf: &'a CertificateDer<'a>,
+    pub(crate) intermediates: &'a [CertificateDer<'a>],
+    pub(crate) usage: Usage,
+    pub(crate) leaves: Leaves,
+}
+
+/// Which kinds of leaf are accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leaves {
+    /// Also those of version 1 or with `CA:TRUE`.
+    AsGo,
+    /// Only what webpki accepts. For listeners with a role: an agent owes no compatibility with Go.
+    Strict,
+}
+
+impl Chain<'_> {
+    /// Accepts a leaf that is in the bundle itself, or that leads to a certificate there which may issue at this time.
+    /// Host names and revocation are checked by the callers.
+    pub(crate) fn verify(&self, bundle: &Bundle, now: UnixTime) -> Result<(), Error> {
+        if bundle.contains(self.leaf)
+            && let Some(leaf) = self.fallback().or_else(|| Leaf::ordinary(self.leaf))
+        {
+            return leaf.verify_itself(self.usage, now);
+        }
+        let Err(error) = self.verify_path(bundle.issuers(now), now) else { return Ok(()) };
+        // The chain is refused. The bundle's trust anchor is named only if nothing else is wrong.
+        self.verify_path(bundle.anchors(), now)?;
+        let shown = std::iter::once(self.leaf).chain(self.intermediates);
+        Err(bundle.issuer_fault(shown, now).unwrap_or(error))
+    }
+
+    /// Accepts a leaf that leads to one of these trust anchors, whatever their own certificates say.
+    pub(crate) fn verify_path(&self, anchors: RootCertStore, now: UnixTime) -> Result<(), Error> {
+        if let Some(leaf) = self.fallback() {
+            leaf.verify_itself(self.usage, now)?;
+            return leaf.verify_issuer(self.intermediates, &anchors);
+        }
+        let provider = provider::provider(&Suites::default());
+        if self.usage != Usage::Client {
+            verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(self.leaf)?,
+                &anchors,
+                self.intermediates,
+                now,
+                provider.signature_verification_algorithms.all,
+            )?;
+        }
+        if self.usage != Usage::Server {
+            WebPkiClientVerifier::builder_with_provider(anchors.into(), provider)
+                .build()
+                .map_err(|_no_anchors| CertificateError::UnknownIssuer)?
+                .verify_client_cert(self.leaf, self.intermediates, now)?;
+        }
+        Ok(())
+    }
+
+    fn fallback(&self) -> Option<Leaf<'_>> {
+        match self.leaves {
+            Leaves::AsGo => Leaf::parse(self.leaf),
+            Leaves::Strict => None,
+        }
+    }
+}
