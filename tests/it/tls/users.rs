@@ -9,7 +9,7 @@ use crate::harness::{
     oracle::{Kind, Version},
 };
 
-/// Who shows a certificate, and what is asked.
+/// Who shows a certificate, and what is asked. Of two common names the last counts.
 const COMMANDS: &[(&str, &[&str])] = &[
     ("ann", &["user", "add", "root", "--no-password"]),
     ("ann", &["user", "add", "ann", "--no-password"]),
@@ -29,6 +29,9 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("stranger", &["put", "k1", "v"]),
     ("stranger", &["user", "list"]),
     ("stranger", &["get", "k1"]),
+    ("root,ann", &["put", "k1", "v"]),
+    ("root,ann", &["user", "list"]),
+    ("ann,root", &["user", "list"]),
     ("root", &["user", "delete", "ann"]),
     ("ann", &["get", "k1"]),
     ("root", &["auth", "disable"]),
@@ -41,6 +44,9 @@ async fn answers(kind: Kind, pki: &Pki) -> Result<Vec<(i32, String, String)>> {
     secure_clients(&mut cluster, &pki.mutual("", &server));
     cluster.nodes[0].start()?;
     let issue = |name: &str| {
+        if let Some((first, last)) = name.split_once(',') {
+            return pki.two_names(first, last);
+        }
         let host = format!("{name}.example");
         let named = (name, &[host.as_str()][..]);
         pki.issue(&format!("{name}-{kind:?}"), named, Purpose::Peer, base::SystemClock.wall())
@@ -73,6 +79,6 @@ async fn a_certificate_names_its_user_as_in_the_real_one() -> Result<()> {
         assert_eq!(mine, expected, "{:?}", COMMANDS[at]);
     }
     let refused = expected.iter().filter(|(code, ..)| *code != 0).count();
-    assert_eq!(refused, 7, "{expected:?}");
+    assert_eq!(refused, 8, "{expected:?}");
     Ok(())
 }
