@@ -1,5 +1,6 @@
 //! Maintenance calls beside the real etcd: backups that the real tools restore, alarms, defragmenting, downgrades, hashes.
 
+mod alerts;
 mod backup;
 mod calls;
 mod dashboard;

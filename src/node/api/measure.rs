@@ -21,8 +21,10 @@ use crate::server::{GrpcMetrics, Server};
 
 /// Bytes before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
-/// The code of a call whose end nobody waited for.
+/// The code of a call whose client left while it was being answered, as streams usually end.
 const CANCELED: usize = 1;
+/// The code of a call whose client left before any answer, as in etcd. Its alert rules take this one for a failure.
+const UNKNOWN: usize = 2;
 
 /// Counts one call.
 pub(super) async fn measure(
@@ -43,8 +45,10 @@ pub(super) async fn measure(
         let (server, messages) = (Arc::clone(&server), Messages::default());
         Body::new(Counted { body, server, place, direction, messages })
     };
-    let mut end = End { server: Arc::clone(&server), place, started, told: false };
+    let mut end =
+        End { server: Arc::clone(&server), place, started, if_dropped: UNKNOWN, told: false };
     let response = next.run(request.map(|body| counted(body, Direction::Received))).await;
+    end.if_dropped = CANCELED;
     // An answer without a body tells its end in its head.
     if let Some(code) = code_of(response.headers()) {
         end.tell(code);
@@ -68,6 +72,8 @@ struct End {
     server: Arc<Server>,
     place: usize,
     started: Instant,
+    /// The code that is told if no other was.
+    if_dropped: usize,
     told: bool,
 }
 
@@ -85,7 +91,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        self.tell(CANCELED);
+        self.tell(self.if_dropped);
     }
 }
 

@@ -202,11 +202,11 @@ impl Server {
         metrics.promotions.show(page);
     }
 
-    /// The quota in force, in bytes; 0 if it is switched off.
+    /// The quota in force, in bytes. Negative if it is switched off, as in etcd: its alert divides by this.
     fn quota_bytes(&self) -> i64 {
         match self.settings.quota_backend_bytes {
             0 => limits::QUOTA_BACKEND_BYTES_DEFAULT,
-            bytes => bytes.max(0),
+            bytes => bytes,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Requests through the log: admission, id, size, the wait for the apply, and the words of a timeout.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -26,19 +26,30 @@ const WAITING_BYTES_LEAST: usize = 8 * 1024;
 /// Between two tries to hand a request to a raft thread that has too much to do.
 const INBOX_PAUSE: Duration = Duration::from_millis(5);
 
-/// Counts proposals under way while it lives.
-struct Pending<'a>(&'a AtomicU64);
+/// Counts a proposal as under way while it lives, and then as failed unless it was applied. So one that is dropped
+/// because its client has left counts as failed, as in etcd.
+struct Pending<'a> {
+    server: &'a Server,
+    is_applied: bool,
+}
 
 impl<'a> Pending<'a> {
-    fn new(count: &'a AtomicU64) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
+    fn new(server: &'a Server) -> Self {
+        server.proposals_pending.fetch_add(1, Ordering::Relaxed);
+        Self { server, is_applied: false }
+    }
+
+    fn applied(mut self) {
+        self.is_applied = true;
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.server.proposals_pending.fetch_sub(1, Ordering::Relaxed);
+        if !self.is_applied {
+            self.server.metrics.proposals_failed.add(1);
+        }
     }
 }
 
@@ -123,7 +134,7 @@ impl Server {
     ) -> Result<Outcome, ApiError> {
         self.admit()?;
         let start = self.clock.now();
-        let _pending = Pending::new(&self.proposals_pending);
+        let pending = Pending::new(self);
         let outcome = async {
             self.wait_for_leader(bytes).await?;
             let mut ticket = self.waiters.register(id);
@@ -137,8 +148,8 @@ impl Server {
             (&mut ticket.outcome).await.map_err(|_abandoned| ApiError::Stopped)
         };
         let waited = tokio::time::timeout(self.settings.request_timeout(), outcome).await;
-        if !matches!(waited, Ok(Ok(_))) {
-            self.metrics.proposals_failed.add(1);
+        if matches!(waited, Ok(Ok(_))) {
+            pending.applied();
         }
         waited.unwrap_or_else(|_elapsed| Err(self.timeout_since(start)))
     }
