@@ -4,5 +4,6 @@ mod alerts;
 mod backup;
 mod calls;
 mod dashboard;
+mod hash;
 mod housekeeping;
 mod metrics;

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use base64::{Engine, prelude::BASE64_STANDARD};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use wire::etcdserverpb::{
@@ -13,7 +14,7 @@ use crate::{
     harness::{
         api::Api,
         cluster::Cluster,
-        ctl,
+        ctl, http,
         oracle::{self, Kind, Version},
     },
     restore::{restore, run},
@@ -92,8 +93,37 @@ async fn the_real_tools_restore_a_backup_and_the_real_etcd_serves_its_keys() -> 
     Ok(())
 }
 
+#[tokio::test]
+async fn etcdutl_restores_a_backup_from_the_json_gateway_as_the_real_one_s() -> Result<()> {
+    for kind in [Kind::Ours, Kind::Real35] {
+        let cluster = Cluster::start(kind, 1, &[]).await?;
+        let mut api = cluster.nodes[0].api()?;
+        for number in 0..5 {
+            api.put(&format!("k{number}"), &"v".repeat(20_000)).await?;
+        }
+        let (url, body) = (cluster.nodes[0].url(), "Content-Type: application/json\r\n\r\n{}");
+        let answer = http::request_with("POST", &url, "/v3/maintenance/snapshot", body)?;
+        ensure!(answer.code == 200 && answer.body.lines().count() > 3, "{kind:?}: {answer:?}");
+        let mut bytes = Vec::new();
+        for line in answer.body.lines() {
+            let part: serde_json::Value = serde_json::from_str(line)?;
+            let blob = part["result"]["blob"].as_str().with_context(|| line.to_owned())?;
+            bytes.extend(BASE64_STANDARD.decode(blob)?);
+        }
+        let mut real = Cluster::prepare(&[Kind::Real35], &[])?;
+        let file = real.nodes[0].root().join("backup.db");
+        disk::replace(&disk::RealDisk, &file, &bytes)?;
+        // etcdutl checks the SHA-256 at the file's end.
+        restore(&file, &real.nodes[0], &real.nodes[0].data_dir())?;
+        real.nodes[0].start()?;
+        real.ready().await?;
+        assert_eq!(all(&mut real.nodes[0].api()?).await?, all(&mut api).await?, "{kind:?}");
+    }
+    Ok(())
+}
+
 /// The stream as it is on the wire.
-async fn stream_of(api: &mut Api) -> Result<Vec<(u64, Vec<u8>)>> {
+pub(super) async fn stream_of(api: &mut Api) -> Result<Vec<(u64, Vec<u8>)>> {
     let mut stream = api.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
     let mut parts = Vec::new();
     while let Some(part) = stream.message().await? {

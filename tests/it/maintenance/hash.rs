@@ -1,0 +1,98 @@
+//! `Maintenance.Hash` in a cluster of our nodes and the real 3.5.1: the same checksum, of the same rows.
+
+use std::ops::ControlFlow;
+
+use anyhow::{Context, Result, ensure};
+use disk::RealDisk;
+use wire::etcdserverpb::{AlarmRequest, AlarmType, HashRequest, alarm_request::AlarmAction};
+
+use super::backup::stream_of;
+use crate::harness::{
+    cluster::{Cluster, Node, READY},
+    ctl, http,
+    oracle::{Kind, Version},
+    wait,
+};
+
+/// Each changes the store: its keys, leases, roles or users.
+const COMMANDS: &[&[&str]] = &[
+    &["put", "k", "1"],
+    &["del", "k"],
+    &["put", "other", "1"],
+    &["compaction", "4", "--physical"],
+    &["lease", "grant", "1000"],
+    &["role", "add", "r"],
+    &["user", "add", "ann", "--no-password"],
+];
+
+/// The checksums of one member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Hashes {
+    /// What Hash answers.
+    answered: u32,
+    /// Computed from its backup.
+    computed: u32,
+    /// The same without the bucket `members`, where 3.5.1 does not store client URLs.
+    without_members: u32,
+}
+
+async fn hashes(node: &Node) -> Result<Hashes> {
+    let mut api = node.api()?;
+    let answered = api.maintenance.hash(HashRequest {}).await?.into_inner().hash;
+    let backup: Vec<u8> = stream_of(&mut api).await?.into_iter().flat_map(|part| part.1).collect();
+    let file = node.root().join("backup.db");
+    disk::replace(&RealDisk, &file, &backup)?;
+    let reader = bolt::Reader::open(&RealDisk, &file)?;
+    let mut hashes = Hashes { answered, computed: 0, without_members: 0 };
+    for bucket in reader.buckets()? {
+        let mut bytes = bucket.clone();
+        reader.scan(&bucket, &mut |key, value| {
+            if bucket != b"meta" || !matches!(key, b"consistent_index" | b"term") {
+                bytes.extend([key, value].concat());
+            }
+            ControlFlow::Continue(())
+        })?;
+        hashes.computed = crc32c::crc32c_append(hashes.computed, &bytes);
+        if bucket != b"members" {
+            hashes.without_members = crc32c::crc32c_append(hashes.without_members, &bytes);
+        }
+    }
+    Ok(hashes)
+}
+
+/// Waits until the members agree, and returns what ours answer.
+async fn agreed(cluster: &Cluster) -> Result<u32> {
+    cluster.ready().await?;
+    wait::until(READY, "the members agree", async || {
+        let nodes = &cluster.nodes;
+        let all = [hashes(&nodes[0]).await?, hashes(&nodes[1]).await?, hashes(&nodes[2]).await?];
+        let [ours, other, real] = all;
+        ensure!(all.iter().all(|one| one.answered == one.computed), "{all:?}");
+        ensure!(ours == other && ours.without_members == real.without_members, "{all:?}");
+        Ok(ours.answered)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn hash_is_computed_as_by_the_real_one_and_follows_every_change() -> Result<()> {
+    let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, Kind::Real35], &[]).await?;
+    let url = cluster.nodes[0].url();
+    wait::until(READY, "the cluster version is 3.5", async || {
+        let versions = http::request("GET", &url, "/version")?.body;
+        ensure!(versions.contains("\"etcdcluster\":\"3.5.0\""), "{versions}");
+        Ok(())
+    })
+    .await?;
+    let mut before = agreed(&cluster).await?;
+    for command in COMMANDS {
+        ctl::ok(Version::V35, &url, command)?;
+        let after = agreed(&cluster).await.with_context(|| format!("{command:?}"))?;
+        assert_ne!(before, after, "{command:?}");
+        before = after;
+    }
+    let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+    cluster.nodes[0].api()?.maintenance.alarm(AlarmRequest { action, member_id: 5, alarm }).await?;
+    assert_ne!(before, agreed(&cluster).await?, "an alarm");
+    Ok(())
+}
