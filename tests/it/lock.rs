@@ -4,7 +4,7 @@ mod ctl;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tokio::task::JoinHandle;
 use tonic::{Code, Response, Status};
 use wire::{
@@ -17,7 +17,7 @@ use wire::{
 
 use crate::{
     auth::{CHEAP, checks::prepare, session::Session},
-    harness::{api::Api, cluster::Cluster, oracle::Kind, wait},
+    harness::{api::Api, cluster::Cluster, http, oracle::Kind, wait},
     lease::grant,
 };
 
@@ -40,6 +40,18 @@ async fn queue(api: &Api, prefix: &str, length: usize) -> Result<()> {
         };
         let found = api.clone().kv.range(range).await?.into_inner().kvs.len();
         ensure!(found == length, "{found} of {length}");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until so many calls wait for their turn: each watches the key before its own.
+async fn waiting(url: &str, count: usize) -> Result<()> {
+    wait::until(SOON, "the calls wait for their turn", async || {
+        let page = http::request("GET", url, "/metrics")?.body;
+        let name = "etcd_debugging_mvcc_watcher_total ";
+        let found = page.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
+        ensure!(found == count.to_string(), "{found} of {count}");
         Ok(())
     })
     .await
@@ -68,6 +80,8 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
     // A client that gives up leaves the queue.
     let gone = lock(&api, 0x12);
     queue(&api, "l/", 4).await?;
+    // Others see a key before its call has the answer. If the client leaves in between, the key stays, in etcd too.
+    waiting(&cluster.nodes[0].url(), 3).await?;
     gone.abort();
     queue(&api, "l/", 3).await?;
     ensure!(!second.is_finished() && !third.is_finished(), "they have to wait");
@@ -89,9 +103,9 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_are_given_in_turn_as_by_the_real_ones() -> Result<()> {
-    let ours = locks(Kind::Ours).await?;
-    assert_eq!(ours, locks(Kind::Real35).await?);
-    assert_eq!(ours, locks(Kind::Real34).await?);
+    let ours = locks(Kind::Ours).await.context("ours")?;
+    assert_eq!(ours, locks(Kind::Real35).await.context("3.5")?);
+    assert_eq!(ours, locks(Kind::Real34).await.context("3.4")?);
     Ok(())
 }
 
