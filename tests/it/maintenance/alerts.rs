@@ -26,8 +26,6 @@ const KINDS: [Kind; 2] = [Kind::Ours, Kind::Real35];
 const RAISED_BY_CALLS: &[&[&str]] = &[
     &["etcd_disk_backend_commit_duration_seconds_count"],
     &["etcd_disk_wal_fsync_duration_seconds_count"],
-    &["etcd_mvcc_db_total_size_in_bytes"],
-    &["etcd_mvcc_db_total_size_in_use_in_bytes"],
     &["etcd_network_client_grpc_received_bytes_total"],
     &["etcd_network_client_grpc_sent_bytes_total"],
     &["etcd_network_peer_received_bytes_total"],
@@ -90,9 +88,7 @@ async fn calls_and_streams_show_on_the_dashboard() -> Result<()> {
     let cluster = Cluster::start_mixed(&KINDS, &["--metrics=extensive"]).await?;
     for node in &cluster.nodes {
         let (mut api, before) = (node.api()?, Page::of(node)?);
-        for _ in 0..4 {
-            api.put("large", &"v".repeat(1_000_000)).await?;
-        }
+        api.put("large", &"v".repeat(1_000_000)).await?;
         api.lock.lock(LockRequest { name: node.name.clone().into(), lease: 0 }).await?;
         raised(node, &before, RAISED_BY_CALLS).await?;
 
@@ -116,6 +112,15 @@ async fn calls_and_streams_show_on_the_dashboard() -> Result<()> {
             &["process_resident_memory_bytes"],
         ];
         raised(node, &before_start, since_start).await?;
+        // Sizes also fall when pages are freed, so they are compared with what was written.
+        wait::until(READY, "the sizes include both values", async || {
+            let page = Page::of(node)?;
+            let total = page.sum(&["etcd_mvcc_db_total_size_in_bytes"]);
+            let in_use = page.sum(&["etcd_mvcc_db_total_size_in_use_in_bytes"]);
+            ensure!(total >= in_use && in_use > 2e6, "{:?}: {in_use} of {total}", node.kind);
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }
