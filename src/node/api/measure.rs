@@ -14,8 +14,10 @@ use http_body::Frame;
 use super::messages::Messages;
 use crate::server::{GrpcMetrics, Server};
 
-/// The code of a call whose end nobody waited for.
+/// The code of a call whose client left while it was being answered, as streams usually end.
 const CANCELED: usize = 1;
+/// The code of a call whose client left before any answer, as in etcd. Its alert rules take this one for a failure.
+const UNKNOWN: usize = 2;
 
 /// Counts one call.
 pub(super) async fn measure(
@@ -36,8 +38,10 @@ pub(super) async fn measure(
         let (server, messages) = (Arc::clone(server), Messages::default());
         Body::new(Counted { body, server, place, direction, messages })
     };
-    let mut end = End { server: Arc::clone(server), place, started, told: false };
+    let mut end =
+        End { server: Arc::clone(server), place, started, if_dropped: UNKNOWN, told: false };
     let response = answer(request.map(|body| counted(body, Direction::Received))).await;
+    end.if_dropped = CANCELED;
     // An answer without a body tells its end in its head.
     if let Some(code) = code_of(response.headers()) {
         end.tell(code);
@@ -61,6 +65,8 @@ struct End {
     server: Arc<Server>,
     place: usize,
     started: Instant,
+    /// The code that is told if no other was.
+    if_dropped: usize,
     told: bool,
 }
 
@@ -78,7 +84,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        self.tell(CANCELED);
+        self.tell(self.if_dropped);
     }
 }
 
