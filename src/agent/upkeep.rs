@@ -52,7 +52,8 @@ fn judge(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
 /// The agent's own certificate; none without TLS.
 pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<CertificateReport> {
     let file = &group.file;
-    let report = host::read_certificate(&file.tls.as_ref()?.certificate, now);
+    let tls = file.tls.as_ref()?;
+    let report = host::read_certificate(&tls.certificate, Some(&tls.trusted), now);
     let fault = judge(file, now).err().or_else(|| group.peers.obstacle().map(AgentError::from));
     let warning = fault.map(|fault| {
         let again = match &fault {

@@ -12,11 +12,15 @@ use spec::{
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS, client_hosts, peer_hosts},
 };
 use supervise::child::Account;
-use tls::{CertificateFiles, TlsError, Usage, authority};
+use tls::{Certificate, CertificateFiles, TlsError, Usage, authority};
 
-/// Variables of a node's process that name certificates.
-const FILES: [&str; 4] =
-    ["ETCD_CERT_FILE", "ETCD_PEER_CERT_FILE", "ETCD_CLIENT_CERT_FILE", MANAGER_SHOWS[0]];
+/// Variables of a node's process that name a certificate, each with the one that names its authority.
+const FILES: [(&str, &str); 4] = [
+    ("ETCD_CERT_FILE", "ETCD_TRUSTED_CA_FILE"),
+    ("ETCD_PEER_CERT_FILE", "ETCD_PEER_TRUSTED_CA_FILE"),
+    ("ETCD_CLIENT_CERT_FILE", "ETCD_TRUSTED_CA_FILE"),
+    (MANAGER_SHOWS[0], MANAGER_TRUSTS),
+];
 
 /// A certificate of a node or an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,26 +126,28 @@ fn pairs(node: &NodeSpec) -> Vec<Pair> {
     pairs
 }
 
-/// The one that expires first; none without TLS. A file that cannot be read comes before all.
+/// The one that expires first, their authorities included; none without TLS. A file that cannot be read comes before all.
 pub fn first_certificate_to_expire(launch: &Launch, now: SystemTime) -> Option<CertificateReport> {
-    let files = FILES.into_iter().filter_map(|name| launch.environment.get(name));
-    let reports =
-        files.filter(|file| !file.is_empty()).map(|file| read_certificate(Path::new(file), now));
+    let file = |name| launch.environment.get(name).filter(|file| !file.is_empty()).map(Path::new);
+    let reports = FILES.into_iter().filter_map(|(shown, trusted)| {
+        Some(read_certificate(file(shown)?, file(trusted).or_else(|| file(MANAGER_TRUSTS)), now))
+    });
     reports.min_by_key(|report| report.days_left)
 }
 
 /// That the certificate has expired which a process shows to clients or peers: they refuse new connections to it.
 pub(crate) fn expired(launch: &Launch, now: SystemTime) -> Option<String> {
-    let shown = FILES[..2].iter().filter_map(|name| launch.environment.get(*name));
+    let shown = FILES[..2].iter().filter_map(|(name, _)| launch.environment.get(*name));
     shown.filter(|file| !file.is_empty()).find_map(|file| {
-        let found = read_certificate(Path::new(file), now);
+        let found = read_certificate(Path::new(file), None, now);
         let expires = found.expires.filter(|_| found.days_left.is_some_and(|days| days < 0))?;
         Some(format!("{file} expired {expires}: clients and peers refuse new connections"))
     })
 }
 
-/// What a file says, and whether somebody should renew it.
-pub fn read_certificate(file: &Path, now: SystemTime) -> CertificateReport {
+/// What a file says, and whether somebody should renew it; or what the `trusted` file says of its authority, if that expires
+/// first.
+pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) -> CertificateReport {
     let shown = file.display().to_string();
     let all = match authority::inspect(file) {
         Ok(all) => all,
@@ -150,12 +156,33 @@ pub fn read_certificate(file: &Path, now: SystemTime) -> CertificateReport {
             return CertificateReport { file: shown, expires: None, days_left: None, warning };
         }
     };
-    let certificate = &all[0];
+    let authority =
+        trusted.and_then(|trusted| Some((trusted, authority_of(all.last()?, trusted)?)));
+    match authority.filter(|(_, authority)| authority.not_after < all[0].not_after) {
+        Some((trusted, authority)) => report(trusted, &authority, ["change the authority"; 2], now),
+        None => report(file, &all[0], ["renew it", "issue it again"], now),
+    }
+}
+
+/// Of the trusted certificates with the name of its issuer, the one that is valid for longest.
+fn authority_of(certificate: &Certificate, trusted: &Path) -> Option<Certificate> {
+    let all = authority::inspect(trusted).ok()?.into_iter();
+    all.filter(|one| one.subject == certificate.issuer).max_by_key(|one| one.not_after)
+}
+
+/// The remedies are for a certificate that expires soon, and for one that has.
+fn report(
+    file: &Path,
+    certificate: &Certificate,
+    [soon, late]: [&str; 2],
+    now: SystemTime,
+) -> CertificateReport {
+    let shown = file.display().to_string();
     let (expires, days) = (certificate.expires(), certificate.days_left(now));
     let warning = if now > certificate.not_after {
-        Some(format!("{shown} expired {expires}: issue it again (docs/pki.md)"))
+        Some(format!("{shown} expired {expires}: {late} (docs/pki.md)"))
     } else if certificate.is_near_expiry(now) {
-        Some(format!("{shown} expires in {days} days, {expires}: renew it (docs/pki.md)"))
+        Some(format!("{shown} expires in {days} days, {expires}: {soon} (docs/pki.md)"))
     } else {
         None
     };
@@ -206,5 +233,25 @@ mod tests {
         launch.environment.insert("ETCD_CERT_FILE".to_owned(), "/nowhere.pem".to_owned());
         let missing = first_certificate_to_expire(&launch, now).unwrap();
         assert!(missing.days_left.is_none() && missing.warning.unwrap().contains("/nowhere.pem"));
+    }
+
+    #[test]
+    fn an_authority_that_expires_before_the_certificate_is_warned_of() {
+        let folder = tempfile::tempdir().unwrap();
+        let now = SystemClock.wall();
+        let old = Authority::create("old", now - authority::AUTHORITY_LIFE + DAY * 20).unwrap();
+        let new = Authority::create("new", now).unwrap();
+        let (file, trusted) = (folder.path().join("peer.pem"), folder.path().join("ca.pem"));
+        disk::replace(&RealDisk, &trusted, (new.bundle() + &old.bundle()).as_bytes()).unwrap();
+        let signed_by = |authority: &Authority| {
+            let (common_name, hosts) = ("n1".to_owned(), Vec::new());
+            let request = Request { common_name, hosts, purpose: Purpose::Peer, life: DAY * 300 };
+            let issued = authority.issue(&request, now).unwrap();
+            issued.save(&RealDisk, &file, &folder.path().join("key")).unwrap();
+            read_certificate(&file, Some(&trusted), now).warning
+        };
+        let warning = signed_by(&old).unwrap();
+        assert!(warning.contains("ca.pem expires in") && warning.contains("change the authority"));
+        assert_eq!(signed_by(&new), None, "the old one is still trusted, and no longer needed");
     }
 }

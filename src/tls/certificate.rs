@@ -19,6 +19,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub struct Certificate {
     /// `CN=…, O=…`
     pub subject: String,
+    /// The subject of the certificate that signed it.
+    pub issuer: String,
     /// Common name; empty if it has none.
     pub common_name: String,
     /// DNS names it is valid for.
@@ -46,6 +48,7 @@ impl Certificate {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         let mut certificate = Self {
             subject: parsed.subject().to_string(),
+            issuer: parsed.issuer().to_string(),
             // Of several Go takes the last: in `CN=Users, CN=ann` that is the holder.
             common_name: parsed
                 .subject()
