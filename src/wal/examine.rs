@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 use disk::{Disk, DiskLock};
-use prost::Message;
 use wire::{raftpb, walpb};
 
 use crate::{
@@ -13,6 +12,7 @@ use crate::{
     frames::Frames,
     identity::identity,
     name::{self, SegmentName},
+    open::decode_metadata,
     read::{self, LogEnd, Progress, Record, Source, Tail},
     scan::Sums,
     segments,
@@ -125,10 +125,13 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     found.segments = segment_reports(dir, &names, &progress);
     found.judgement = match outcome {
         Err(error) => judge(&error),
-        Ok(end) => {
-            found.metadata = walpb::Metadata::decode(end.metadata.clone()).ok().or(found.metadata);
-            judge_end(disk, &last, &end)
-        }
+        Ok(end) => match decode_metadata(&end, &last) {
+            Ok(metadata) => {
+                found.metadata = Some(metadata);
+                judge_end(disk, &last, &end)
+            }
+            Err(error) => judge(&error),
+        },
     };
     let Checked { sums, states } = sums;
     if found.judgement == Judgement::Intact && sums.hard_state.commit > sums.last_index {
