@@ -189,6 +189,14 @@ impl Reader<'_> {
     ) -> Result<(), String> {
         let what = |error: prost::DecodeError| format!("its payload does not decode: {error}");
         let payload = record.payload;
+        let mut visit = |record| match record {
+            // Readers and the writer count on from an index.
+            Record::Entry(raftpb::Entry { index: u64::MAX, .. })
+            | Record::Mark(walpb::Snapshot { index: u64::MAX, .. }) => {
+                Err("no index can follow its own".to_owned())
+            }
+            record => visit(record),
+        };
         match record.kind {
             Kind::Crc => Ok(()),
             Kind::Metadata => match &self.metadata {
