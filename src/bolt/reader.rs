@@ -14,7 +14,7 @@ use self::node::{Content, Node};
 use crate::{
     BoltError,
     format::{BUCKET_BYTES, ELEMENT_BUCKET, HEADER_BYTES, META_BYTES, Meta, u32_at, u64_at},
-    format::{PAGE_BYTES, PAGE_BYTES_RANGE},
+    format::{KEY_BYTES_MAX, PAGE_BYTES, PAGE_BYTES_RANGE},
 };
 
 /// Deepest tree that is walked. A tree of etcd's has four levels at some 10^9 keys.
@@ -213,6 +213,9 @@ impl Tree<'_> {
                 Content::Value { flags, value } => {
                     if (flags == ELEMENT_BUCKET) != self.holds_buckets || flags > ELEMENT_BUCKET {
                         return Err(node.complain(position, "its flags are not etcd's"));
+                    }
+                    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+                        return Err(node.complain(position, "its key is empty or too long"));
                     }
                     let last = self.last.get_or_insert_default();
                     last.clear();
