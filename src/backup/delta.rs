@@ -16,6 +16,8 @@ use crate::{id::BackupId, keyring::ENCRYPTED, snapshot::damaged};
 const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
 const DIGEST_BYTES: usize = 32;
+/// The last second of 9999: a name cannot hold a later time.
+const AT_MS_MAX: u64 = 253_402_300_799_000;
 
 /// Name of a delta: `20261223T031510Z-e1-r12345.after-12300.delta.zst`. The greater one ends later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,10 +182,13 @@ impl Delta {
         let message = backuppb::Delta::decode(body).map_err(|error| wrong(&error.to_string()))?;
         let after = Position { revision: id.after, puts: message.previous };
         let delta = Self { after, parts: message.parts };
+        if delta.parts.iter().any(|part| part.at_ms > AT_MS_MAX) {
+            return Err(wrong("it has a time after the year 9999"));
+        }
         let mut last = id.after;
         for event in delta.events() {
             let revision = revision_of(event);
-            if revision != last && revision != last + 1 || revision == id.after {
+            if revision != last && Some(revision) != last.checked_add(1) || revision == id.after {
                 return Err(wrong(&format!("after revision {last} comes {revision}")));
             }
             last = revision;
@@ -194,13 +199,10 @@ impl Delta {
 
 /// The last revision of what follows a position.
 fn end(after: Position, parts: &[Part]) -> Position {
-    let last = || parts.last().map_or(&[][..], |part| &part.events);
-    let revision = last().last().map_or(after.revision, revision_of);
+    let events = || parts.iter().flat_map(|part| &part.events);
+    let revision = events().next_back().map_or(after.revision, revision_of);
     let mut end = after;
-    last()
-        .iter()
-        .filter(|event| revision_of(event) == revision)
-        .for_each(|event| see(&mut end, event));
+    events().filter(|event| revision_of(event) == revision).for_each(|event| see(&mut end, event));
     end
 }
 
