@@ -60,9 +60,9 @@ where
                     self.read.advance(at);
                     at = 0;
                 }
-            }
-            if at > self.bytes_max {
-                return Err(SplitError::TooLarge(self.bytes_max));
+                if at > self.bytes_max {
+                    return Err(SplitError::TooLarge(self.bytes_max));
+                }
             }
             match self.body.next().await {
                 Some(Ok(part)) => self.read.extend_from_slice(&part),
