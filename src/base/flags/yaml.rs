@@ -56,6 +56,7 @@ pub(super) fn whole_number(text: &str) -> Option<String> {
 #[serde(untagged)]
 enum Node {
     Mapping(#[serde(deserialize_with = "last_wins")] Mapping),
+    Sequence(Vec<Self>),
     Other(Value),
 }
 
@@ -63,6 +64,7 @@ impl Node {
     fn into_value(self) -> Value {
         match self {
             Self::Mapping(mapping) => Value::Mapping(mapping),
+            Self::Sequence(items) => items.into_iter().map(Self::into_value).collect(),
             Self::Other(value) => value,
         }
     }
