@@ -180,7 +180,7 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
 }
 
 fn rust_files() -> Vec<PathBuf> {
-    ["src", "tests", "benches"].iter().flat_map(|folder| files(folder, ".rs")).collect()
+    ["src", "tests", "benches", "fuzz"].iter().flat_map(|folder| files(folder, ".rs")).collect()
 }
 
 fn short(path: &Path) -> String {
@@ -424,6 +424,7 @@ fn what_waits_for_a_value_looks_at_that_value() {
 #[test]
 fn no_script_with_pipefail_pipes_into_what_ends_early() {
     let scripts = ["scripts", "tests", ".ci"].iter().flat_map(|folder| files(folder, ""));
+    let scripts = scripts.chain(["fuzz/run", "fuzz/rustc"].map(|script| root().join(script)));
     let mut faults = Vec::new();
     let mut checked = 0;
     for path in scripts.filter(|path| path.extension().is_none_or(|ending| ending == "sh")) {

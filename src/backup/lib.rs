@@ -6,6 +6,8 @@ mod compose;
 mod delta;
 #[cfg(test)]
 mod fixture;
+#[cfg(test)]
+mod fuzz;
 mod id;
 mod keyring;
 mod manifest;

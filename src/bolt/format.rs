@@ -26,7 +26,7 @@ const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// A meta: 56 bytes and their checksum.
 pub(crate) const META_BYTES: usize = 64;
-const META_CHECKED_BYTES: usize = 56;
+pub(crate) const META_CHECKED_BYTES: usize = 56;
 
 /// One of the two roots of a file; the valid one with the larger transaction counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 /// FNV-1a, 64 bits.
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

@@ -1,6 +1,7 @@
 //! Tests of reader and writer together: files of the real etcd, random rows, damage, the tools.
 
 mod damage;
+mod fuzz;
 mod golden;
 mod oracle;
 mod roundtrip;

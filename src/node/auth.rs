@@ -4,6 +4,8 @@
 //! No token, password or key is ever shown: the types that hold one print as dots.
 
 mod credentials;
+#[cfg(test)]
+pub(crate) mod fuzz;
 mod jwt;
 mod login;
 mod settings;

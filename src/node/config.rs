@@ -384,4 +384,6 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, Refusal> {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;

@@ -237,4 +237,6 @@ fn usable_urls(id: MemberId, urls: &[String]) -> Vec<PeerUrl> {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;

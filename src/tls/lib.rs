@@ -8,6 +8,8 @@ mod check;
 mod client;
 mod error;
 mod fallback;
+#[cfg(test)]
+mod fuzz;
 mod identity;
 mod io;
 mod listen;

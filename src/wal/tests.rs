@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod faults;
+mod fuzz;
 mod golden;
 mod roundtrip;
 mod segments;

@@ -6,6 +6,8 @@
 //! request shows that nothing needs mending, reads go straight to the connection.
 
 mod frame;
+#[cfg(test)]
+pub(super) mod fuzz;
 mod hpack;
 mod mender;
 #[cfg(test)]

@@ -5,6 +5,8 @@
 
 mod call;
 mod errors;
+#[cfg(test)]
+mod fuzz;
 mod metadata;
 mod read;
 mod scan;

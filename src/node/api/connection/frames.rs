@@ -51,3 +51,6 @@ impl Walker {
         self.seen == 0 && self.left == 0
     }
 }
+
+#[cfg(test)]
+mod fuzz;

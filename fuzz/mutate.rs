@@ -1,0 +1,49 @@
+//! Makes an input of a seed by a few random changes, for the run in the suite. libFuzzer has its own mutator.
+
+use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
+
+use crate::INPUT_BYTES_MAX;
+
+/// Bytes at which lengths and varints overflow or end.
+const EDGES: [u8; 5] = [0, 1, 0x7f, 0x80, 0xff];
+
+/// One of the seeds, changed one to four times.
+pub(crate) fn mutated(seeds: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
+    let mut input = seeds.choose(random).expect("each target has a seed").clone();
+    for _ in 0..random.random_range(1..=4) {
+        let other = seeds.choose(random).expect("each target has a seed");
+        change(&mut input, other, random);
+    }
+    input.truncate(INPUT_BYTES_MAX);
+    input
+}
+
+/// Most changes keep the length, for in binary formats all behind an insertion is out of place.
+fn change(input: &mut Vec<u8>, other: &[u8], random: &mut SmallRng) {
+    let Some(at) = position(input, random) else { return };
+    let end = input.len().min(at + random.random_range(1..=8));
+    match random.random_range(0..16) {
+        0..=3 => input[at] ^= 1 << random.random_range(0..8),
+        4..=6 => input[at] = random.random(),
+        7..=9 => input[at] = input[at].wrapping_add_signed(random.random_range(-4..=4)),
+        10..=11 => input[at..end].fill(EDGES[random.random_range(0..EDGES.len())]),
+        12 => drop(input.drain(at..end)),
+        13..=14 => {
+            let from = position(other, random).unwrap_or(0);
+            let taken = other[from..].iter().take(random.random_range(1..=64));
+            input.splice(at..at, taken.copied());
+        }
+        _ => input.truncate(at),
+    }
+}
+
+/// A position, mostly of a byte that is not zero: pages are mostly padding.
+fn position(bytes: &[u8], random: &mut SmallRng) -> Option<usize> {
+    let last = bytes.len().checked_sub(1)?;
+    let at = random.random_range(0..=last);
+    if random.random_ratio(1, 4) {
+        return Some(at);
+    }
+    let tries = std::iter::repeat_with(|| random.random_range(0..=last));
+    Some(tries.take(64).find(|at| bytes[*at] != 0).unwrap_or(at))
+}
