@@ -385,4 +385,6 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, Refusal> {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;
