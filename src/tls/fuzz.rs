@@ -10,7 +10,13 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::asn1_rs::{Any, Sequence, Tag, ToDer};
 
-use crate::{certificate::Certificate, check::Usage, fallback::Leaf, roots::Bundle};
+use crate::{
+    certificate::Certificate,
+    chain::{Chain, Leaves},
+    check::Usage,
+    fallback::Leaf,
+    roots::Bundle,
+};
 
 /// The algorithm identifier of Ed25519, whose signatures are the same each time.
 const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
@@ -53,7 +59,8 @@ fn target(fields: &[u8]) -> Outcome {
 
 fn is_accepted(der: &CertificateDer<'_>) -> bool {
     let now = UnixTime::since_unix_epoch(NOW);
-    Leaf::parse(der).is_some_and(|leaf| leaf.verify(&[], &BUNDLE, Usage::Client, now).is_ok())
+    let chain = Chain { leaf: der, intermediates: &[], usage: Usage::Client, leaves: Leaves::AsGo };
+    Leaf::parse(der).is_some() && chain.verify(&BUNDLE, now).is_ok()
 }
 
 fn sign(fields: &[u8], key: &KeyPair) -> CertificateDer<'static> {
