@@ -62,6 +62,7 @@ mod tests {
 
     fn certificate(dns: &[&str], ips: &[&str]) -> Certificate {
         Certificate {
+            issuer: String::new(),
             subject: String::new(),
             common_name: String::new(),
             dns: dns.iter().map(|name| (*name).to_owned()).collect(),

@@ -55,6 +55,7 @@ async fn connections_in_use_give_way_only_until_the_shares_are_even() {
     assert!(connect(&pool, 2).await.is_none());
     assert!(connect(&pool, 1).await.is_none());
     assert_eq!(closed(&accounts), [2, 3]);
+    drop(calls);
 }
 
 #[tokio::test]
@@ -77,9 +78,9 @@ async fn memory_is_taken_from_the_address_that_holds_most() {
 async fn one_answer_larger_than_the_pool_is_sent_and_many_are_not() {
     let pool = pool(10, 1000);
     let accounts = connect_all(&pool, &[1]).await;
-    let mut answers = vec![accounts[0].charge_answer(5000)];
+    let _first = accounts[0].charge_answer(5000);
     assert!(closed(&accounts).is_empty());
-    answers.extend((0..4).map(|_| accounts[0].charge_answer(5000)));
+    let _more = [5000; 4].map(|bytes| accounts[0].charge_answer(bytes));
     assert_eq!(closed(&accounts), [0]);
 }
 

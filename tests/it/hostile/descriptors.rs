@@ -72,6 +72,7 @@ async fn idle_connections_to_either_port_make_room_for_new_clients() -> Result<(
         new_clients_are_served(node).await?;
     }
     ensure!(log_of(node)?.contains("too many connections"));
+    drop(idle);
     Ok(())
 }
 

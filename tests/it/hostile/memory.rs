@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    async fn is_closed(self) -> Result<()> {
+    async fn until_closed(self) -> Result<()> {
         let closed = tokio::time::timeout(Duration::from_secs(40), self.connection).await;
         Ok(closed.context("the connection is still open")??)
     }
@@ -85,7 +85,7 @@ async fn loses_its_connection(window: u32, calls: fn(&mut Client)) -> Result<()>
     others_are_served_by(&cluster.nodes[0], async move |url| {
         let mut client = Client::connect(url, window).await?;
         calls(&mut client);
-        client.is_closed().await
+        client.until_closed().await
     })
     .await?;
     let log = log_of(&cluster.nodes[0])?;
@@ -125,7 +125,7 @@ async fn large_answers_that_nobody_takes() -> Result<()> {
 #[tokio::test]
 async fn events_that_nobody_takes() -> Result<()> {
     loses_its_connection(0, |client| {
-        client.call((WATCH, GRPC), (watch("large".into()).into(), false), 500)
+        client.call((WATCH, GRPC), (watch("large".into()).into(), false), 500);
     })
     .await
 }
@@ -133,7 +133,7 @@ async fn events_that_nobody_takes() -> Result<()> {
 #[tokio::test]
 async fn streams_without_number() -> Result<()> {
     loses_its_connection(0, |client| {
-        client.call((WATCH, GRPC), (watch("k".into()).into(), false), 10_000)
+        client.call((WATCH, GRPC), (watch("k".into()).into(), false), 10_000);
     })
     .await
 }

@@ -51,7 +51,7 @@ async fn closed_after(begin: &[u8], more: &[u8]) -> Option<u64> {
     let ticket = Pool::new(METRICS).try_admit(None).unwrap();
     let (client, io) = duplex(64 * 1024);
     let caller = Client { account: ticket.account().clone(), certified: None };
-    let served = ticket.hold(http.serve(io, caller, graceful.watcher()));
+    let served = ticket.hold(Box::pin(http.serve(io, caller, graceful.watcher())));
     let (mut answers, mut requests) = tokio::io::split(client);
     let started = Instant::now();
     let says = async {
@@ -63,7 +63,7 @@ async fn closed_after(begin: &[u8], more: &[u8]) -> Option<u64> {
     };
     let ends = async {
         tokio::select! {
-            _ = async { tokio::join!(Box::pin(served), says, std::future::pending::<()>()) } => {}
+            _ = async { tokio::join!(served, says, std::future::pending::<()>()) } => {}
             _ = async { answers.read_to_end(&mut Vec::new()).await } => {}
         }
     };
