@@ -26,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use self::machine::TooFewDescriptors;
-pub(crate) use self::machine::{METRICS, PEERS, limits_of_machine};
+pub(crate) use self::machine::{LEASE_QUESTIONS_MIN, METRICS, PEERS, Shares, shares_of_machine};
 
 /// About what a call under way takes besides its messages: its task, headers and buffers.
 pub(crate) const CALL_BYTES: usize = 16 * 1024;
@@ -48,7 +48,7 @@ pub(crate) struct Pool {
     /// The sum over the accounts that are not closed.
     bytes: AtomicUsize,
     descriptors: Arc<Semaphore>,
-    /// Connections admitted so far: their numbers, and the clock by which they are idle.
+    /// Connections admitted so far: it numbers them, and orders them by their last use.
     admitted: AtomicU64,
     /// The accounts that are not closed, by their client's address (none for a Unix socket) and their number.
     open: Mutex<HashMap<Option<IpAddr>, HashMap<u64, Account>>>,
@@ -101,8 +101,8 @@ struct Connection {
 struct Usage {
     /// Zero exactly while no call is under way and no answer waits.
     bytes: usize,
-    /// [`Pool::admitted`] when it last changed.
-    changed_at: u64,
+    /// How many connections the pool had admitted when `bytes` last changed.
+    last_used: u64,
     /// A closed connection counts no longer, though its calls take a moment to end.
     is_closed: bool,
 }
@@ -125,8 +125,8 @@ impl Pool {
         Some(self.enter(from, descriptor))
     }
 
-    /// A place for a new connection. In a full pool the address with most connections gives one up; none if that is the
-    /// new one's own address, and all of its connections are in use.
+    /// A place for a new connection. In a full pool the address with most connections gives one up; none if all of
+    /// them are in use, and the new one's address would have as many.
     pub(crate) async fn admit(self: &Arc<Self>, from: Option<SocketAddr>) -> Option<Ticket> {
         loop {
             if let Some(ticket) = self.try_admit(from) {
@@ -150,28 +150,32 @@ impl Pool {
             pool: Arc::clone(self),
             number,
             from,
-            usage: Mutex::new(Usage { bytes: 0, changed_at: number, is_closed: false }),
+            usage: Mutex::new(Usage { bytes: 0, last_used: number, is_closed: false }),
             closed: CancellationToken::new(),
         }));
         self.open.lock().entry(address(from)).or_default().insert(number, account.clone());
         Ticket { account, _descriptor: held }
     }
 
-    /// Of the address with most connections: the one idle for longest, else the newest, if that leaves the address no
-    /// fewer than the newcomer's has then.
+    /// The connection to close for a new one, among those of the addresses that have most: the one idle for longest; else
+    /// the newest, if its address has more than the newcomer's would.
     fn victim_for(&self, newcomer: Option<IpAddr>) -> Option<Account> {
         let open = self.open.lock();
-        let with_newcomer = |address: &Option<IpAddr>| {
+        let count = |address: &Option<IpAddr>| {
             open.get(address).map_or(0, HashMap::len) + usize::from(*address == newcomer)
         };
-        let (_, most) = open.iter().max_by_key(|(address, _)| with_newcomer(address))?;
-        let usages = most.values().map(|account| (account.usage(), account));
+        let most = open.keys().map(count).max()?;
+        let largest = open.iter().filter(|(address, _)| count(address) == most);
+        let candidates = largest.flat_map(|(_, all)| all.values());
+        let usages = candidates.clone().map(|account| (account.usage(), account));
         let idle = usages.filter(|(usage, _)| usage.bytes == 0);
-        if let Some((_, account)) = idle.min_by_key(|(usage, _)| usage.changed_at) {
+        if let Some((_, account)) = idle.min_by_key(|(usage, _)| usage.last_used) {
             return Some(account.clone());
         }
-        let newest = most.values().max_by_key(|account| account.0.number);
-        newest.filter(|_| most.len() > with_newcomer(&newcomer)).cloned()
+        candidates
+            .max_by_key(|account| account.0.number)
+            .filter(|_| most > count(&newcomer))
+            .cloned()
     }
 
     /// While too much is held, closes the connection that holds most of the address that holds most.
@@ -228,15 +232,9 @@ impl Drop for Ticket {
 impl Account {
     /// Counts so many bytes. That may close this connection, or another.
     pub(crate) fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge { account: Some(self.clone()), bytes: 0 };
+        let mut charge = Charge::new(Some(self));
         charge.set(bytes);
         charge
-    }
-
-    /// Counts an answer that waits to be sent. However large, one does not fill the pool: it exists already, and a client
-    /// that reads it frees the memory as well.
-    pub(crate) fn charge_answer(&self, bytes: usize) -> Charge {
-        self.charge(bytes.min(self.0.pool.bytes_max / 4))
     }
 
     /// Has the connection closed, and logs why.
@@ -276,7 +274,7 @@ impl Account {
             return;
         }
         usage.bytes = usage.bytes - before + now;
-        usage.changed_at = pool.admitted.load(Ordering::Relaxed);
+        usage.last_used = pool.admitted.load(Ordering::Relaxed);
         if now < before {
             pool.bytes.fetch_sub(before - now, Ordering::Relaxed);
             return;
@@ -290,6 +288,11 @@ impl Account {
 }
 
 impl Charge {
+    /// Of no bytes yet.
+    pub(crate) fn new(account: Option<&Account>) -> Self {
+        Self { account: account.cloned(), bytes: 0 }
+    }
+
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }

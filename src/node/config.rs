@@ -282,6 +282,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         auth: auth(given, notes)?,
         peer_timeouts: peer_timeouts(given, notes),
         peer_tls: None,
+        lease_questions: crate::admission::LEASE_QUESTIONS_MIN,
         awaits_restore: None,
     })
 }

@@ -24,7 +24,7 @@ pub use self::{listeners::ListenError, signals::Signals};
 use self::{listeners::Listeners, ports::Ports, tls::Tls};
 pub use crate::admission::TooFewDescriptors;
 use crate::{
-    admission,
+    admission::{self, Shares},
     config::{ClientPort, Config},
     managed::Forbidden,
     peer::fetch::Fetcher,
@@ -176,7 +176,9 @@ async fn live(config: &Config, signals: &Signals, clients: &Handle) -> Result<En
     let tls = Tls::prepare(config, &RealDisk, &SystemClock)?;
     let mut config = config.clone();
     config.settings.peer_tls = tls.dialer.clone();
-    let limits = admission::limits_of_machine(config.client_port.memory_bytes)?;
+    let Shares { clients: limits, lease_questions } =
+        admission::shares_of_machine(config.client_port.memory_bytes)?;
+    config.settings.lease_questions = lease_questions;
     let memory = base::shown_bytes(u64::try_from(limits.bytes).unwrap_or(u64::MAX));
     tracing::info!(connections = limits.connections, memory, "limits of all clients together");
     let listeners = Listeners::bind(&config.listen, &tls)?;

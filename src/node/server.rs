@@ -110,7 +110,7 @@ pub struct Server {
     /// Renewals that wait to be passed on to the leader.
     renewals: mpsc::Sender<leases::batch::Waiting>,
     /// Turns of single questions to the leader about a lease.
-    lease_questions: Semaphore,
+    lease_questions: leases::forward::Turns,
     apply: Sender<apply::Input>,
     /// Written by the apply thread after each batch.
     applied: watch::Sender<u64>,

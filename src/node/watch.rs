@@ -33,7 +33,7 @@ use self::{
     outbox::Tally,
     span::Span,
 };
-use crate::admission::Account;
+use crate::admission::{Account, Charge};
 
 /// A stream of a client, as the hub knows it.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ impl Hub {
 
     /// Begins a stream. Its watchers and the replies that wait are charged to the account.
     pub(crate) fn open(&self, account: Option<&Account>) -> StreamHandle {
-        let charge = || account.map(|account| account.charge(0)).unwrap_or_default();
+        let charge = || Charge::new(account);
         let outbox = Arc::new(Outbox::new(self.outbox_bytes, Arc::clone(&self.tally), charge()));
         let number = self.groups.lock().open(Arc::clone(&outbox), charge());
         StreamHandle { number, outbox }

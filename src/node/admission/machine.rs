@@ -1,4 +1,4 @@
-//! What the machine leaves for connections: all file descriptors but 150, as in etcd, and a quarter of the memory.
+//! What the machine leaves for connections: all file descriptors but 150, as in etcd, and half of the memory.
 
 use std::{
     fs,
@@ -19,8 +19,19 @@ pub(crate) const METRICS: Limits = Limits { connections: 16, bytes: 64 * 1024 * 
 
 /// What clients get on the smallest machine, and where its size is unknown.
 const BYTES_MIN: usize = 256 * 1024 * 1024;
-/// About what an idle connection takes. Connections themselves may take as much as is charged to them.
-const CONNECTION_BYTES: usize = 32 * 1024;
+/// One connection is admitted for so much of the memory for clients: its buffers are not charged.
+const CONNECTION_BYTES: usize = 128 * 1024;
+/// Connections to the leader for each of the two kinds of question about a lease. The least come from [`RESERVED`].
+pub(crate) const LEASE_QUESTIONS_MIN: usize = 16;
+const LEASE_QUESTIONS_MAX: usize = 512;
+
+/// How descriptors and memory are divided.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Shares {
+    pub(crate) clients: Limits,
+    /// See [`crate::server::Settings::lease_questions`].
+    pub(crate) lease_questions: usize,
+}
 
 /// The limit of open files leaves nothing for clients.
 #[derive(Debug, thiserror::Error)]
@@ -29,20 +40,23 @@ const CONNECTION_BYTES: usize = 32 * 1024;
 )]
 pub struct TooFewDescriptors(u64);
 
-/// The limits of clients, with as much memory as is `given`, if any is. Raises the soft limit of open files to the hard one,
-/// as Go's runtime does.
+/// The shares, with as much memory for clients as is `given`, if any is. Raises the soft limit of open files to the hard
+/// one, as Go's runtime does.
 ///
 /// # Errors
-/// If no descriptor is left for them.
-pub(crate) fn limits_of_machine(given: Option<usize>) -> Result<Limits, TooFewDescriptors> {
-    let quarter = || memory_bytes(|path| fs::read_to_string(path).ok()).unwrap_or(0) / 4;
-    limits(raise_open_files(), given.unwrap_or_else(|| quarter().max(BYTES_MIN)))
+/// If no descriptor is left for clients.
+pub(crate) fn shares_of_machine(given: Option<usize>) -> Result<Shares, TooFewDescriptors> {
+    let half = || memory_bytes(|path| fs::read_to_string(path).ok()).unwrap_or(0) / 2;
+    shares(raise_open_files(), given.unwrap_or_else(|| half().max(BYTES_MIN)))
 }
 
-fn limits(open_files: u64, bytes: usize) -> Result<Limits, TooFewDescriptors> {
+fn shares(open_files: u64, bytes: usize) -> Result<Shares, TooFewDescriptors> {
     let left = open_files.checked_sub(RESERVED).filter(|left| *left > 0);
     let left = usize::try_from(left.ok_or(TooFewDescriptors(open_files))?).unwrap_or(usize::MAX);
-    Ok(Limits { connections: left.min(bytes / CONNECTION_BYTES), bytes })
+    let lease_questions = (left / 64).clamp(LEASE_QUESTIONS_MIN, LEASE_QUESTIONS_MAX);
+    let left = left - 2 * (lease_questions - LEASE_QUESTIONS_MIN);
+    let clients = Limits { connections: left.min(bytes / CONNECTION_BYTES), bytes };
+    Ok(Shares { clients, lease_questions })
 }
 
 /// The limit that holds afterwards.
@@ -90,10 +104,15 @@ mod tests {
 
     #[test]
     fn clients_get_the_descriptors_that_are_left_and_that_memory_suffices_for() {
-        assert_eq!(limits(1024, GIB).unwrap(), Limits { connections: 874, bytes: GIB });
-        assert_eq!(limits(u64::MAX, GIB).unwrap().connections, 32_768);
-        assert_eq!(limits(151, GIB).unwrap().connections, 1);
-        assert!(limits(150, GIB).unwrap_err().to_string().contains("limit[150]"));
+        let of = |open_files, bytes| {
+            let shares = shares(open_files, bytes).unwrap();
+            (shares.clients.connections, shares.lease_questions)
+        };
+        assert_eq!(of(151, GIB), (1, 16));
+        assert_eq!(of(1024, GIB), (874, 16));
+        assert_eq!(of(65_536, 16 * GIB), (64_394, 512));
+        assert_eq!(of(u64::MAX, GIB), (8192, 512));
+        assert!(shares(150, GIB).unwrap_err().to_string().contains("limit[150]"));
     }
 
     #[test]

@@ -74,16 +74,6 @@ async fn memory_is_taken_from_the_address_that_holds_most() {
     assert_eq!(pool.bytes.load(Ordering::Relaxed), 0);
 }
 
-#[tokio::test]
-async fn one_answer_larger_than_the_pool_is_sent_and_many_are_not() {
-    let pool = pool(10, 1000);
-    let accounts = connect_all(&pool, &[1]).await;
-    let _first = accounts[0].charge_answer(5000);
-    assert!(closed(&accounts).is_empty());
-    let _more = [5000; 4].map(|bytes| accounts[0].charge_answer(bytes));
-    assert_eq!(closed(&accounts), [0]);
-}
-
 #[test]
 fn a_connection_that_ends_leaves_nothing() {
     let pool = pool(1, 1000);

@@ -25,8 +25,8 @@ use self::{
     pings::Pings,
 };
 
-/// A client says in this time which protocol it speaks, and of HTTP/2 its settings, each frame and each block of headers.
-const OWED_MAX: Duration = Duration::from_secs(30);
+/// The time for the first bytes of a connection and, in HTTP/2, for the settings, each frame and each block of headers.
+const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A client takes some of what is written to it in this time.
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How every HTTP/2 connection begins.
@@ -40,8 +40,8 @@ const FLAG_END_HEADERS: u8 = 4;
 pub(super) struct Guarded<S> {
     connection: S,
     opening: Opening,
-    /// Runs from the first wait for bytes that the client owes.
-    owed: Option<Pin<Box<Sleep>>>,
+    /// Runs from the first wait for the rest of something incomplete.
+    deadline: Option<Pin<Box<Sleep>>>,
     /// Runs while a write waits.
     stalled: Option<Pin<Box<Sleep>>>,
     has_written: bool,
@@ -90,7 +90,7 @@ impl<S> Guarded<S> {
         Self {
             connection,
             opening: Opening::Undecided { read: 0 },
-            owed: None,
+            deadline: None,
             stalled: None,
             has_written: false,
             outgoing: Walker::default(),
@@ -114,23 +114,23 @@ impl<S> Guarded<S> {
             }
         }
         let Opening::Http2 { frames, is_continued } = &mut self.opening else { return false };
-        let (pings, owed, now) = (&mut self.pings, &mut self.owed, Instant::now());
+        let (pings, deadline, now) = (&mut self.pings, &mut self.deadline, Instant::now());
         frames.walk(bytes, |frame| {
             pings.received(frame, now);
             if !*is_continued {
-                *owed = None;
+                *deadline = None;
             }
             *is_continued =
                 matches!(frame.kind, HEADERS | CONTINUATION) && frame.flags & FLAG_END_HEADERS == 0;
         });
         if !*is_continued && frames.is_between_frames() {
-            *owed = None;
+            *deadline = None;
         }
         self.pings.are_too_many()
     }
 
     /// Whether the client has begun something that it must finish. The HTTP/1 server has limits of its own.
-    fn is_owed(&self) -> bool {
+    fn is_incomplete(&self) -> bool {
         match &self.opening {
             Opening::Undecided { .. } => true,
             Opening::Http1 => false,
@@ -194,8 +194,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guarded<S> {
         }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut this.connection).poll_read(context, buffer);
-        if polled.is_pending() && this.is_owed() {
-            let limit = this.owed.get_or_insert_with(|| Box::pin(sleep(OWED_MAX)));
+        if polled.is_pending() && this.is_incomplete() {
+            let limit = this.deadline.get_or_insert_with(|| Box::pin(sleep(INCOMPLETE_TIMEOUT)));
             ready!(limit.as_mut().poll(context));
             let error = io::Error::new(io::ErrorKind::TimedOut, "the client has fallen silent");
             return Poll::Ready(Err(error));

@@ -35,6 +35,8 @@ use crate::{
 
 /// A client that does not finish its request's head in this time is cut off.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Largest head of an HTTP/1.1 request: it is buffered before anything is charged.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// What grpc-go takes where `--grpc-keepalive-interval` or `-timeout` is zero.
 const PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -169,7 +171,11 @@ fn builder(keep_alive: &KeepAlive) -> auto::Builder<TokioExecutor> {
         given => given.min(STREAMS_MAX),
     };
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())

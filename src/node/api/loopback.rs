@@ -24,7 +24,7 @@ use wire::{
 };
 
 use super::guard::{OnLearner, admit};
-use crate::{auth::CertifiedName, server::Server};
+use crate::{admission::Account, auth::CertifiedName, server::Server};
 
 /// What a call says of who makes it: that goes along with the calls made for it.
 const PASSED_ON: [&str; 3] = ["token", "authorization", "grpcgateway-accept"];
@@ -38,6 +38,7 @@ pub(super) struct Loopback {
     services: Router,
     metadata: MetadataMap,
     certified: Option<CertifiedName>,
+    account: Option<Account>,
 }
 
 impl Loopback {
@@ -58,13 +59,21 @@ impl Loopback {
             }
         }
         let certified = call.extensions().get::<CertifiedName>().cloned();
-        Ok(Self { services: services.clone(), metadata, certified })
+        Ok(Self {
+            services: services.clone(),
+            metadata,
+            certified,
+            account: call.extensions().get().cloned(),
+        })
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut extensions = Extensions::new();
         if let Some(name) = &self.certified {
             extensions.insert(name.clone());
+        }
+        if let Some(account) = &self.account {
+            extensions.insert(account.clone());
         }
         Request::from_parts(self.metadata.clone(), extensions, message)
     }

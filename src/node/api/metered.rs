@@ -36,12 +36,12 @@ pub(super) async fn call(
     router: Router,
     account: Account,
     mut request: Request<Incoming>,
-) -> Result<Response<Answer>, Infallible> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let call = Arc::new(Mutex::new(account.charge(CALL_BYTES)));
     request.extensions_mut().insert(account.clone());
     let messages = is_grpc(request.headers()).then(Messages::default);
     let is_stream = CLIENT_STREAMS.contains(&request.uri().path());
-    let request = request.map(|body| Asked {
+    let request = request.map(|body| RequestBody {
         body,
         messages,
         is_stream,
@@ -51,12 +51,18 @@ pub(super) async fn call(
         account: account.clone(),
     });
     let response = router.oneshot(request).await?;
-    Ok(response.map(|body| Answer { body, account, _call: call }))
+    Ok(response.map(|body| ResponseBody {
+        body,
+        largest: 0,
+        encoder: account.charge(0),
+        account,
+        _call: call,
+    }))
 }
 
 /// The body of a request.
 #[derive(Debug)]
-struct Asked {
+struct RequestBody {
     body: Incoming,
     account: Account,
     /// None unless it is gRPC.
@@ -64,13 +70,13 @@ struct Asked {
     is_stream: bool,
     /// Bytes since the present message began.
     received: usize,
-    /// Shared with the answer: the call works on with a message when its body is dropped.
+    /// Shared with the response: the decoded request outlives this body.
     call: Arc<Mutex<Charge>>,
-    /// Runs from the first wait for what the client owes.
+    /// Runs from the first wait for the rest of an incomplete request or message.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl Asked {
+impl RequestBody {
     fn count(&mut self, piece: &[u8]) {
         self.received += piece.len();
         let mut call = self.call.lock();
@@ -87,12 +93,12 @@ impl Asked {
         }
     }
 
-    fn is_owed(&self) -> bool {
+    fn is_incomplete(&self) -> bool {
         self.messages.as_ref().is_some_and(|messages| !self.is_stream || !messages.is_between())
     }
 }
 
-impl http_body::Body for Asked {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -104,7 +110,7 @@ impl http_body::Body for Asked {
         let polled = Pin::new(&mut this.body).poll_frame(context);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => this.count(frame.data_ref().map_or(&[], |it| it)),
-            Poll::Pending if this.is_owed() => {
+            Poll::Pending if this.is_incomplete() => {
                 let deadline =
                     this.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_TIMEOUT)));
                 ready!(deadline.as_mut().poll(context));
@@ -126,13 +132,17 @@ impl http_body::Body for Asked {
 
 /// The body of an answer. The call is under way until this is dropped.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct ResponseBody {
     body: Body,
     account: Account,
+    /// Bytes of the largest piece so far.
+    largest: usize,
+    /// A stream's encoder keeps a buffer of that size while it waits for more.
+    encoder: Charge,
     _call: Arc<Mutex<Charge>>,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Unsent;
     type Error = axum::Error;
 
@@ -141,9 +151,13 @@ impl http_body::Body for Answer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Unsent>, axum::Error>>> {
         let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
+            this.encoder.set(this.largest);
+            return Poll::Pending;
+        };
         let unsent = |bytes: Bytes| {
-            let _charge = this.account.charge_answer(bytes.len() + PIECE_BYTES);
+            this.largest = this.largest.max(bytes.len());
+            let _charge = this.account.charge(bytes.len() + PIECE_BYTES);
             Unsent { bytes, _charge }
         };
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(unsent))))

@@ -18,6 +18,7 @@ use super::{
     status::refuse,
 };
 use crate::{
+    admission::Charge,
     auth::Credentials,
     server::Server,
     watch::{End, StreamHandle},
@@ -50,10 +51,11 @@ impl Watch for WatchService {
         let caller =
             Caller { credentials: credentials(&request), wants_leader: wants_leader(&request) };
         let server = Arc::clone(&self.server);
-        let stream = server.watches().open(request.extensions().get());
+        let account = request.extensions().get();
+        let (stream, charge) = (server.watches().open(account), Charge::new(account));
         let requests = request.into_inner();
         let reader = tokio::spawn(run(Arc::clone(&server), stream.clone(), requests, caller));
-        Ok(Response::new(Replies::new(server, stream, reader)))
+        Ok(Response::new(Replies::new(server, stream, reader, charge)))
     }
 }
 

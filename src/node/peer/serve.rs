@@ -3,6 +3,7 @@
 
 use std::{
     io::{self, IoSlice},
+    net::SocketAddr,
     pin::{Pin, pin},
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
@@ -33,7 +34,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
 
 use super::Timeouts;
-use crate::admission::{Account, CALL_BYTES, Pool};
+use crate::admission::{Account, CALL_BYTES, Pool, Ticket};
 
 /// Largest question of a peer, raft's traffic apart.
 const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
@@ -49,6 +50,18 @@ pub(crate) struct Terms {
     /// Where further connections are admitted, beside those of clients: a Go member opens one for each renewal of a lease
     /// that it passes on.
     pub(crate) shared: Arc<Pool>,
+}
+
+impl Terms {
+    async fn admit(&self, from: Option<SocketAddr>) -> Option<Ticket> {
+        if let Some(ticket) = self.reserved.try_admit(from) {
+            return Some(ticket);
+        }
+        match self.shared.admit(from).await {
+            None => self.reserved.admit(from).await,
+            admitted => admitted,
+        }
+    }
 }
 
 /// Serves `router` on a peer listener until cancelled; resolves when all connections have ended. With `tls` only what
@@ -72,11 +85,7 @@ pub(crate) async fn serve(
                     continue;
                 }
             };
-            let ticket = match terms.reserved.try_admit(Some(from)) {
-                None => terms.shared.admit(Some(from)).await,
-                reserved => reserved,
-            };
-            let Some(ticket) = ticket else { continue };
+            let Some(ticket) = terms.admit(Some(from)).await else { continue };
             let (router, account, timeouts) =
                 (router.clone(), ticket.account().clone(), terms.timeouts);
             let (tls, refusals) = (tls.clone(), refusals.clone());

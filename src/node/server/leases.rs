@@ -2,7 +2,7 @@
 //! questions about a lease's time on to it ([`forward`], [`batch`]).
 
 pub(super) mod batch;
-mod forward;
+pub(super) mod forward;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -28,8 +28,6 @@ const ENDS_PER_LOOK: usize = 500;
 const ENDS_AT_A_TIME: usize = 16;
 /// Leases noted in one entry.
 const CHECKPOINTS_PER_LOOK: usize = 500;
-/// Single questions that a follower has under way to the leader: each takes a connection of both.
-pub(super) const QUESTIONS_MAX: usize = 32;
 
 /// Why the leader does not tell a lease's time, or renew it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -89,6 +89,9 @@ pub struct Settings {
     pub peer_timeouts: Timeouts,
     /// TLS towards peers with `https` URLs.
     pub peer_tls: Option<tls::ClientTls>,
+    /// Single renewals, and as many questions about a lease's time, that may be under way to the leader: each takes a
+    /// connection.
+    pub lease_questions: usize,
     /// [`base::flags::AWAITS_RESTORE`].
     pub awaits_restore: Option<base::ClusterId>,
 }

@@ -72,8 +72,9 @@ pub(crate) struct Outbox {
 #[derive(Debug, Default)]
 struct Inner {
     replies: VecDeque<Reply>,
-    /// The size of the replies.
-    waiting: Charge,
+    bytes: usize,
+    /// For the replies, up to the limit: the events of one large revision are shared among streams.
+    charge: Charge,
     /// Events were turned away since there was room.
     stalled: bool,
     ended: Option<End>,
@@ -90,8 +91,8 @@ pub(crate) enum End {
 }
 
 impl Outbox {
-    pub(super) fn new(bytes_max: usize, tally: Arc<Tally>, waiting: Charge) -> Self {
-        let inner = Mutex::new(Inner { waiting, ..Inner::default() });
+    pub(super) fn new(bytes_max: usize, tally: Arc<Tally>, charge: Charge) -> Self {
+        let inner = Mutex::new(Inner { charge, ..Inner::default() });
         Self { inner, bytes_max, room: Notify::new(), tally }
     }
 
@@ -99,7 +100,7 @@ impl Outbox {
     #[must_use]
     pub(super) fn offer(&self, reply: Reply) -> bool {
         let mut inner = self.inner.lock();
-        if inner.waiting.bytes() >= self.bytes_max {
+        if inner.bytes >= self.bytes_max {
             inner.stalled = true;
             return false;
         }
@@ -117,17 +118,22 @@ impl Outbox {
             return;
         }
         self.tally.pending.fetch_add(events_in(&reply), Ordering::Relaxed);
-        inner.waiting.set(inner.waiting.bytes() + size_of(&reply));
+        self.set_bytes(inner, inner.bytes + size_of(&reply));
         inner.replies.push_back(reply);
         if let Some(waker) = inner.waker.take() {
             waker.wake();
         }
     }
 
+    fn set_bytes(&self, inner: &mut Inner, bytes: usize) {
+        inner.bytes = bytes;
+        inner.charge.set(bytes.min(self.bytes_max));
+    }
+
     /// Whether it takes no events now; then [`Outbox::pop`] will tell when there is room.
     pub(super) fn is_full(&self) -> bool {
         let mut inner = self.inner.lock();
-        inner.stalled |= inner.waiting.bytes() >= self.bytes_max;
+        inner.stalled |= inner.bytes >= self.bytes_max;
         inner.stalled
     }
 
@@ -135,7 +141,7 @@ impl Outbox {
     pub(crate) async fn room(&self) {
         loop {
             let told = self.room.notified();
-            if self.inner.lock().waiting.bytes() < self.bytes_max {
+            if self.inner.lock().bytes < self.bytes_max {
                 return;
             }
             told.await;
@@ -152,9 +158,9 @@ impl Outbox {
             inner.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
-        let was_full = inner.waiting.bytes() >= self.bytes_max;
-        let left = inner.waiting.bytes() - size_of(&reply);
-        inner.waiting.set(left);
+        let was_full = inner.bytes >= self.bytes_max;
+        let left = inner.bytes - size_of(&reply);
+        self.set_bytes(&mut inner, left);
         // Half of it free: telling earlier would read the history for a few events each time.
         let freed = inner.stalled && left <= self.bytes_max / 2;
         if freed {
@@ -178,7 +184,7 @@ impl Outbox {
         inner.ended = Some(end);
         let waiting = inner.replies.drain(..).map(|reply| events_in(&reply)).sum();
         self.tally.pending.fetch_sub(waiting, Ordering::Relaxed);
-        inner.waiting.set(0);
+        self.set_bytes(&mut inner, 0);
         self.room.notify_one();
         if let Some(waker) = inner.waker.take() {
             waker.wake();

@@ -131,6 +131,27 @@ async fn events_that_nobody_takes() -> Result<()> {
 }
 
 #[tokio::test]
+async fn streams_that_each_had_a_large_event() -> Result<()> {
+    let cluster = small_node().await?;
+    let mut api = cluster.nodes[0].api()?;
+    let mut streams = Vec::new();
+    let closed = async {
+        for _ in 0..200 {
+            let create =
+                WatchCreateRequest { key: "large".into(), start_revision: 3, ..Default::default() };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let mut replies = api.watch.watch(tokio_stream::once(request)).await?.into_inner();
+            while replies.message().await?.is_some_and(|reply| reply.events.is_empty()) {}
+            streams.push(replies);
+        }
+        anyhow::Ok(())
+    };
+    ensure!(closed.await.is_err() && streams.len() > 20, "{} streams", streams.len());
+    ensure!(log_of(&cluster.nodes[0])?.contains("too much memory"));
+    Ok(())
+}
+
+#[tokio::test]
 async fn streams_without_number() -> Result<()> {
     loses_its_connection(0, |client| {
         client.call((WATCH, GRPC), (watch("k".into()).into(), false), 10_000);

@@ -31,7 +31,7 @@ async fn a_client_that_says_nothing_is_cut_off() {
         let mut server = Guarded::new(server, MIN_TIME);
         let before = Instant::now();
         let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
-        assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, OWED_MAX));
+        assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, INCOMPLETE_TIMEOUT));
     }
 }
 

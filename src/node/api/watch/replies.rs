@@ -19,6 +19,7 @@ use wire::{
 };
 
 use crate::{
+    admission::Charge,
     api::status::refuse,
     server::Server,
     watch::{End, Events, Reply, StreamHandle},
@@ -35,12 +36,19 @@ pub(crate) struct Replies {
     reader: JoinHandle<()>,
     /// The rest of a reply that goes out in fragments.
     fragments: VecDeque<WatchResponse>,
+    /// For the whole of that reply.
+    charge: Charge,
     over: bool,
 }
 
 impl Replies {
-    pub(super) fn new(server: Arc<Server>, stream: StreamHandle, reader: JoinHandle<()>) -> Self {
-        Self { server, stream, reader, fragments: VecDeque::new(), over: false }
+    pub(super) fn new(
+        server: Arc<Server>,
+        stream: StreamHandle,
+        reader: JoinHandle<()>,
+        charge: Charge,
+    ) -> Self {
+        Self { server, stream, reader, fragments: VecDeque::new(), charge, over: false }
     }
 
     fn header(&self, revision: i64) -> Option<ResponseHeader> {
@@ -101,6 +109,7 @@ impl Stream for Replies {
         if let Some(fragment) = self.fragments.pop_front() {
             return Poll::Ready(Some(Ok(fragment)));
         }
+        self.charge.set(0);
         let Poll::Ready(next) = self.stream.outbox.pop(context) else { return Poll::Pending };
         let Some((reply, freed)) = next else {
             self.over = true;
@@ -117,6 +126,7 @@ impl Stream for Replies {
         let response = self.word(reply);
         let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         if parts && response.encoded_len() >= limit {
+            self.charge.set(response.encoded_len());
             self.fragments = fragments(response, limit).into();
             return Poll::Ready(self.fragments.pop_front().map(Ok));
         }

@@ -21,6 +21,10 @@ pub(in crate::server) struct Waiting {
     ttl: oneshot::Sender<i64>,
 }
 
+/// The leader does not take batches.
+#[derive(Debug)]
+struct Unsupported;
+
 impl Server {
     /// The time that the leader has given a lease, 0 if there is no such lease; none if it has to be asked for by itself.
     pub(super) async fn renew_in_batch(&self, id: i64) -> Option<i64> {
@@ -34,7 +38,7 @@ impl Server {
 pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut stop = server.stop.subscribe();
     // The term of a leader that does not know the request: a Go member, or one of an earlier build.
-    let mut unknown_in: Option<Term> = None;
+    let mut unsupported_in_term: Option<Term> = None;
     let mut batch = Vec::new();
     loop {
         tokio::select! {
@@ -44,16 +48,15 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
         // A client that has left keeps no lease alive.
         batch.retain(|renewal| !renewal.ttl.is_closed());
         let term = server.raft_status.borrow().term;
-        if batch.is_empty() || unknown_in == Some(term) {
+        if batch.is_empty() || unsupported_in_term == Some(term) {
             batch.clear();
             continue;
         }
         let ids: Vec<i64> = batch.iter().map(|renewal| renewal.id).collect();
-        let renewed = ask_leader(&server, &ids).await;
-        if renewed.is_none() {
-            unknown_in = Some(term);
-        }
-        let renewed = renewed.unwrap_or_default();
+        let renewed = ask_leader(&server, &ids).await.unwrap_or_else(|Unsupported| {
+            unsupported_in_term = Some(term);
+            HashMap::new()
+        });
         for Waiting { id, ttl } in batch.drain(..) {
             if let Some(seconds) = renewed.get(&id) {
                 ttl.send(*seconds).unwrap_or_default();
@@ -62,23 +65,25 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
     }
 }
 
-/// The times that the leader tells within an election timeout, by lease; none if it does not know the request.
-async fn ask_leader(server: &Server, ids: &[i64]) -> Option<HashMap<i64, i64>> {
+/// The times that the leader tells within an election timeout, by lease; empty if it tells none.
+async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, Unsupported> {
     let mut status = server.raft_status.clone();
     let leader = status.borrow().leader;
     let member = leader.and_then(|leader| server.membership.member(leader));
     let asked = async {
         for url in member.iter().flat_map(|member| &member.peer_urls) {
             match server.fetcher.renew_leases(url, ids, server.settings.election).await {
-                Ok(renewed) => return Some(renewed),
-                Err(FetchError::Status { status: StatusCode::NOT_FOUND, .. }) => return None,
+                Ok(renewed) => return Ok(renewed),
+                Err(FetchError::Status { status: StatusCode::NOT_FOUND, .. }) => {
+                    return Err(Unsupported);
+                }
                 Err(error) => tracing::debug!(%error, "failed to pass renewals on to the leader"),
             }
         }
-        Some(HashMap::new())
+        Ok(HashMap::new())
     };
     tokio::select! {
         renewed = asked => renewed,
-        _ = status.wait_for(|now| now.leader != leader) => Some(HashMap::new()),
+        _ = status.wait_for(|now| now.leader != leader) => Ok(HashMap::new()),
     }
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use state::ApiError;
+use tokio::sync::Semaphore;
 use wire::etcdserverpb::LeaseTimeToLiveResponse;
 
 use super::LeaseError;
@@ -19,6 +20,26 @@ enum Question {
     Renew,
     /// What is known of it.
     TimeToLive { keys: bool },
+}
+
+/// Limits the questions that are under way to the leader. Renewals do not wait behind the others.
+#[derive(Debug)]
+pub(in crate::server) struct Turns {
+    renew: Semaphore,
+    time_to_live: Semaphore,
+}
+
+impl Turns {
+    pub(in crate::server) fn new(each: usize) -> Self {
+        Self { renew: Semaphore::new(each), time_to_live: Semaphore::new(each) }
+    }
+
+    const fn of(&self, question: Question) -> &Semaphore {
+        match question {
+            Question::Renew => &self.renew,
+            Question::TimeToLive { .. } => &self.time_to_live,
+        }
+    }
 }
 
 impl Server {
@@ -98,7 +119,7 @@ impl Server {
             {
                 return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
             }
-            let _turn = self.lease_questions.acquire().await;
+            let _turn = self.lease_questions.of(question).acquire().await;
             for url in &member.peer_urls {
                 match self.ask_at(url, id, question).await {
                     Ok(answer) => return Ok(answer),
