@@ -23,6 +23,20 @@ pub use variables::read_variables;
 /// whose members serve no keys. The restored cluster has another id, so a node serves that even if it is started with its old environment.
 pub const AWAITS_RESTORE: &str = "EM_AWAITS_RESTORE";
 
+/// Another one: how much memory may be held for all clients together.
+pub const CLIENT_MEMORY: &str = "EM_CLIENT_MEMORY_MIB";
+
+/// The value of [`CLIENT_MEMORY`] in bytes.
+///
+/// # Errors
+/// What to give instead.
+pub fn parse_client_memory(value: &str) -> Result<usize, &'static str> {
+    // Less would not hold a few requests of the largest size.
+    let mib = value.trim().parse::<usize>().ok().filter(|mib| *mib >= 32);
+    mib.and_then(|mib| mib.checked_mul(1024 * 1024))
+        .ok_or("give a whole number of MiB, 32 at least")
+}
+
 /// One flag of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flag {

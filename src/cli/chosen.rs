@@ -206,7 +206,8 @@ fn at_time<'a>(all: &[Candidate<'a>], at: SystemTime) -> Result<Option<Chosen<'a
             Ok(Some(found)) => found,
             Ok(None) => continue,
             Err(error) => {
-                damage = Some(Failure::failed(format!("{}: {error}", folder.display())));
+                let remedy = "`backup verify` tells up to which `--revision` the deltas are whole";
+                damage = Some(Failure::failed(format!("{}: {error}; {remedy}", folder.display())));
                 continue;
             }
         };

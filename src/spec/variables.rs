@@ -101,8 +101,14 @@ pub(crate) fn is_managers(name: &str) -> bool {
 /// Checks the `environment` table of a section.
 pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
     let Some(variables) = section.pairs("environment") else { return };
-    for (name, _) in variables.value {
+    for (name, value) in variables.value {
         let text = &name.value;
+        if text == base::flags::CLIENT_MEMORY
+            && let Err(remedy) = base::flags::parse_client_memory(&value.value)
+        {
+            let reason = format!("`{text}` is {:?}", value.value);
+            report.error(Code::IllegalVariable, &value.span, reason, remedy);
+        }
         let (reason, remedy) = if let Some(flag) = text.strip_prefix("ETCD_") {
             let flag = flag.to_lowercase().replace('_', "-");
             let remedy = format!("put `{flag}` under `flags`, where it is checked");
@@ -172,6 +178,11 @@ mod tests {
         );
         let refused = parse(&spec_with("EM_CLIENT_KEY_FILE")).unwrap_err();
         assert!(refused.to_string().contains("is the manager's own"), "{refused}");
+        let memory = |value| {
+            parse(&spec.replace("GOGC = \"50\"", &format!("EM_CLIENT_MEMORY_MIB = {value:?}")))
+        };
+        assert!(memory("1GiB").unwrap_err().to_string().contains("32 at least"));
+        assert!(memory("512").is_ok());
     }
 
     fn spec_with(variable: &str) -> String {

@@ -476,5 +476,11 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
     let said = managed.ended(&["backup", "create"], 1)?;
     ensure!(said.contains("-r3 is verified, but the deltas"), "{said}");
+    managed.ended(&["backup", "verify", backup["id"].as_str().context("an id")?], 1)?;
+    let status = managed.status()?;
+    ensure!(
+        status["backup"]["verified"] == status["backup"]["id"],
+        "the later one stays: {status}"
+    );
     managed.ended(&["backup", "export", "all.db"], 0).map(drop)
 }

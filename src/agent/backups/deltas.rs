@@ -106,7 +106,7 @@ async fn record(places: &Places, tries: usize) -> Result<(), String> {
     // After a recovery the first backup comes at once.
     let Some(epoch) = ends.last().map(|(id, _)| id.epoch).filter(|epoch| *epoch >= places.epoch)
     else {
-        wants_backup(cluster, "there is none that they can follow".to_owned()).await;
+        wants_backup(cluster, "there is none that they can follow");
         return Ok(());
     };
     let mut nodes = sources(cluster).await?;
@@ -132,21 +132,21 @@ async fn record(places: &Places, tries: usize) -> Result<(), String> {
             Err(Ended::Gap(reason)) => gap = reason,
         }
     }
-    wants_backup(cluster, gap).await;
+    wants_backup(cluster, &gap);
+    tokio::time::sleep(RETRY).await;
     Ok(())
 }
 
-/// Has it known that nothing is recorded before there is another backup, and waits a little.
-async fn wants_backup(cluster: &Cluster, why: String) {
+/// Has it known that nothing is recorded before there is another backup.
+fn wants_backup(cluster: &Cluster, why: &str) {
     let before = {
         let mut state = cluster.backups.deltas.lock();
         state.until_ms = None;
-        state.wants_backup.replace(why.clone())
+        state.wants_backup.replace(why.to_owned())
     };
-    if before.as_ref() != Some(&why) {
+    if before.as_deref() != Some(why) {
         tracing::info!("what is written is recorded from the next backup on: {why}");
     }
-    tokio::time::sleep(RETRY).await;
 }
 
 /// Where what was recorded ends, in the folder that has the most.

@@ -107,11 +107,21 @@ pub(super) async fn verify(
         let why = if faults.is_empty() { "this host has none" } else { &faults.join("; ") };
         return Err(format!("backup {id} is not verified: {why}"));
     }
-    let noted = note(cluster, BackupEntry::Verified { id: id.to_string() }).await;
-    noted
-        .map_err(|error| format!("backup {id} is verified, and that is not on record: {error}"))?;
+    note_verified(cluster, id).await?;
     verify_deltas(&places, id, progress).await?;
     Ok(format!("backup {id} is verified: a member that was made of it serves what the cluster had"))
+}
+
+/// Puts on record that a backup is verified. An earlier one does not take the place of a later one, except to clear the
+/// warning of a backup that does not restore.
+async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), String> {
+    let record = cluster.control.state().backup.clone().unwrap_or_default();
+    let last = record.verified.and_then(|(last, _)| last.parse::<BackupId>().ok());
+    if last.is_some_and(|last| last > id) && record.failure.is_none_or(|it| it.id.is_none()) {
+        return Ok(());
+    }
+    let noted = note(cluster, BackupEntry::Verified { id: id.to_string() }).await;
+    noted.map_err(|error| format!("backup {id} is verified, and that is not on record: {error}"))
 }
 
 /// Reads the deltas after a backup, in each folder and object store: a restore after a disaster needs them all.

@@ -7,11 +7,6 @@ use base::flags::{self, Given};
 use super::{Refusal, traces};
 use crate::traces::TracesConfig;
 
-/// How much memory may be held for all clients together. No flag, for etcd has none.
-pub(super) const MEMORY_VARIABLE: &str = "EM_CLIENT_MEMORY_MIB";
-/// Less would not hold a few requests of the largest size.
-const MEMORY_MIB_MIN: u32 = 32;
-
 /// How clients are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientPort {
@@ -23,7 +18,7 @@ pub struct ClientPort {
     pub keep_alive: KeepAlive,
     /// `--experimental-enable-distributed-tracing`.
     pub traces: Option<TracesConfig>,
-    /// [`MEMORY_VARIABLE`]; without it, a share of the machine's.
+    /// [`flags::CLIENT_MEMORY`]; without it, a share of the machine's.
     pub memory_bytes: Option<usize>,
 }
 
@@ -67,18 +62,15 @@ impl ClientPort {
     }
 }
 
-/// [`MEMORY_VARIABLE`] in bytes, if it is set.
+/// [`flags::CLIENT_MEMORY`] in bytes, if it is set.
 pub(super) fn memory_bytes(environment: &[(String, String)]) -> Result<Option<usize>, Refusal> {
-    let Some((name, value)) = environment.iter().find(|(name, _)| name == MEMORY_VARIABLE) else {
+    let Some((name, value)) = environment.iter().find(|(name, _)| name == flags::CLIENT_MEMORY)
+    else {
         return Ok(None);
     };
-    let mib = value.trim().parse::<u32>().ok().filter(|mib| *mib >= MEMORY_MIB_MIN);
-    let bytes = mib.and_then(|mib| usize::try_from(mib).ok()?.checked_mul(1024 * 1024));
-    bytes.map(Some).ok_or_else(|| {
-        Refusal::invalid(format!(
-            "invalid value {value:?} for {name}: give a whole number of MiB, {MEMORY_MIB_MIN} at least"
-        ))
-    })
+    let invalid =
+        |remedy| Refusal::invalid(format!("invalid value {value:?} for {name}: {remedy}"));
+    flags::parse_client_memory(value).map(Some).map_err(invalid)
 }
 
 /// Origins are URLs with a port, or `*`.
