@@ -111,6 +111,10 @@ pub(crate) fn read_noting(
     let (Some(crc), Some(metadata)) = (reader.crc, reader.metadata) else {
         return Err(segment.corrupt(offset, "it has no checksum record or no metadata"));
     };
+    // A segment gets its name only when its first records are durable, so no crash has torn them.
+    if reader.records == 0 {
+        return Err(segment.corrupt(0, "its first record is damaged"));
+    }
     Ok(LogEnd { metadata, crc, offset, len, tail })
 }
 
