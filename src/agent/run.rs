@@ -199,6 +199,7 @@ async fn open_control(
 ) -> Result<(Control, Option<Arc<AgentGroup>>), AgentError> {
     let dir = state_dir.join("control");
     let (disk, clock) = (options.disk.clone(), options.clock.clone());
+    state_dir::wait_for_control_log(&*disk, &dir).await;
     let Some(file) = options.file.clone() else {
         return Ok((Control::open(disk, clock, &dir).await?, None));
     };

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use control::Control;
 use disk::{Disk, DiskLock};
 use nix::sys::signal::Signal;
 use supervise::process::ProcessId;
@@ -26,6 +27,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const END_MAX: Duration = Duration::from_secs(20);
 /// The same while it stops its nodes, each of which has its `stop-timeout`.
 const STOP_MAX: Duration = Duration::from_secs(600);
+/// Longest wait for the process of an agent that has ended.
+const CLOSE_MAX: Duration = Duration::from_secs(10);
 
 /// What becomes of an agent that has the state dir already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +76,19 @@ pub(crate) async fn take(
                 _ => told = Some(agent),
             }
         }
+        tokio::time::sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// An agent that ends lets go of the state dir a moment before its process does of the control log. Whoever has that
+/// for longer is reported by the attempt to open it.
+pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
+    if !Control::is_in_use(disk, control_dir) {
+        return;
+    }
+    tracing::info!("waiting for the last agent to close the control log");
+    let deadline = Instant::now() + CLOSE_MAX;
+    while Control::is_in_use(disk, control_dir) && Instant::now() < deadline {
         tokio::time::sleep(LOOK_PAUSE).await;
     }
 }

@@ -86,6 +86,12 @@ pub enum Leadership {
 }
 
 impl Control {
+    /// Whether a process has the log below `dir` open for writing.
+    #[must_use]
+    pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> bool {
+        Layout::new(dir).is_in_use(disk)
+    }
+
     /// Opens the group of one below `dir` and returns when its whole log is applied; fresh only if
     /// there certainly never was one (R13).
     ///

@@ -65,6 +65,10 @@ impl Layout {
         }
     }
 
+    pub(crate) fn is_in_use(&self, disk: &dyn Disk) -> bool {
+        matches!(wal::lock_shared(disk, &self.wal), Err(wal::WalError::Locked { .. }))
+    }
+
     /// Whether there certainly never was a control member here.
     pub(crate) fn is_fresh(&self, disk: &dyn Disk) -> Result<bool, ControlError> {
         let identity = self.identity(disk)?;

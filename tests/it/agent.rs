@@ -10,9 +10,10 @@ mod oom;
 mod records;
 mod shim;
 
-use std::{net::TcpListener, time::Duration};
+use std::{net::TcpListener, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use disk::{Disk, RealDisk};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -94,6 +95,29 @@ fn a_second_agent_on_one_state_dir_refuses() -> Result<()> {
     managed.ended(&["status", "--agent", &format!("{folder}/agent.sock")], 0)?;
     assert_eq!(agent_pid(&status)?, agent_pid(&managed.status()?)?);
     Ok(())
+}
+
+#[test]
+fn a_new_agent_waits_until_the_last_one_has_closed_the_control_log() -> Result<()> {
+    let managed = Managed::new(1, "")?;
+    apply(&managed)?;
+    let folder = PathBuf::from(managed.status()?["agent"]["state_dir"].as_str().context("dir")?);
+    managed.ended(&["stop", "--agent", "-f", "cluster.toml"], 0)?;
+    let held = wait::until_blocking(SOON, "the log is closed", || {
+        let segment = folder.join("control/wal/0000000000000000-0000000000000000.wal");
+        ensure!(segment.exists(), "{}", segment.display());
+        Ok::<_, anyhow::Error>(RealDisk.lock(&segment)?)
+    })?;
+    std::thread::scope(|scope| {
+        let applied = scope.spawn(|| apply(&managed));
+        wait::until_blocking(SOON, "the new agent waits", || {
+            let log = std::fs::read_to_string(folder.join("agent.log"))?;
+            ensure!(log.contains("waiting for the last agent"), "{log}");
+            Ok::<_, anyhow::Error>(())
+        })?;
+        drop(held);
+        applied.join().expect("no panic")
+    })
 }
 
 #[test]
