@@ -264,6 +264,8 @@ const FREE_BYTES_MIN: u64 = 1024 * 1024;
 const PORT_IN_USE: [&str; 2] = ["address already in use", "address in use"];
 /// Said by a Go etcd that is asked for its status between its removal and its end.
 const PANIC_OF_A_REMOVED_MEMBER: &str = "failed to find local id";
+/// Follows the reason for which `etcd-node` refuses its configuration.
+const HINT_AT_HELP: &str = "See 'etcd-node --help'";
 /// Letters of the last words that are repeated in a status.
 const WORDS_MAX: usize = 200;
 const SIGABRT: i32 = 6;
@@ -319,7 +321,9 @@ impl ExitFacts {
     /// Its last words, shortened: of a JSON line the message and the error.
     #[must_use]
     pub(crate) fn last_words(&self) -> Option<String> {
-        let is_message = |line: &&String| !line.is_empty() && !is_trace_head(line.as_bytes());
+        let is_message = |line: &&String| {
+            !line.is_empty() && !is_trace_head(line.as_bytes()) && !line.starts_with(HINT_AT_HELP)
+        };
         let line = self.tail.iter().rev().find(is_message)?;
         let words = match (field(line, "msg"), field(line, "error")) {
             (Some(message), Some(error)) => format!("{message}: {error}"),

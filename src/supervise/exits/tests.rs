@@ -171,6 +171,8 @@ fn last_words_are_the_message_and_the_error() {
     assert_eq!(exited(1, &["a", line]).last_words().unwrap(), "discovery failed: no such host");
     assert_eq!(exited(1, &["plain words"]).last_words().unwrap(), "plain words");
     assert_eq!(exited(1, &[&"x".repeat(999)]).last_words().unwrap().len(), 200);
+    let refusal = ["etcd-node: no such flag", "See 'etcd-node --help'."];
+    assert_eq!(exited(2, &refusal).last_words().unwrap(), refusal[0]);
     assert_eq!(exited(1, &[]).last_words(), None);
 }
 
