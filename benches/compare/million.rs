@@ -27,8 +27,10 @@ const WRITERS: u64 = 16;
 /// Clients that read much, again and again, and how many keys each time.
 const READERS: usize = 4;
 const KEYS_READ: i64 = 200_000;
-/// Puts beside them.
-const PUTS: usize = 200;
+/// One client puts beside them for so long, in which each of them gets several answers.
+const PUTTING: Duration = Duration::from_secs(10);
+/// Between two puts: a server that answers in bursts must not have most puts fall into those.
+const PUT_INTERVAL: Duration = Duration::from_millis(20);
 /// A count or a limit is asked so often.
 const ASKED: u32 = 20;
 
@@ -126,7 +128,6 @@ async fn ask(url: &str, keys: u64, request: RangeRequest) -> Result<Duration> {
     Ok(start.elapsed() / ASKED)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn put_beside_readers(url: &str) -> Result<Duration> {
     let mut readers = tokio::task::JoinSet::new();
     for _ in 0..READERS {
@@ -141,18 +142,31 @@ async fn put_beside_readers(url: &str) -> Result<Duration> {
             }
         });
     }
-    let mut kv = KvClient::new(servers::connect(url).await?);
-    let mut took = Vec::new();
-    for _ in 0..PUTS {
-        let start = Instant::now();
-        kv.put(rewrite()).await?;
-        took.push(start.elapsed());
-    }
+    // On a runtime of its own: the workers of this one are busy with decoding the readers' answers.
+    let url = url.to_owned();
+    let writer = tokio::task::spawn_blocking(move || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(puts(&url))
+    });
+    let mut took = writer.await??;
     if let Some(ended) = readers.try_join_next() {
         bail!("a reader was refused: {}", ended?);
     }
     took.sort_unstable();
-    Ok(took[PUTS * 95 / 100])
+    Ok(took[took.len() * 95 / 100])
+}
+
+/// How long each put took.
+#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+async fn puts(url: &str) -> Result<Vec<Duration>> {
+    let mut kv = KvClient::new(servers::connect(url).await?);
+    let (mut took, end) = (Vec::new(), Instant::now() + PUTTING);
+    while Instant::now() < end {
+        tokio::time::sleep(PUT_INTERVAL).await;
+        let start = Instant::now();
+        kv.put(rewrite()).await?;
+        took.push(start.elapsed());
+    }
+    Ok(took)
 }
 
 /// Puts so many keys, spread over as many leases.
