@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::machine::TooFewDescriptors;
 pub(crate) use self::machine::{LEASE_QUESTIONS_MIN, METRICS, PEERS, Shares, shares_of_machine};
 
-/// About what a call under way takes besides its messages: its task, headers and buffers.
+/// About what a call under way takes besides its messages: its futures, headers and buffers.
 pub(crate) const CALL_BYTES: usize = 16 * 1024;
 /// How long a new connection waits for the descriptor of one that was closed for it, before another is closed.
 const CLOSE_WAIT: Duration = Duration::from_millis(100);

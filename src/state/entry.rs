@@ -9,13 +9,14 @@ use crate::{error::StateError, v2};
 
 /// What a normal entry asks for.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "one at a time, and nearly always of that variant")]
 pub(crate) enum Command {
     /// A new leader's first entry, or one that replaced a refused configuration change.
     Empty,
     /// An API v2 request, membership attributes and cluster version included.
     V2(v2::Request),
     /// Anything else.
-    V3(Box<InternalRaftRequest>),
+    V3(InternalRaftRequest),
 }
 
 impl Command {
@@ -44,7 +45,7 @@ impl Command {
         if !request.v2.is_empty() {
             return v2_request(&request.v2, index);
         }
-        Ok(Self::V3(Box::new(request)))
+        Ok(Self::V3(request))
     }
 }
 
@@ -163,7 +164,7 @@ mod tests {
         let put = PutRequest { key: "PUT".into(), ..Default::default() };
         let request = InternalRaftRequest { id: 9, put: Some(put), ..Default::default() };
         let command = Command::decode(&entry(request.encode_to_vec())).unwrap();
-        assert!(matches!(command, Command::V3(decoded) if *decoded == request));
+        assert!(matches!(command, Command::V3(decoded) if decoded == request));
     }
 
     #[test]

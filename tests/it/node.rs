@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use wire::etcdserverpb::{AlarmRequest, PutRequest, alarm_request::AlarmAction};
+use wire::etcdserverpb::{AlarmRequest, PutRequest, StatusRequest, alarm_request::AlarmAction};
 
 use crate::{
     crash::same_hash_everywhere,
@@ -164,6 +164,37 @@ async fn a_follower_that_fell_behind_gets_a_snapshot() -> Result<()> {
     cluster.nodes[lagging].start()?;
     cluster.ready().await?;
     same_hash_everywhere(&cluster).await
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_while_nospace_is_raised_does_not_keep_it_from_being_raised()
+-> Result<()> {
+    let mut cluster = Cluster::start(Kind::Ours, 2, &["--quota-backend-bytes=1000000"]).await?;
+    let mut api = cluster.nodes[0].api()?;
+    cluster.nodes[1].kill();
+    wait::until(READY, "no leader is known, so no alarm is proposed", || {
+        let mut api = api.clone();
+        async move {
+            ensure!(api.maintenance.status(StatusRequest {}).await?.into_inner().leader == 0);
+            Ok(())
+        }
+    })
+    .await?;
+    let value = "v".repeat(1_200_000);
+    let left = tokio::time::timeout(Duration::from_secs(2), api.put("big", &value)).await;
+    ensure!(left.is_err(), "the put waits for its alarm: {left:?}");
+    cluster.nodes[1].start()?;
+    cluster.ready().await?;
+    wait::until(READY, "the next put raises it", || {
+        let (mut api, value) = (api.clone(), value.clone());
+        async move {
+            ensure!(api.put("big", &value).await.is_err());
+            let list = AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+            ensure!(api.maintenance.alarm(list).await?.into_inner().alarms.len() == 1);
+            Ok(())
+        }
+    })
+    .await
 }
 
 #[tokio::test]

@@ -20,17 +20,17 @@ const CHECKED: &[&str] = &[
     "grpc.health.v1.Health",
 ];
 
-/// Lets a gRPC call through if its service checks callers itself or an administrator calls.
+/// Lets a call of a service that is not [checked](is_checked) through if auth is off or an administrator calls.
 pub(super) async fn admit(server: &Server, call: &Parts) -> Result<(), Status> {
-    if is_checked(call.uri.path()) || !server.auth().is_enabled() {
+    if !server.auth().is_enabled() {
         return Ok(());
     }
     only_admin(server, &Credentials::read(&call.headers, &call.extensions)).await
 }
 
-fn is_checked(path: &str) -> bool {
-    let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-    service.is_some_and(|(service, _)| CHECKED.contains(&service))
+/// Whether the service of this name checks its callers itself.
+pub(super) fn is_checked(service: &str) -> bool {
+    CHECKED.contains(&service)
 }
 
 #[cfg(test)]
@@ -39,10 +39,9 @@ mod tests {
 
     #[test]
     fn only_the_services_of_the_list_are_left_to_themselves() {
-        assert!(is_checked("/etcdserverpb.KV/Range") && is_checked("/etcdserverpb.Auth/UserAdd"));
-        for path in ["/etcdserverpb.KVs/Range", "/v3lockpb.Locks/Lock", "/etcdserverpb.KV", "", "/"]
-        {
-            assert!(!is_checked(path), "{path}");
+        assert!(is_checked("etcdserverpb.KV") && is_checked("etcdserverpb.Auth"));
+        for service in ["etcdserverpb.KVs", "v3lockpb.Locks", "KV", ""] {
+            assert!(!is_checked(service), "{service}");
         }
     }
 }

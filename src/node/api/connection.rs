@@ -8,9 +8,8 @@ mod pings;
 mod tests;
 
 use std::{
-    future::poll_fn,
     io,
-    pin::{Pin, pin},
+    pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -24,6 +23,7 @@ use self::{
     frames::{Frame, Walker},
     pings::Pings,
 };
+use super::unread::{Unread, frame_bytes};
 
 /// The time for the first bytes of a connection and, in HTTP/2, for the settings, each frame and each block of headers.
 const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,6 +31,7 @@ const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How every HTTP/2 connection begins.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const FLAG_END_HEADERS: u8 = 4;
@@ -47,6 +48,7 @@ pub(super) struct Guarded<S> {
     has_written: bool,
     outgoing: Walker,
     pings: Pings,
+    unread: Unread,
     /// What is still to be written of the GOAWAY frame that ends the connection.
     goaway: Option<Vec<u8>>,
 }
@@ -66,27 +68,9 @@ enum Opening {
     },
 }
 
-/// Polls a connection each time after all tasks that are ready: what several calls answer at once leaves in one write, as
-/// with grpc-go.
-pub(super) async fn after_others<F: Future>(connection: F) -> F::Output {
-    let mut connection = pin!(connection);
-    let mut is_its_turn = false;
-    poll_fn(|context| {
-        if !is_its_turn {
-            is_its_turn = true;
-            // A task that wakes itself while it runs goes to the end of the queue.
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        is_its_turn = false;
-        connection.as_mut().poll(context)
-    })
-    .await
-}
-
 impl<S> Guarded<S> {
-    /// `ping_interval`: `--grpc-keepalive-min-time`.
-    pub(super) fn new(connection: S, ping_interval: Duration) -> Self {
+    /// `ping_interval`: `--grpc-keepalive-min-time`. `unread` is told of the DATA frames that arrive.
+    pub(super) fn new(connection: S, ping_interval: Duration, unread: Unread) -> Self {
         Self {
             connection,
             opening: Opening::Undecided { read: 0 },
@@ -95,6 +79,7 @@ impl<S> Guarded<S> {
             has_written: false,
             outgoing: Walker::default(),
             pings: Pings::new(ping_interval),
+            unread,
             goaway: None,
         }
     }
@@ -115,8 +100,12 @@ impl<S> Guarded<S> {
         }
         let Opening::Http2 { frames, is_continued } = &mut self.opening else { return false };
         let (pings, deadline, now) = (&mut self.pings, &mut self.deadline, Instant::now());
+        let mut request_bytes = 0;
         frames.walk(bytes, |frame| {
             pings.received(frame, now);
+            if frame.kind == DATA {
+                request_bytes += frame_bytes(frame.length);
+            }
             if !*is_continued {
                 *deadline = None;
             }
@@ -126,6 +115,7 @@ impl<S> Guarded<S> {
         if !*is_continued && frames.is_between_frames() {
             *deadline = None;
         }
+        self.unread.arrived(request_bytes);
         self.pings.are_too_many()
     }
 

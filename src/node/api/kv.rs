@@ -12,6 +12,7 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{OnLearner, admit, admit_management, credentials, only_admin},
+    large,
     status::{mismatch, refuse},
 };
 use crate::{auth::Credentials, server::Server};
@@ -28,18 +29,21 @@ impl KvService {
     }
 
     /// Proposes a write in the caller's name, after the space check of its cost. Nobody's write gets so far, lest it fill
-    /// the log or raise an alarm; what somebody may write is judged at the apply.
+    /// the log or raise an alarm; what somebody may write is judged at the apply. `fill` makes the request when it is needed: as an
+    /// argument it would take a kilobyte in this future and in its callers'.
     async fn write(
         &self,
         caller: &Credentials,
-        request: InternalRaftRequest,
-    ) -> Result<Applied, Status> {
-        let outcome = async {
-            let who = self.server.identify_somebody(caller).await?;
-            self.server.admit_cost(quota::cost(&request)).await?;
-            self.server.propose_as(who.as_ref(), request).await
+        fill: impl FnOnce(&mut InternalRaftRequest),
+    ) -> Result<Applied, ApiError> {
+        let who = self.server.identify_somebody(caller).await?;
+        let (cost, proposal) = {
+            let mut request = InternalRaftRequest::default();
+            fill(&mut request);
+            (quota::cost(&request), self.server.propose_as(who.as_ref(), request))
         };
-        outcome.await.map_err(|error| refuse(&error))
+        self.server.admit_cost(cost).await?;
+        proposal.await
     }
 
     fn limits(&self) -> validate::Limits {
@@ -99,8 +103,8 @@ impl Kv for KvService {
         let caller = credentials(&request);
         let range = request.into_inner();
         validate::range(&range).map_err(|error| refuse(&error))?;
-        let answer = self.read_range(&caller, range).await;
-        answer.map(Response::new).map_err(|error| refuse(&error))
+        let answer = self.read_range(&caller, range).await.map_err(|error| refuse(&error))?;
+        Ok(large::answer(answer))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -108,8 +112,8 @@ impl Kv for KvService {
         let caller = credentials(&request);
         let put = request.into_inner();
         validate::put(&put).map_err(|error| refuse(&error))?;
-        let request = InternalRaftRequest { put: Some(put), ..Default::default() };
-        let Applied::Put(mut response) = self.write(&caller, request).await? else {
+        let written = self.write(&caller, |request| request.put = Some(put)).await;
+        let Applied::Put(mut response) = written.map_err(|error| refuse(&error))? else {
             return Err(mismatch());
         };
         self.server.fill(&mut response.header);
@@ -124,12 +128,12 @@ impl Kv for KvService {
         let caller = credentials(&request);
         let delete = request.into_inner();
         validate::delete_range(&delete).map_err(|error| refuse(&error))?;
-        let request = InternalRaftRequest { delete_range: Some(delete), ..Default::default() };
-        let Applied::DeleteRange(mut response) = self.write(&caller, request).await? else {
+        let written = self.write(&caller, |request| request.delete_range = Some(delete)).await;
+        let Applied::DeleteRange(mut response) = written.map_err(|error| refuse(&error))? else {
             return Err(mismatch());
         };
         self.server.fill(&mut response.header);
-        Ok(Response::new(response))
+        Ok(large::answer(response))
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
@@ -140,14 +144,14 @@ impl Kv for KvService {
         let mut response = if validate::txn_is_read_only(&txn) {
             self.read_txn(&caller, txn).await.map_err(|error| refuse(&error))?
         } else {
-            let request = InternalRaftRequest { txn: Some(txn), ..Default::default() };
-            let Applied::Txn(response) = self.write(&caller, request).await? else {
+            let written = self.write(&caller, |request| request.txn = Some(txn)).await;
+            let Applied::Txn(response) = written.map_err(|error| refuse(&error))? else {
                 return Err(mismatch());
             };
             response
         };
         self.server.fill(&mut response.header);
-        Ok(Response::new(response))
+        Ok(large::answer(response))
     }
 
     async fn compact(
@@ -158,8 +162,8 @@ impl Kv for KvService {
         let caller = credentials(&request);
         only_admin(&self.server, &caller).await?;
         let compaction = request.into_inner();
-        let request = InternalRaftRequest { compaction: Some(compaction), ..Default::default() };
-        let Applied::Compaction(mut response) = self.write(&caller, request).await? else {
+        let written = self.write(&caller, |request| request.compaction = Some(compaction)).await;
+        let Applied::Compaction(mut response) = written.map_err(|error| refuse(&error))? else {
             return Err(mismatch());
         };
         if compaction.physical {

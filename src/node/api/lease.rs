@@ -14,6 +14,7 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{OnLearner, admit, credentials, leader_lost, wants_leader},
+    large,
     status::refuse,
 };
 use crate::{auth::Credentials, server::Server};
@@ -193,7 +194,7 @@ impl Lease for LeaseService {
         admit(&self.server, &request, OnLearner::Refuses)?;
         let caller = credentials(&request);
         let known = self.time_to_live(&caller, &request.into_inner()).await;
-        known.map(Response::new).map_err(|error| refuse(&error))
+        known.map(large::answer).map_err(|error| refuse(&error))
     }
 
     async fn lease_leases(
@@ -202,6 +203,6 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         admit(&self.server, &request, OnLearner::Refuses)?;
         let listed = self.leases(&credentials(&request)).await;
-        listed.map(Response::new).map_err(|error| refuse(&error))
+        listed.map(large::answer).map_err(|error| refuse(&error))
     }
 }

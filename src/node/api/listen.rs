@@ -1,14 +1,14 @@
-//! Serves a router on a listener, HTTP/1.1 and HTTP/2 by what the connection says first.
+//! Serves routes on a listener, HTTP/1.1 and HTTP/2 by what the connection says first.
 
 #[cfg(test)]
 mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Router, extract::Request};
+use http::Request;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::{
         conn::auto,
         graceful::{GracefulShutdown, Watcher},
@@ -23,9 +23,12 @@ use tracing::debug;
 
 use super::{
     authority::MendedAuthority,
-    connection::{Guarded, after_others},
+    connection::Guarded,
+    executor::{Calls, Executor},
     listener::Listener,
     metered,
+    routes::Routes,
+    unread::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, Unread},
 };
 use crate::{
     admission::{Account, Pool},
@@ -45,9 +48,6 @@ const STREAMS_MAX: u32 = 16_384;
 /// Calls that a client may cancel before they are looked at: after a stall they are all that timed out meanwhile. With more
 /// the connection ends.
 const RESET_STREAMS_MAX: usize = 1000;
-/// Flow-control windows of a gRPC stream and of its connection.
-const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// How long running requests may take once the server stops.
 const DRAIN: Duration = Duration::from_secs(3);
 
@@ -65,12 +65,12 @@ pub(crate) struct Terms {
 pub(crate) async fn serve(
     listener: Listener,
     tls: Option<ServerTls>,
-    router: Router,
+    routes: Routes,
     terms: Terms,
     mut stop: watch::Receiver<bool>,
 ) {
     let graceful = GracefulShutdown::new();
-    let http = Arc::new(Http::new(router, &terms.keep_alive));
+    let http = Arc::new(Http { routes, keep_alive: terms.keep_alive });
     let refusals = Refusals::default();
     loop {
         let accepted = tokio::select! {
@@ -113,9 +113,8 @@ pub(crate) async fn serve(
 /// The HTTP server of one listener.
 #[derive(Debug)]
 struct Http {
-    builder: auto::Builder<TokioExecutor>,
-    router: Router,
-    ping_interval_min: Duration,
+    routes: Routes,
+    keep_alive: KeepAlive,
 }
 
 /// Who is at the other end of a connection.
@@ -126,29 +125,24 @@ struct Client {
 }
 
 impl Http {
-    fn new(router: Router, keep_alive: &KeepAlive) -> Self {
-        Self {
-            builder: builder(keep_alive),
-            router,
-            ping_interval_min: keep_alive.ping_interval_min,
-        }
-    }
-
     /// Serves one connection, TLS taken off, to its end.
     async fn serve<S>(&self, io: S, client: Client, watcher: Watcher)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let router = self.router.clone();
+        let (routes, unread) = (self.routes.clone(), Unread::new(&client.account));
+        let io = Guarded::new(io, self.keep_alive.ping_interval_min, unread.clone());
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(name) = &client.certified {
                 request.extensions_mut().insert(name.clone());
             }
-            metered::call(router.clone(), client.account.clone(), request)
+            metered::call(&routes, client.account.clone(), unread.reader(), request)
         });
-        let io = TokioIo::new(MendedAuthority::new(Guarded::new(io, self.ping_interval_min)));
-        let connection = self.builder.serve_connection_with_upgrades(io, service);
-        if let Err(error) = after_others(watcher.watch(connection)).await {
+        let io = TokioIo::new(MendedAuthority::new(io));
+        let calls = Calls::default();
+        let builder = builder(&self.keep_alive, calls.executor());
+        let connection = builder.serve_connection_with_upgrades(io, service);
+        if let Err(error) = calls.run(watcher.watch(connection)).await {
             debug!(error = %error, "client connection ended");
         }
     }
@@ -161,7 +155,7 @@ fn certified_name(io: &TlsIo) -> Option<CertifiedName> {
     Some(CertifiedName(name.unwrap_or_default().into()))
 }
 
-fn builder(keep_alive: &KeepAlive) -> auto::Builder<TokioExecutor> {
+fn builder(keep_alive: &KeepAlive, executor: Executor) -> auto::Builder<Executor> {
     let (interval, timeout) = match (keep_alive.interval, keep_alive.timeout) {
         (Duration::ZERO, _) | (_, Duration::ZERO) => (PING_INTERVAL, PING_TIMEOUT),
         given => given,
@@ -170,7 +164,7 @@ fn builder(keep_alive: &KeepAlive) -> auto::Builder<TokioExecutor> {
         0 => STREAMS_MAX,
         given => given.min(STREAMS_MAX),
     };
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())

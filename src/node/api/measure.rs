@@ -19,34 +19,37 @@ const CANCELED: usize = 1;
 /// The code of a call whose client left before any answer, as in etcd. Its alert rules take this one for a failure.
 const UNKNOWN: usize = 2;
 
-/// Counts one call.
-pub(super) async fn measure(
-    server: &Arc<Server>,
-    request: Request,
-    answer: impl AsyncFnOnce(Request) -> Response,
-) -> Response {
-    let Some(place) = GrpcMetrics::place(request.uri().path()) else {
-        return answer(request).await;
-    };
-    let version = request.headers().get("client-api-version");
-    server.grpc().client(place, version.and_then(|version| version.to_str().ok()));
-    if let Some(counts) = server.grpc().method(place) {
-        counts.started.add(1);
+/// A call that is being counted, until it has its answer.
+#[derive(Debug)]
+pub(super) struct Measured(Option<End>);
+
+impl Measured {
+    /// Counts that a call begins, and the messages of its request.
+    pub(super) fn begin(server: &Arc<Server>, request: Request) -> (Self, Request) {
+        let Some(place) = GrpcMetrics::place(request.uri().path()) else {
+            return (Self(None), request);
+        };
+        let version = request.headers().get("client-api-version");
+        server.grpc().client(place, version.and_then(|version| version.to_str().ok()));
+        if let Some(counts) = server.grpc().method(place) {
+            counts.started.add(1);
+        }
+        let (server, started) = (Arc::clone(server), server.now());
+        let request = request.map(|body| Counted::wrap(body, &server, place, Direction::Received));
+        (Self(Some(End { server, place, started, if_dropped: UNKNOWN, told: false })), request)
     }
-    let started = server.now();
-    let counted = |body, direction| {
-        let (server, messages) = (Arc::clone(server), Messages::default());
-        Body::new(Counted { body, server, place, direction, messages })
-    };
-    let mut end =
-        End { server: Arc::clone(server), place, started, if_dropped: UNKNOWN, told: false };
-    let response = answer(request.map(|body| counted(body, Direction::Received))).await;
-    end.if_dropped = CANCELED;
-    // An answer without a body tells its end in its head.
-    if let Some(code) = code_of(response.headers()) {
-        end.tell(code);
+
+    /// Counts the messages of the answer, and how it ends.
+    pub(super) fn answer(self, response: Response) -> Response {
+        let Some(mut end) = self.0 else { return response };
+        end.if_dropped = CANCELED;
+        // An answer without a body tells its end in its head.
+        if let Some(code) = code_of(response.headers()) {
+            end.tell(code);
+        }
+        let (server, place) = (Arc::clone(&end.server), end.place);
+        response.map(|body| Counted::wrap(body, &server, place, Direction::Sent { end }))
     }
-    response.map(|body| counted(body, Direction::Sent { end }))
 }
 
 fn code_of(headers: &HeaderMap) -> Option<usize> {
@@ -99,6 +102,11 @@ struct Counted {
 }
 
 impl Counted {
+    fn wrap(body: Body, server: &Arc<Server>, place: usize, direction: Direction) -> Body {
+        let (server, messages) = (Arc::clone(server), Messages::default());
+        Body::new(Self { body, server, place, direction, messages })
+    }
+
     fn count(&mut self, piece: &[u8]) {
         let (messages, bytes) = self.messages.take(piece);
         let grpc = self.server.grpc();

@@ -1,24 +1,24 @@
 //! Charges each call to its connection's [`Account`], with its request and what is not sent yet of its answer, and limits
-//! the time that a gRPC request may take to arrive. Between the HTTP server of [`super::listen`] and the router.
+//! the time that a gRPC request may take to arrive. Between the HTTP server of [`super::listen`] and the routes.
 
 use std::{
     convert::Infallible,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
-use axum::{Router, body::Body};
+use axum::body::Body;
 use bytes::{Buf, Bytes};
-use http::{Request, Response};
-use http_body::{Frame, SizeHint};
+use futures::TryFutureExt;
+use http::{Request, Response, Version};
+use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
-use tower::ServiceExt;
 
-use super::{messages::Messages, wording::is_grpc};
+use super::{messages::Messages, routes::Routes, unread::Reader, wording::is_grpc};
 use crate::admission::{Account, CALL_BYTES, Charge, Reason};
 
 /// A gRPC message arrives whole in this time, and so does the request of a call that has only one.
@@ -31,43 +31,45 @@ const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// What the HTTP server keeps for each piece of an answer besides its bytes.
 const PIECE_BYTES: usize = 256;
 
-/// Has the router answer. Whoever keeps more for the call finds the account among the request's extensions.
-pub(super) async fn call(
-    router: Router,
+/// Has the routes answer. Whoever keeps more for the call finds the account among the request's extensions.
+pub(super) fn call(
+    routes: &Routes,
     account: Account,
+    reader: Reader,
     mut request: Request<Incoming>,
-) -> Result<Response<ResponseBody>, Infallible> {
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
     let call = Arc::new(Mutex::new(account.charge(CALL_BYTES)));
     request.extensions_mut().insert(account.clone());
     let messages = is_grpc(request.headers()).then(Messages::default);
     let is_stream = CLIENT_STREAMS.contains(&request.uri().path());
+    let is_http2 = request.version() == Version::HTTP_2;
     let request = request.map(|body| RequestBody {
         body,
+        reader,
         messages,
         is_stream,
+        is_http2,
         received: 0,
         call: Arc::clone(&call),
         deadline: None,
         account: account.clone(),
     });
-    let response = router.oneshot(request).await?;
-    Ok(response.map(|body| ResponseBody {
-        body,
-        largest: 0,
-        encoder: account.charge(0),
-        account,
-        _call: call,
-    }))
+    routes.call(request.map(Body::new)).map_ok(|response| {
+        let encoder = account.charge(0);
+        response.map(|body| ResponseBody { body, largest: 0, encoder, account, _call: call })
+    })
 }
 
 /// The body of a request.
 #[derive(Debug)]
 struct RequestBody {
     body: Incoming,
+    reader: Reader,
     account: Account,
     /// None unless it is gRPC.
     messages: Option<Messages>,
     is_stream: bool,
+    is_http2: bool,
     /// Bytes since the present message began.
     received: usize,
     /// Shared with the response: the decoded request outlives this body.
@@ -78,6 +80,7 @@ struct RequestBody {
 
 impl RequestBody {
     fn count(&mut self, piece: &[u8]) {
+        self.reader.has_read(piece.len());
         self.received += piece.len();
         let mut call = self.call.lock();
         let Some(messages) = &mut self.messages else {
@@ -95,6 +98,19 @@ impl RequestBody {
 
     fn is_incomplete(&self) -> bool {
         self.messages.as_ref().is_some_and(|messages| !self.is_stream || !messages.is_between())
+    }
+}
+
+impl Drop for RequestBody {
+    /// What has arrived and was not wanted no longer waits.
+    fn drop(&mut self) {
+        let mut context = Context::from_waker(Waker::noop());
+        while self.is_http2
+            && !self.body.is_end_stream()
+            && let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut self.body).poll_frame(&mut context)
+        {
+            self.reader.has_read(frame.data_ref().map_or(0, Bytes::len));
+        }
     }
 }
 

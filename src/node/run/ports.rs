@@ -86,18 +86,18 @@ impl Ports {
         let tracer = settings.traces.as_ref().and_then(|traces| self.trace(traces));
         let clients = clients.map(|(port, traffic)| {
             let offer = Offer { tls: port.tls.is_some(), traffic, tracer: tracer.clone() };
-            let router = api::router(server, settings, offer);
-            (port, router, terms(Arc::clone(&self.pool)))
+            let routes = api::routes(server, settings, offer);
+            (port, routes, terms(Arc::clone(&self.pool)))
         });
         let metrics_pool = Pool::new(admission::METRICS);
-        let metrics_router = api::metrics_router(server);
+        let metrics_routes = api::metrics_routes(server);
         let metrics = listeners
             .metrics
             .into_iter()
-            .map(|port| (port, metrics_router.clone(), terms(Arc::clone(&metrics_pool))));
-        for (Port { listener, tls }, router, terms) in clients.chain(metrics) {
+            .map(|port| (port, metrics_routes.clone(), terms(Arc::clone(&metrics_pool))));
+        for (Port { listener, tls }, routes, terms) in clients.chain(metrics) {
             let stop = self.stop_clients.subscribe();
-            self.clients.spawn_on(api::serve(listener, tls, router, terms, stop), &self.runtime);
+            self.clients.spawn_on(api::serve(listener, tls, routes, terms, stop), &self.runtime);
         }
     }
 

@@ -53,6 +53,15 @@ impl Drop for Pending<'_> {
     }
 }
 
+/// While this lives no other alarm is proposed. It also ends when the client leaves whose call raises the alarm.
+struct Raising<'a>(&'a Server);
+
+impl Drop for Raising<'_> {
+    fn drop(&mut self) {
+        self.0.raising_nospace.store(false, Ordering::Release);
+    }
+}
+
 /// An answer of another kind than the request's: a bug, told as such.
 pub(super) fn mismatch() -> ApiError {
     ApiError::Other("the state machine gave an answer of another kind".to_owned())
@@ -64,28 +73,34 @@ impl Server {
     /// # Errors
     /// The state machine's refusal; `RequestTooLarge`, `TooManyRequests`, one of the timeouts (then it may still be
     /// applied later), `Stopped`.
-    pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, ApiError> {
-        self.propose_as(None, request).await
+    pub fn propose(
+        &self,
+        request: InternalRaftRequest,
+    ) -> impl Future<Output = Result<Response, ApiError>> {
+        self.propose_as(None, request)
     }
 
-    /// The same in somebody's name: what it may do is judged at the apply.
+    /// The same in somebody's name: what it may do is judged at the apply. The request is encoded at once: decoded, it
+    /// would take a kilobyte in every future that waits for this one.
     ///
     /// # Errors
     /// As [`Server::propose`].
-    pub async fn propose_as(
-        &self,
+    pub fn propose_as<'a>(
+        &'a self,
         who: Option<&Identity>,
         mut request: InternalRaftRequest,
-    ) -> Result<Response, ApiError> {
+    ) -> impl Future<Output = Result<Response, ApiError>> + use<'a> {
         let id = self.ids.next();
         let (username, auth_revision) =
             who.map_or_else(Default::default, |who| (who.user.clone(), who.revision));
         request.header = Some(RequestHeader { id, username, auth_revision });
-        let payload = request.encode_to_vec();
+        self.propose_encoded(id, request.encode_to_vec().into())
+    }
+
+    async fn propose_encoded(&self, id: u64, payload: Bytes) -> Result<Response, ApiError> {
         if payload.len() > self.settings.max_request_bytes {
             return Err(ApiError::RequestTooLarge);
         }
-        let payload = Bytes::from(payload);
         let propose = |server: &Self| server.raft.propose(payload.clone());
         match self.through_the_log((id, payload.len()), propose).await? {
             Outcome::Applied(result) => result,
@@ -136,7 +151,9 @@ impl Server {
         let start = self.clock.now();
         let pending = Pending::new(self);
         let outcome = async {
-            self.wait_for_leader(bytes).await?;
+            if self.raft_status.borrow().leader.is_none() {
+                Box::pin(self.wait_for_leader(bytes)).await?;
+            }
             let mut ticket = self.waiters.register(id);
             loop {
                 match propose(self) {
@@ -157,9 +174,6 @@ impl Server {
     /// Nothing is proposed before there is a leader: were it in raft's queue, it would be done later though its client has
     /// left, perhaps over what that wrote since.
     async fn wait_for_leader(&self, bytes: usize) -> Result<(), ApiError> {
-        if self.raft_status.borrow().leader.is_some() {
-            return Ok(());
-        }
         let bytes = bytes.clamp(WAITING_BYTES_LEAST, WAITING_BYTES_MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let room = self.leaderless.try_acquire_many(bytes);
@@ -187,7 +201,7 @@ impl Server {
         {
             return Ok(());
         }
-        self.raise_alarm(AlarmType::Nospace).await;
+        Box::pin(self.raise_alarm(AlarmType::Nospace)).await;
         Err(ApiError::NoSpace)
     }
 
@@ -204,6 +218,7 @@ impl Server {
         if raised(self) || self.raising_nospace.swap(true, Ordering::AcqRel) {
             return;
         }
+        let _raising = Raising(self);
         let alarm = AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: mine,
@@ -214,7 +229,6 @@ impl Server {
         if let Err(error) = self.propose(request).await {
             tracing::warn!(%error, alarm = kind.as_str_name(), "the alarm could not be raised");
         }
-        self.raising_nospace.store(false, Ordering::Release);
     }
 
     /// Which of etcd's three texts a timeout gets (docs/etcd-behaviour.md, "Errors").

@@ -9,10 +9,11 @@ use h2::{
     client::{ResponseFuture, SendRequest},
 };
 use prost::Message;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::codegen::http::Request;
 use wire::etcdserverpb::{
-    PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
+    LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+    watch_request::RequestUnion,
 };
 
 use super::{log_of, others_are_served_by, raw};
@@ -21,6 +22,7 @@ use crate::harness::{cluster::Cluster, oracle::Kind};
 const MIB: usize = 1024 * 1024;
 const GRPC: &str = "application/grpc";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// One HTTP/2 connection, whose answers are not read.
 struct Client {
@@ -51,6 +53,14 @@ impl Client {
             drop(call.1.send_data(body.clone(), ends));
             self.calls.push(call);
         }
+    }
+
+    /// Sends so many renewals on one stream, each in a frame of its own as grpc-go does.
+    fn renew(&mut self, times: usize) {
+        let renewal = Bytes::from(framed(&LeaseKeepAliveRequest { id: i64::MAX }));
+        self.call((KEEP_ALIVE, GRPC), (renewal.clone(), false), 1);
+        let Some((_, requests)) = self.calls.last_mut() else { return };
+        (1..times).for_each(|_| drop(requests.send_data(renewal.clone(), false)));
     }
 
     async fn until_closed(self) -> Result<()> {
@@ -123,6 +133,43 @@ async fn large_answers_that_nobody_takes() -> Result<()> {
 }
 
 #[tokio::test]
+async fn renewals_that_wait_behind_answers_that_nobody_takes() -> Result<()> {
+    let cluster = small_node().await?;
+    others_are_served_by(&cluster.nodes[0], async |url| {
+        // Each holds about 2 MiB.
+        let mut ends = JoinSet::new();
+        for _ in 0..24 {
+            let mut client = Client::connect(url.clone(), 0).await?;
+            client.renew(10_000);
+            ends.spawn(client.until_closed());
+        }
+        ends.join_next().await.context("a connection")??
+    })
+    .await?;
+    ensure!(log_of(&cluster.nodes[0])?.contains("too much memory"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_burst_of_renewals_is_no_attack() -> Result<()> {
+    const RENEWALS: usize = 30_000;
+    let cluster = small_node().await?;
+    let mut client = Client::connect(cluster.nodes[0].url(), 1 << 30).await?;
+    client.renew(RENEWALS);
+    let (answer, mut requests) = client.calls.pop().context("the call")?;
+    requests.send_data(Bytes::new(), true)?;
+    let (mut body, mut answers) = (answer.await?.into_body(), Vec::new());
+    while let Some(piece) = tokio::time::timeout(Duration::from_secs(40), body.data()).await? {
+        let piece = piece?;
+        body.flow_control().release_capacity(piece.len())?;
+        answers.extend_from_slice(&piece);
+    }
+    // They are all alike, and shorter than 256 bytes.
+    assert_eq!(answers.len(), RENEWALS * (5 + usize::from(answers[4])));
+    Ok(())
+}
+
+#[tokio::test]
 async fn events_that_nobody_takes() -> Result<()> {
     loses_its_connection(0, |client| {
         client.call((WATCH, GRPC), (watch("large".into()).into(), false), 500);
@@ -135,7 +182,7 @@ async fn streams_that_each_had_a_large_event() -> Result<()> {
     let cluster = small_node().await?;
     let mut api = cluster.nodes[0].api()?;
     let mut streams = Vec::new();
-    let closed = async {
+    let opened = async {
         for _ in 0..200 {
             let create =
                 WatchCreateRequest { key: "large".into(), start_revision: 3, ..Default::default() };
@@ -146,7 +193,11 @@ async fn streams_that_each_had_a_large_event() -> Result<()> {
         }
         anyhow::Ok(())
     };
-    ensure!(closed.await.is_err() && streams.len() > 20, "{} streams", streams.len());
+    // Where the connection ends between two streams, the client makes another and goes on.
+    drop(opened.await);
+    ensure!(streams.len() > 20, "{} streams", streams.len());
+    let first = tokio::time::timeout(Duration::from_secs(40), streams[0].message()).await?;
+    ensure!(first.is_err(), "{first:?}");
     ensure!(log_of(&cluster.nodes[0])?.contains("too much memory"));
     Ok(())
 }

@@ -10,6 +10,8 @@ pub(super) struct Frame {
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) stream: u32,
+    /// Of its payload.
+    pub(super) length: usize,
 }
 
 /// Where in the frames a stream of bytes is.
@@ -42,7 +44,8 @@ impl Walker {
             let [a, b, c, kind, flags, stream @ ..] = self.head;
             self.left = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
             self.seen = 0;
-            tell(Frame { kind, flags, stream: u32::from_be_bytes(stream) & 0x7fff_ffff });
+            let stream = u32::from_be_bytes(stream) & 0x7fff_ffff;
+            tell(Frame { kind, flags, stream, length: self.left });
         }
     }
 

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{HEADERS, frames::Frame};
+use super::{DATA, HEADERS, frames::Frame};
 
-const DATA: u8 = 0;
 const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
 const FLAG_ACK: u8 = 1;

@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::*;
+use crate::api::executor::Calls;
 
 const MIN_TIME: Duration = Duration::from_secs(5);
 const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
@@ -28,7 +29,7 @@ async fn a_client_that_says_nothing_is_cut_off() {
     for said in [b"".as_slice(), b"PRI * HTT"] {
         let (mut client, server) = duplex(1024);
         client.write_all(said).await.unwrap();
-        let mut server = Guarded::new(server, MIN_TIME);
+        let mut server = Guarded::new(server, MIN_TIME, Unread::default());
         let before = Instant::now();
         let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
         assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, INCOMPLETE_TIMEOUT));
@@ -38,7 +39,7 @@ async fn a_client_that_says_nothing_is_cut_off() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_reads_nothing_is_cut_off() {
     let (_client, server) = duplex(1024);
-    let mut server = Guarded::new(server, MIN_TIME);
+    let mut server = Guarded::new(server, MIN_TIME, Unread::default());
     let before = Instant::now();
     let error = server.write_all(&[0; 4096]).await.unwrap_err();
     assert_eq!((error.kind(), before.elapsed()), (io::ErrorKind::TimedOut, STALL_MAX));
@@ -47,7 +48,7 @@ async fn a_client_that_reads_nothing_is_cut_off() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_reads_slowly_is_not() {
     let (mut client, server) = duplex(1024);
-    let mut server = Guarded::new(server, MIN_TIME);
+    let mut server = Guarded::new(server, MIN_TIME, Unread::default());
     let reading = tokio::spawn(async move {
         let mut part = [0; 1024];
         for _ in 0..8 {
@@ -62,7 +63,7 @@ async fn a_client_that_reads_slowly_is_not() {
 /// Begins, and sends pings at a distance until the connection ends; how many were taken, and what the client was told.
 async fn ping(begin: &[u8], distance: Duration, answer: bool) -> (usize, Vec<u8>) {
     let (mut client, server) = duplex(64 * 1024);
-    let mut server = Guarded::new(server, MIN_TIME);
+    let mut server = Guarded::new(server, MIN_TIME, Unread::default());
     client.write_all(PREFACE).await.unwrap();
     client.write_all(begin).await.unwrap();
     let mut part = [0; 1024];
@@ -178,10 +179,11 @@ async fn answers_that_are_ready_together_leave_in_few_writes() {
             }
         })
     };
-    let io = Guarded::new(Counted { io, writes: Arc::clone(&writes) }, MIN_TIME);
-    let server = server::conn::http2::Builder::new(TokioExecutor::new())
+    let io = Guarded::new(Counted { io, writes: Arc::clone(&writes) }, MIN_TIME, Unread::default());
+    let running = Calls::default();
+    let server = server::conn::http2::Builder::new(running.executor())
         .serve_connection(TokioIo::new(io), service);
-    let served = tokio::spawn(after_others(server));
+    let served = tokio::spawn(running.run(server));
     let (sender, connection) =
         client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
     let dialled = tokio::spawn(connection);

@@ -1,6 +1,6 @@
 //! Clients that do not finish what they began, against the whole HTTP server and a clock that is turned by hand.
 
-use axum::{body::Bytes, routing::post};
+use axum::{Router, body::Bytes, routing::post};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, duplex},
     time::{Instant, timeout},
@@ -47,7 +47,8 @@ async fn closed_after(begin: &[u8], more: &[u8]) -> Option<u64> {
     let zero = Duration::ZERO;
     let keep_alive =
         KeepAlive { ping_interval_min: zero, interval: zero, timeout: zero, streams_max: 0 };
-    let (http, graceful) = (Http::new(router, &keep_alive), GracefulShutdown::new());
+    let (http, graceful) =
+        (Http { routes: Routes::new(None, router), keep_alive }, GracefulShutdown::new());
     let ticket = Pool::new(METRICS).try_admit(None).unwrap();
     let (client, io) = duplex(64 * 1024);
     let caller = Client { account: ticket.account().clone(), certified: None };

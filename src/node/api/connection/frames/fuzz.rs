@@ -31,8 +31,9 @@ fn split(bytes: &[u8]) -> (Vec<Frame>, bool) {
     let (mut frames, mut at) = (Vec::new(), 0);
     while let Some(head) = bytes.get(at..at + HEAD) {
         let stream = u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]]);
-        frames.push(Frame { kind: head[3], flags: head[4], stream });
-        at += HEAD + usize::try_from(u32::from_be_bytes([0, head[0], head[1], head[2]])).unwrap();
+        let length = usize::try_from(u32::from_be_bytes([0, head[0], head[1], head[2]])).unwrap();
+        frames.push(Frame { kind: head[3], flags: head[4], stream, length });
+        at += HEAD + length;
     }
     (frames, at == bytes.len())
 }
