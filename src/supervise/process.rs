@@ -45,13 +45,13 @@ impl ProcessId {
         Ok(Self { pid, start_ticks: stat.start_ticks, boot: read_boot_id(Path::new("/"))? })
     }
 
-    /// Whether it still runs. A zombie has ended.
+    /// Whether it still runs. A zombie has ended once its last thread has.
     ///
     /// # Errors
     /// If that cannot be told, which is not "no".
     pub fn is_alive(&self) -> io::Result<bool> {
         match read_stat(self.pid) {
-            Ok(stat) if matches!(stat.state, 'Z' | 'X') => Ok(false),
+            Ok(stat) if stat.has_ended() => Ok(false),
             Ok(stat) if stat.start_ticks != self.start_ticks => Ok(false),
             Ok(_) => Ok(read_boot_id(Path::new("/"))? == self.boot || self.sees_this_boot()?),
             Err(error) if is_gone(&error) => Ok(false),
@@ -114,7 +114,15 @@ fn read_boot_id(root: &Path) -> io::Result<String> {
 
 struct Stat {
     state: char,
+    threads: u64,
     start_ticks: u64,
+}
+
+impl Stat {
+    /// The state is the first thread's. While others are still ending, they keep the process's locks and ports.
+    const fn has_ended(&self) -> bool {
+        matches!(self.state, 'Z' | 'X') && self.threads <= 1
+    }
 }
 
 fn read_stat(pid: i32) -> io::Result<Stat> {
@@ -127,8 +135,9 @@ fn parse_stat(text: &str) -> Option<Stat> {
     let (_, fields) = text.rsplit_once(')')?;
     let mut fields = fields.split_whitespace();
     let state = fields.next()?.chars().next()?;
-    let start_ticks = fields.nth(18)?.parse().ok()?;
-    Some(Stat { state, start_ticks })
+    let threads = fields.nth(16)?.parse().ok()?;
+    let start_ticks = fields.nth(1)?.parse().ok()?;
+    Some(Stat { state, threads, start_ticks })
 }
 
 /// A process that holds something.

@@ -128,3 +128,13 @@ fn bundles_are_told_apart_by_what_they_hold() {
     fs::write(&path, "two").unwrap();
     assert_ne!(bundles_digest(&launch).unwrap(), one);
 }
+
+#[test]
+fn a_zombie_has_not_ended_while_other_threads_are_left() {
+    let has_ended = |state: char, threads: u64| {
+        let line =
+            format!("7 (etcd) {state} 1 7 7 0 -1 4 9 0 0 0 3 2 0 0 20 0 {threads} 0 555 0 0");
+        parse_stat(&line).unwrap().has_ended()
+    };
+    assert_eq!([has_ended('S', 1), has_ended('Z', 3), has_ended('Z', 1)], [false, false, true]);
+}
