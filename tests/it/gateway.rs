@@ -193,6 +193,9 @@ async fn paths_methods_and_headers_are_handled_as_by_the_real_one() -> Result<()
     };
     let (mine, theirs) = (ask(&ours)?, ask(&real)?);
     assert_eq!((mine.code, &mine.body), (theirs.code, &theirs.body), "a message over the limit");
+    let huge = format!("X: y\r\n\r\n{{\"key\":\"{}\"}}", "YWFh".repeat(8_000_000));
+    let mine = http::request_with("POST", &ours.nodes[0].url(), "/v3/kv/put", &huge)?;
+    assert_eq!(mine.code, theirs.code, "a text over the limit, which is sent to its end");
     Ok(())
 }
 

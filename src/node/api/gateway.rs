@@ -48,6 +48,8 @@ const TEXT_PER_MESSAGE: usize = 4;
 
 /// The first message of a body comes in this time; later ones of a stream may take their time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The rest of a body that is too large is read for so long: many clients see no answer before they have sent it all.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the gateway goes by.
 #[derive(Debug, Clone)]
@@ -224,6 +226,9 @@ async fn first(
     let read = timeout(BODY_TIMEOUT, values.next()).await;
     let read =
         read.map_err(|_elapsed| Status::cancelled("the request's body did not come in time"))?;
+    if matches!(read, Err(SplitError::TooLarge(_))) {
+        drop(timeout(DISCARD_TIMEOUT, values.discard()).await);
+    }
     let text = read.map_err(|error| match error {
         SplitError::TooLarge(_) => Status::resource_exhausted(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),

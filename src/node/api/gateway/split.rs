@@ -74,6 +74,12 @@ where
         }
     }
 
+    /// Reads the body to its end, and keeps nothing.
+    pub(super) async fn discard(&mut self) {
+        self.read = BytesMut::new();
+        while let Some(Ok(_)) = self.body.next().await {}
+    }
+
     fn take(&mut self, length: usize) -> String {
         String::from_utf8_lossy(&self.read.split_to(length)).trim().to_owned()
     }
