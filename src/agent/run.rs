@@ -91,6 +91,8 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
     let (shutdown, ending) = watch::channel(false);
+    // Before anything is served: whoever has had an answer may send a signal.
+    let asked = asked_to_end(ending.clone());
     let cluster = Cluster::new(settings, control, group, events_in, options.variables);
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     let mut tasks = JoinSet::new();
@@ -109,13 +111,13 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     }
     let broken = cluster.control.clone();
     tasks.spawn(async move { Err(in_control(ControlError::Broken(broken.broken().await))) });
-    let mut serving = tokio::spawn(serve(service, options.pid_file, ending.clone()));
+    let mut serving = tokio::spawn(serve(service, options.pid_file, ending));
     let reporting = tokio::spawn(init::report(cluster.clone()));
     let mut is_drained = false;
     let ended = tokio::select! {
         Some(done) = tasks.join_next() => done.unwrap_or(Ok(())),
         served = &mut serving => served.unwrap_or(Ok(())),
-        drains = asked_to_end(ending) => {
+        drains = asked => {
             is_drained = drains;
             Ok(())
         }
@@ -229,26 +231,24 @@ async fn open_control(
     Ok((control, Some(Arc::new(group))))
 }
 
-/// Returns whether this host's nodes are to be stopped as well (SIGUSR1).
-async fn asked_to_end(mut ending: watch::Receiver<bool>) -> bool {
-    let (Ok(mut terminate), Ok(mut interrupt), Ok(mut drain)) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-        signal(SignalKind::user_defined1()),
-    ) else {
-        return false;
-    };
-    let by_api = async {
-        if ending.wait_for(|ending| *ending).await.is_err() {
-            std::future::pending::<()>().await;
+/// Takes the signals from now on, not only once it is awaited. Yields whether this host's nodes are to be stopped as well (SIGUSR1).
+fn asked_to_end(mut ending: watch::Receiver<bool>) -> impl Future<Output = bool> {
+    let signals =
+        [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::user_defined1()].map(signal);
+    async move {
+        let [Ok(mut terminate), Ok(mut interrupt), Ok(mut drain)] = signals else { return false };
+        let by_api = async {
+            if ending.wait_for(|ending| *ending).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            tokio::time::sleep(ANSWERED).await;
+        };
+        tokio::select! {
+            _ = terminate.recv() => false,
+            _ = interrupt.recv() => false,
+            _ = drain.recv() => true,
+            () = by_api => false,
         }
-        tokio::time::sleep(ANSWERED).await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => false,
-        _ = interrupt.recv() => false,
-        _ = drain.recv() => true,
-        () = by_api => false,
     }
 }
 
