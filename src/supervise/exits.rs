@@ -205,18 +205,9 @@ pub const EXIT_TABLE: [Row; 20] = [
         action: ExitAction::StayDown,
         remedy: "correct the flags in the spec and apply it",
         matches: |facts| {
-            facts.failed()
-                && facts.says(&[
-                    "flag provided but not defined",
-                    "error verifying flags",
-                    "invalid value",
-                    "unknown flag",
-                    "not supported",
-                    "conflicting environment variable",
-                    "couldn't find local name",
-                    "member count is unequal",
-                    "unmatched member while checking peerurls",
-                ])
+            // A key file that is missing may be on a disk that is mounted later.
+            let is_refusal = facts.says(&[HINT_AT_HELP]) && !facts.says(&["no such file"]);
+            facts.failed() && (is_refusal || facts.says(&BAD_CONFIGURATION))
         },
     },
     Row {
@@ -262,10 +253,21 @@ pub const EXIT_TABLE: [Row; 20] = [
 /// Below this many free bytes an end counts as a full disk.
 const FREE_BYTES_MIN: u64 = 1024 * 1024;
 const PORT_IN_USE: [&str; 2] = ["address already in use", "address in use"];
+const BAD_CONFIGURATION: [&str; 9] = [
+    "flag provided but not defined",
+    "error verifying flags",
+    "invalid value",
+    "unknown flag",
+    "not supported",
+    "conflicting environment variable",
+    "couldn't find local name",
+    "member count is unequal",
+    "unmatched member while checking peerurls",
+];
 /// Said by a Go etcd that is asked for its status between its removal and its end.
 const PANIC_OF_A_REMOVED_MEMBER: &str = "failed to find local id";
 /// Follows the reason for which `etcd-node` refuses its configuration.
-const HINT_AT_HELP: &str = "See 'etcd-node --help'";
+const HINT_AT_HELP: &str = "see 'etcd-node --help'";
 /// Letters of the last words that are repeated in a status.
 const WORDS_MAX: usize = 200;
 const SIGABRT: i32 = 6;
@@ -322,7 +324,8 @@ impl ExitFacts {
     #[must_use]
     pub(crate) fn last_words(&self) -> Option<String> {
         let is_message = |line: &&String| {
-            !line.is_empty() && !is_trace_head(line.as_bytes()) && !line.starts_with(HINT_AT_HELP)
+            let is_hint = line.to_lowercase().starts_with(HINT_AT_HELP);
+            !line.is_empty() && !is_trace_head(line.as_bytes()) && !is_hint
         };
         let line = self.tail.iter().rev().find(is_message)?;
         let words = match (field(line, "msg"), field(line, "error")) {

@@ -93,6 +93,13 @@ fn every_row_of_the_exit_table_is_reached_by_its_example() {
 }
 
 #[test]
+fn a_refused_configuration_is_tried_again_only_if_a_file_is_missing() {
+    let cause = |reason| classify(&exited(1, &[reason, "See 'etcd-node --help'."])).cause;
+    assert_eq!(cause("etcd-node: unexpected TLS cipher suite \"x\""), Cause::BadConfiguration);
+    assert_eq!(cause("etcd-node: /keys/jwt.pub: No such file or directory"), Cause::Failed);
+}
+
+#[test]
 fn a_cause_has_one_row() {
     for (at, row) in EXIT_TABLE.iter().enumerate() {
         assert!(
