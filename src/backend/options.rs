@@ -15,7 +15,7 @@ pub struct Options {
     pub flush_bytes: usize,
     /// `write` blocks while so many bytes wait (those of a running commit not counted).
     pub buffer_bytes_max: usize,
-    /// Memory that redb may use for pages.
+    /// Memory that redb may use for pages. The kernel caches the file as well.
     pub cache_bytes: usize,
     /// Whether commits reach the disk before they count; `false` only for `--unsafe-no-fsync`.
     pub sync: bool,
@@ -40,7 +40,7 @@ impl Default for Options {
             flush_rows: 10_000,
             flush_bytes: 2 << 20,
             buffer_bytes_max: 8 << 20,
-            cache_bytes: 16 << 20,
+            cache_bytes: 8 << 20,
             sync: true,
             clock: Arc::new(SystemClock),
             on_commit: None,
