@@ -3,7 +3,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::print_stdout,
-    reason = "so a build script talks with cargo"
+    reason = "a build script talks to cargo this way"
 )]
 
 use std::{env, error::Error, fs, path::Path, process::Command};
