@@ -205,8 +205,8 @@ pub const EXIT_TABLE: [Row; 20] = [
         action: ExitAction::StayDown,
         remedy: "correct the flags in the spec and apply it",
         matches: |facts| {
-            // A key file that is missing may be on a disk that is mounted later.
-            let is_refusal = facts.says(&[HINT_AT_HELP]) && !facts.says(&["no such file"]);
+            // A key file that cannot be read may be on a disk that is mounted later.
+            let is_refusal = facts.says(&[HINT_AT_HELP]) && !facts.says(&["(os error "]);
             facts.failed() && (is_refusal || facts.says(&BAD_CONFIGURATION))
         },
     },
@@ -320,21 +320,31 @@ impl ExitFacts {
             .find_map(|(_, port)| port.trim_end_matches('/').parse().ok())
     }
 
-    /// Its last words, shortened: of a JSON line the message and the error.
+    /// Why it refused its configuration. A Go etcd prints its usage after that.
+    #[must_use]
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.line_saying(&BAD_CONFIGURATION).map(shortened).or_else(|| self.last_words())
+    }
+
+    /// Its last message, shortened.
     #[must_use]
     pub(crate) fn last_words(&self) -> Option<String> {
         let is_message = |line: &&String| {
             let is_hint = line.to_lowercase().starts_with(HINT_AT_HELP);
             !line.is_empty() && !is_trace_head(line.as_bytes()) && !is_hint
         };
-        let line = self.tail.iter().rev().find(is_message)?;
-        let words = match (field(line, "msg"), field(line, "error")) {
-            (Some(message), Some(error)) => format!("{message}: {error}"),
-            (Some(message), None) => message.to_owned(),
-            _ => line.clone(),
-        };
-        Some(words.chars().take(WORDS_MAX).collect())
+        self.tail.iter().rev().find(is_message).map(|line| shortened(line))
     }
+}
+
+/// The beginning of a line of the log; of a JSON line the message and the error.
+fn shortened(line: &str) -> String {
+    let words = match (field(line, "msg"), field(line, "error")) {
+        (Some(message), Some(error)) => format!("{message}: {error}"),
+        (Some(message), None) => message.to_owned(),
+        _ => line.to_owned(),
+    };
+    words.chars().take(WORDS_MAX).collect()
 }
 
 /// The first row that fits.

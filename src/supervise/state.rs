@@ -131,9 +131,12 @@ impl EndSeen {
         if exit.stop == StopRecord::Forced {
             text = format!("{text} ({KILLED})");
         }
-        if row.action != ExitAction::StayDown
-            && let Some(words) = facts.last_words()
-        {
+        let words = match (row.cause, row.action) {
+            (Cause::BadConfiguration, _) => facts.refusal(),
+            (_, ExitAction::StayDown) => None,
+            _ => facts.last_words(),
+        };
+        if let Some(words) = words {
             text = format!("{text}; last words: {words}");
         }
         Self {

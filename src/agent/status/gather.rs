@@ -364,7 +364,7 @@ fn recovery_note(
             "recovery {id} is under way ({phase}): {last}; etcd-manager report {id}"
         ));
     }
-    let voters: Vec<String> = state.lineage()?.members().map(str::to_owned).collect();
+    let voters: Vec<String> = state.formed_lineage()?.members().map(str::to_owned).collect();
     if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
         return None;
     }

@@ -93,10 +93,13 @@ fn every_row_of_the_exit_table_is_reached_by_its_example() {
 }
 
 #[test]
-fn a_refused_configuration_is_tried_again_only_if_a_file_is_missing() {
+fn a_refused_configuration_is_tried_again_only_if_a_file_cannot_be_read() {
     let cause = |reason| classify(&exited(1, &[reason, "See 'etcd-node --help'."])).cause;
     assert_eq!(cause("etcd-node: unexpected TLS cipher suite \"x\""), Cause::BadConfiguration);
-    assert_eq!(cause("etcd-node: /keys/jwt.pub: No such file or directory"), Cause::Failed);
+    assert_eq!(
+        cause("etcd-node: /keys/jwt.pub: No such file or directory (os error 2)"),
+        Cause::Failed
+    );
 }
 
 #[test]
@@ -180,6 +183,9 @@ fn last_words_are_the_message_and_the_error() {
     assert_eq!(exited(1, &[&"x".repeat(999)]).last_words().unwrap().len(), 200);
     let refusal = ["etcd-node: no such flag", "See 'etcd-node --help'."];
     assert_eq!(exited(2, &refusal).last_words().unwrap(), refusal[0]);
+    assert_eq!(exited(2, &refusal).refusal().unwrap(), refusal[0]);
+    let of_go = ["flag provided but not defined: -x", "Usage:"];
+    assert_eq!(exited(2, &of_go).refusal().unwrap(), of_go[0]);
     assert_eq!(exited(1, &[]).last_words(), None);
 }
 

@@ -77,3 +77,14 @@ fn a_signal_from_outside_is_named() -> Result<()> {
     ensure!(said.err.contains("SIGSEGV"), "{said:?}");
     Ok(())
 }
+
+#[test]
+fn a_value_that_only_the_node_refuses_is_named_and_is_no_loss_of_data() -> Result<()> {
+    let managed = Managed::new(1, "[defaults.flags]\ncipher-suites = [\"TLS_BOGUS\"]\n")?;
+    let (said, _) = failed_apply(&managed, "bad-configuration")?;
+    let status = managed.run(&["status"])?.out;
+    for told in [format!("{}{}", said.out, said.err), status] {
+        ensure!(told.contains("cipher suite \"TLS_BOGUS\"") && !told.contains("is lost"), "{told}");
+    }
+    Ok(())
+}
