@@ -141,7 +141,11 @@ fn is_free(disk: &dyn Disk, layout: &Layout, is_inside: bool) -> Result<(), Rest
         let items = disk.list(&layout.data).map_err(disk_error("list", &layout.data))?;
         if let Some(item) = items.first() {
             let left = items.iter().any(|item| item.name.ends_with(UNFINISHED));
-            let more = if left { ": a restore was cut off there, or runs" } else { "" };
+            let more = if left {
+                ": a restore was cut off there, or runs; if none runs, remove that"
+            } else {
+                ""
+            };
             return Err(RestoreError::Occupied(format!(
                 "data-dir {:?} not empty or could not be read (it holds {:?}{more})",
                 layout.data.display().to_string(),

@@ -247,6 +247,7 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
     damaged[5000] ^= 1;
     write(&at("damaged"), &damaged)?;
     write(&at("bare"), &fs::read(file)?[..damaged.len() - 32])?;
+    write(&at("short"), &damaged[..10_000])?;
     fs::create_dir_all(at("full/x"))?;
     fs::create_dir_all(at("wal"))?;
     let path = |name: &str| at(name).display().to_string();
@@ -255,6 +256,7 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
         (vec![dir("a"), format!("--wal-dir={}", at("wal").display()), backup.clone()], 1, "exists"),
         (vec![dir("a"), path("damaged")], 1, "expected sha256"),
         (vec![dir("a"), path("bare")], 1, "snapshot missing hash"),
+        (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "cut short"),
         (vec![dir("a"), path("absent")], 1, "open"),
         (vec![dir("a"), path("full")], 1, "no data dir of a member"),
         (vec![dir("a"), "--source-wal-dir=x".to_owned(), backup.clone()], 1, "is no data dir"),
@@ -270,6 +272,8 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
     }
     let said = ours(&[dir("bare-one"), "--skip-hash-check".to_owned(), path("bare")])?;
     ensure!(said.code == 0, "{said:?}");
+    let said = ours(&[dir("a"), "--skip-hash-check".to_owned(), path("bare-one/member/snap/db")])?;
+    ensure!(said.code == 1 && said.err.contains("name the data dir itself"), "{said:?}");
     let outside = format!("--wal-dir={}", at("wal-2").display());
     let said = ours(&[dir("two"), outside, backup])?;
     ensure!(said.code == 0, "{said:?}");

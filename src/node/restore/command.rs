@@ -35,7 +35,7 @@ Usage:
   --source-wal-dir DIR
     Where the log of the stopped member is, if not in its data dir.
   --skip-hash-check
-    For a file without a checksum behind it, as one copied out of a data dir.
+    For a file without a checksum behind it, as one copied out of a Go etcd's data dir.
   --bump-revision N --mark-compacted
     Raise the revision by N and have all before count as compacted, so that clients which saw newer revisions
     than SOURCE has never see one go back. One needs the other.
@@ -75,7 +75,7 @@ pub fn run(arguments: &[String]) -> Outcome {
     }
     let wish = match Wish::read(arguments) {
         Ok(wish) => wish,
-        Err(text) => return Outcome::failed(format!("{text}\n{USAGE}"), 2),
+        Err(text) => return Outcome::failed(format!("{text}\nSee 'etcd-node restore --help'."), 2),
     };
     match wish.carry_out() {
         Ok(out) => Outcome::done(out),
@@ -116,7 +116,7 @@ impl Wish {
             }
         }
         match (wish.bump.unwrap_or(0), wish.mark_compacted) {
-            (0, true) => Err("--mark-compacted required --bump-revision > 0".to_owned()),
+            (0, true) => Err("--mark-compacted requires --bump-revision > 0".to_owned()),
             (1.., false) => {
                 Err("--bump-revision needs --mark-compacted: watchers must not miss what was lost"
                     .to_owned())

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use aws_lc_rs::digest;
+use base::ErrorChain;
 use disk::{Disk, Open};
 
 use super::{RestoreError, disk_error};
+use crate::startup::GUARD;
 
 /// A database is whole sectors; what is behind them is the checksum.
 const SECTOR_BYTES: u64 = 512;
@@ -21,10 +23,10 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
     let file = disk.open(path, Open::Read).map_err(failed("open"))?;
     let bytes = file.len().map_err(failed("measure"))?;
     if skip {
-        return Ok(());
+        return is_database(disk, path);
     }
     if bytes % SECTOR_BYTES != HASH_BYTES {
-        let text = "snapshot missing hash but --skip-hash-check=false";
+        let text = "snapshot missing hash but --skip-hash-check=false: the file is cut short, or was copied out of a data dir";
         return Err(RestoreError::Backup(text.to_owned()));
     }
     let mut hash = digest::Context::new(&digest::SHA256);
@@ -50,4 +52,19 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         base::hex(&written),
         base::hex(found.as_ref())
     )))
+}
+
+/// What can be told of a file without its checksum, before anything is made.
+fn is_database(disk: &dyn Disk, path: &Path) -> Result<(), RestoreError> {
+    let Err(error) = bolt::Reader::open(disk, path) else { return Ok(()) };
+    let mut start = [0; GUARD.len()];
+    let read = disk.open(path, Open::Read).and_then(|file| file.read_at(&mut start, 0));
+    Err(RestoreError::Backup(if read.is_ok() && start == GUARD.as_bytes() {
+        format!(
+            "{} holds no keys in a data dir of etcd-node: name the data dir itself",
+            path.display()
+        )
+    } else {
+        ErrorChain(&error).to_string()
+    }))
 }
