@@ -204,3 +204,24 @@ async fn a_follower_catches_up_under_load_and_answers_reads_all_the_while() -> R
     ensure!(received <= 2, "{received} snapshots were needed");
     same_hash_everywhere(&cluster).await
 }
+
+/// It is as large as the key space, and the leader's next try has another index.
+#[tokio::test]
+async fn a_received_snapshot_that_the_log_has_overtaken_is_removed() -> Result<()> {
+    let cluster = Cluster::start(Kind::Ours, 1, &["--snapshot-count=10"]).await?;
+    let received =
+        |index: u64| cluster.nodes[0].data_dir().join(format!("member/snap/{index:016x}.snap.db"));
+    let (overtaken, ahead) = (received(8), received(1_000_000));
+    for path in [&overtaken, &ahead] {
+        std::fs::File::create(path)?;
+    }
+    let api = cluster.nodes[0].api()?;
+    wait::until(Duration::from_secs(30), "it is removed", async || {
+        api.clone().put("key", "value").await?;
+        ensure!(!overtaken.exists(), "it is there");
+        Ok::<_, anyhow::Error>(())
+    })
+    .await?;
+    ensure!(ahead.exists(), "one that raft may yet take stays");
+    Ok(())
+}

@@ -205,6 +205,22 @@ fn run_txn(bench: &mut Bench, model: &mut Model, visible: &Model, txn: &TxnReque
     same(ours, model.txn(txn));
 }
 
+#[test]
+fn a_canceled_read_ends_without_an_answer() {
+    let mut bench = Bench::new();
+    let put = Some(PutRequest { key: "a".into(), ..Default::default() });
+    bench.apply(InternalRaftRequest { put, ..Default::default() }).unwrap();
+    bench.machine.finish_batch().unwrap();
+    let range = RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestRange(range.clone())) }];
+    let txn = TxnRequest { success, ..Default::default() };
+    let (kv, canceled) = (&bench.machine.kv, true.into());
+    assert_eq!(kv.range(&range).unwrap().count, 1);
+    assert_eq!(kv.range_unless(&canceled, &range), Err(ApiError::RequestCanceled));
+    assert_eq!(kv.txn_read_only(&canceled, &txn), Err(ApiError::RequestCanceled));
+    bench.backend.close().unwrap();
+}
+
 fn key() -> impl Strategy<Value = Bytes> {
     select(&KEYS[..]).prop_map(Bytes::from)
 }

@@ -44,6 +44,26 @@ async fn calls_that_are_reset_at_once_end_the_connection() -> Result<()> {
     .await
 }
 
+/// What a stalled node finds on a busy connection.
+#[tokio::test]
+async fn hundreds_of_calls_that_were_given_up_do_not_end_the_connection() -> Result<()> {
+    others_are_served(&[], async |url: String| {
+        let mut stream = hello(&url).await?;
+        let block = raw::call_of(RANGE);
+        let given_up = streams(200).flat_map(|id| {
+            let begin = frame(raw::HEADERS, raw::END_HEADERS, id, &block);
+            [begin, frame(raw::RST_STREAM, 0, id, &[0, 0, 0, 8])].concat()
+        });
+        let mut frames: Vec<u8> = given_up.collect();
+        frames.extend(frame(raw::HEADERS, raw::END_HEADERS, 401, &block));
+        frames.extend(frame(raw::DATA, raw::END_STREAM, 401, &[0; 5]));
+        stream.write_all(&frames).await?;
+        ensure!(raw::is_answered(&mut stream).await?, "the call behind them is answered");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn settings_that_are_never_done_with_cost_no_memory_without_bound() -> Result<()> {
     others_are_served(&[], async |url: String| {
