@@ -14,7 +14,7 @@ mod simple;
 pub(crate) use self::{
     credentials::{CertifiedName, Credentials},
     login::salt,
-    simple::token as simple_token,
+    simple::issue as simple_token,
 };
 pub use self::{
     jwt::Jwt,

@@ -158,6 +158,12 @@ impl Transport {
         self.inner.directory.load().peer(id)?.link.status.active_for()
     }
 
+    /// The server version that a peer last reported; none before the first connection to it.
+    #[must_use]
+    pub fn version_of(&self, id: MemberId) -> Option<semver::Version> {
+        self.inner.directory.load().peer(id)?.link.version.lock().clone()
+    }
+
     /// The counters of every member met so far; those of senders without an id under 0.
     #[must_use]
     pub fn counters(&self) -> Vec<(MemberId, Arc<PeerCounters>)> {

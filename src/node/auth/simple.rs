@@ -1,5 +1,5 @@
-//! Simple tokens: sixteen random letters, a dot, and the index of the login's entry. Every member notes them when it
-//! applies that entry, in memory only. Each use prolongs them. Facts: docs/etcd-behaviour.md, "Users and roles".
+//! Simple tokens: sixteen random letters, a dot, and a log index. Every member records a token when it applies the login's
+//! entry, in memory only. Each use extends its life. See docs/etcd-behaviour.md, "Users and roles".
 
 use std::{
     collections::HashMap,
@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use semver::Version;
 use state::ApiError;
 
 use super::random_bytes;
@@ -15,6 +16,8 @@ const PREFIX_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// Random bytes from here on are thrown away, so that all letters are equally likely.
 const FAIR_BELOW: u8 = 208;
+/// From this version on, etcd ends a token with the index before the login's entry instead of the entry's own.
+const PREVIOUS_INDEX_SINCE: Version = Version::new(3, 5, 3);
 
 /// The valid tokens. How many there can be is bounded by what hashing passwords costs within their time to live.
 #[derive(Debug)]
@@ -89,7 +92,7 @@ impl SimpleTokens {
         table.by_prefix.insert(prefix.to_owned(), token);
     }
 
-    /// Whose token it is; it lives on from now. A Go member from 3.5.3 on writes the index before the entry's.
+    /// Returns the token's user and extends its life. Both forms of the index are accepted.
     pub(super) fn holder(&self, token: &str, now: Instant) -> Option<String> {
         let (prefix, index) = split(token)?;
         let mut table = self.table.lock();
@@ -113,8 +116,14 @@ impl SimpleTokens {
     }
 }
 
-/// The token that a login's entry made.
-pub(crate) fn token(prefix: &str, index: u64) -> String {
+/// The token for the login entry at `index`. Stock members compare the whole text, so it takes the form that the oldest
+/// of the `peers` expects.
+pub(crate) fn issue(prefix: &str, index: u64, peers: &[Version]) -> String {
+    let has_old_peer = peers.iter().any(|version| *version < PREVIOUS_INDEX_SINCE);
+    token(prefix, if has_old_peer { index } else { index.saturating_sub(1) })
+}
+
+fn token(prefix: &str, index: u64) -> String {
     format!("{prefix}.{index}")
 }
 
@@ -136,6 +145,19 @@ mod tests {
         assert_eq!(tokens.holder(&token, at(299)), Some("ann".to_owned()));
         assert_eq!(tokens.holder(&token, at(598)), Some("ann".to_owned()));
         assert_eq!(tokens.holder(&token, at(898)), None);
+    }
+
+    #[test]
+    fn a_token_has_the_form_that_the_oldest_peer_expects() {
+        for (peers, index) in [
+            (&[][..], 6),
+            (&["3.5.3", "3.5.21"], 6),
+            (&["3.5.21", "3.5.2"], 7),
+            (&["3.4.23", "3.5.21"], 7),
+        ] {
+            let peers: Vec<_> = peers.iter().map(|text| Version::parse(text).unwrap()).collect();
+            assert_eq!(issue(PREFIX, 7, &peers), token(PREFIX, index), "{peers:?}");
+        }
     }
 
     #[test]

@@ -67,6 +67,8 @@ pub(crate) struct OpenStream<R> {
     pub(crate) framing: BodyFraming,
     /// What came with the head of the answer.
     pub(crate) raw: BytesMut,
+    /// The peer's server version.
+    pub(crate) version: semver::Version,
 }
 
 /// Dials the peer's stream at `url`.
@@ -130,17 +132,15 @@ where
         return Err(refusal(io, raw, &head).await);
     }
     let version = head.version.as_deref().unwrap_or("2.0.0");
-    match semver::Version::parse(version) {
-        Ok(parsed) if parsed >= STREAMS_SINCE => {}
-        Ok(_) | Err(_) => {
-            return Err(StreamError::Unsupported { version: version.to_owned() });
-        }
-    }
+    let version = semver::Version::parse(version)
+        .ok()
+        .filter(|parsed| *parsed >= STREAMS_SINCE)
+        .ok_or_else(|| StreamError::Unsupported { version: version.to_owned() })?;
     let framing = match head.chunked {
         true => BodyFraming::Chunked(Dechunker::default()),
         false => BodyFraming::UntilClose,
     };
-    Ok(OpenStream { io, framing, raw })
+    Ok(OpenStream { io, framing, raw, version })
 }
 
 #[derive(Debug)]

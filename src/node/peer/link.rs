@@ -161,6 +161,8 @@ pub(crate) struct Link {
     pub(crate) id: MemberId,
     pub(crate) urls: UrlPicker,
     pub(crate) status: PeerStatus,
+    /// The server version that the member reported when a stream was last opened.
+    pub(crate) version: Mutex<Option<semver::Version>>,
     pub(crate) counters: Arc<PeerCounters>,
     /// Ends this member's tasks; a child of the transport's.
     pub(crate) cancel: CancellationToken,
@@ -173,6 +175,7 @@ impl Link {
             id,
             urls: UrlPicker::new(urls),
             status: PeerStatus::new(id, shared.config.clock.clone(), counters.clone()),
+            version: Mutex::default(),
             counters,
             cancel: shared.cancel.child_token(),
         }

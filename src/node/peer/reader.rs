@@ -57,6 +57,7 @@ async fn run_once(shared: &Shared, link: &Link, kind: StreamKind) -> (bool, Stre
             return (false, error);
         }
     };
+    *link.version.lock() = Some(stream.version.clone());
     link.status.activate();
     tracing::info!(peer = %link.id, stream = kind.segment(), url = url.authority(), "stream from the peer is open");
     let mut decoder = decoder(kind, shared.config.member, link.id);
@@ -169,7 +170,7 @@ pub(crate) async fn read_stream<R>(
 where
     R: AsyncRead + Unpin,
 {
-    let OpenStream { mut io, mut framing, mut raw } = stream;
+    let OpenStream { mut io, mut framing, mut raw, .. } = stream;
     let mut content = BytesMut::with_capacity(CONTENT_BYTES);
     let mut silence = SilenceWatch::new(silence_max);
     loop {

@@ -48,21 +48,27 @@ impl Server {
         Ok(named.map(|name| Identity { user: name.to_owned(), revision }))
     }
 
-    /// A member that lags behind the login's entry waits until it has applied it. A token of before a recovery or a restore may name an
-    /// index that never comes: a read-index barrier shows that, before the client's deadline.
+    /// A member that lags behind waits for the login's entry, which is at the token's index or the next one. A token from before a
+    /// recovery or restore may name an index that never comes: a read-index barrier shows that before the client's deadline.
     async fn holder(&self, token: &str) -> Result<Identity, ApiError> {
+        let look_up = || {
+            // Read first, so that a user who changes in between is identified with an old revision.
+            let revision = self.accounts.auth.revision();
+            self.accounts.tokens.holder(token, revision, self.clock.as_ref())
+        };
         let index = self.accounts.tokens.known_from(token)?;
         let mut applied = self.applied.subscribe();
-        if *applied.borrow() < index {
-            tokio::select! {
-                known = applied.wait_for(|applied| *applied >= index) => drop(known.or(Err(ApiError::Stopped))?),
-                Ok(()) = Box::pin(self.linearizable_read()) => {}
-                () = tokio::time::sleep(self.settings.request_timeout()) => return Err(ApiError::InvalidAuthToken),
-            }
+        let has_login = *applied.borrow() > index;
+        let found = look_up();
+        if has_login || found.is_ok() {
+            return found;
         }
-        // Before the holder is looked up: who changes in between is known by an old revision.
-        let revision = self.accounts.auth.revision();
-        self.accounts.tokens.holder(token, revision, self.clock.as_ref())
+        tokio::select! {
+            known = applied.wait_for(|applied| *applied > index) => drop(known.or(Err(ApiError::Stopped))?),
+            Ok(()) = Box::pin(self.linearizable_read()) => {}
+            () = tokio::time::sleep(self.settings.request_timeout()) => return Err(ApiError::InvalidAuthToken),
+        }
+        look_up()
     }
 
     /// Whose call it is, for calls that need somebody.
@@ -188,12 +194,24 @@ impl Server {
         };
         let token = match &self.accounts.tokens {
             Tokens::None => return Err(ApiError::AuthFailed),
-            Tokens::Simple(_) => auth::simple_token(&prefix, index),
+            Tokens::Simple(_) => auth::simple_token(&prefix, index, &self.peer_versions()),
             Tokens::Jwt(jwt) => jwt.sign(&user, revision, self.clock.wall())?,
         };
         let mut header = Some(header);
         self.fill(&mut header);
         Ok(AuthenticateResponse { header, token })
+    }
+
+    /// The versions of the other members. One that has not been connected yet counts as the cluster version if that is 3.4.
+    fn peer_versions(&self) -> Vec<Version> {
+        let cluster = self.membership.cluster_version().and_then(|text| Version::parse(&text).ok());
+        let fallback = cluster.filter(|version| (version.major, version.minor) == (3, 4));
+        let version_of = |member: Member| {
+            let reported = self.transport().and_then(|peers| peers.version_of(member.id));
+            reported.or_else(|| fallback.clone())
+        };
+        let others = self.membership.members().into_iter().filter(|it| it.id != self.member);
+        others.filter_map(version_of).collect()
     }
 
     /// Replaces a new user's password by its hash.

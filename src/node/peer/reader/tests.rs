@@ -47,7 +47,7 @@ fn chunk(content: &[u8]) -> Vec<u8> {
 
 async fn read(io: DuplexStream) -> (StreamError, Received) {
     let framing = BodyFraming::Chunked(Dechunker::default());
-    let stream = OpenStream { io, framing, raw: BytesMut::new() };
+    let stream = OpenStream { io, framing, raw: BytesMut::new(), version: crate::own_version() };
     let mut received = Received::default();
     let error = read_stream(stream, &mut Decoder::Messages, &mut received, LIMIT).await;
     (error, received)
@@ -142,7 +142,7 @@ async fn many_appends_in_one_chunk_all_arrive() {
     peer.write_all(&chunk(&bytes)).await.unwrap();
     drop(peer);
     let framing = BodyFraming::Chunked(Dechunker::default());
-    let stream = OpenStream { io, framing, raw: BytesMut::new() };
+    let stream = OpenStream { io, framing, raw: BytesMut::new(), version: crate::own_version() };
     let mut received = Received::default();
     let mut decoder = decoder(StreamKind::Appends, LOCAL, REMOTE);
     let error = read_stream(stream, &mut decoder, &mut received, LIMIT).await;
