@@ -16,6 +16,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use oracle::Version;
 
 use load::Load;
 use report::{Outcome, Table};
@@ -39,9 +40,9 @@ struct Options {
     /// Rounds; medians are reported.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The real etcd to compare with: 3.5.1 or 3.4.23.
-    #[arg(long, default_value = "3.5.1")]
-    against: String,
+    /// The reference version to compare with: 3.5, 3.6 or 3.7; 3.4 with `--recoveries 0`.
+    #[arg(long, default_value = "3.7", value_parser = reference_version)]
+    against: Version,
     /// Measure only our node (for profiling).
     #[arg(long)]
     only_ours: bool,
@@ -68,6 +69,16 @@ struct Options {
     bench: bool,
 }
 
+/// Accepts a minor version (`3.7`) or its pinned release.
+fn reference_version(text: &str) -> Result<Version> {
+    let matches = |version: &Version| {
+        let number = version.number();
+        number == text || number.rsplit_once('.').is_some_and(|(minor, _)| minor == text)
+    };
+    let known = Version::EVERY.map(Version::number).join(", ");
+    Version::EVERY.into_iter().find(matches).with_context(|| format!("choose one of {known}"))
+}
+
 fn main() -> Result<()> {
     let options = Options::parse();
     let runtime =
@@ -77,25 +88,21 @@ fn main() -> Result<()> {
 
 async fn run(options: &Options) -> Result<()> {
     let ours = PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"));
-    let real = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join(".cache/oracle")
-        .join(&options.against)
-        .join("etcd");
+    let (real, against) = (|| options.against.program("etcd"), options.against.number());
     if options.only_recoveries {
-        let against = (real.as_path(), options.against.as_str());
-        return recovery::measure(against, (options.recoveries, options.keys)).await;
+        return recovery::measure((&real()?, against), (options.recoveries, options.keys)).await;
     }
     if options.only_backups {
         let length = Duration::from_secs(options.seconds);
         return backups::measure((options.rounds, length), options.keys).await;
     }
-    let mut table = Table::new(&options.against);
+    let mut table = Table::new(against);
     for name in &options.loads {
         let load = Load::named(name)?;
         for round in 0..options.rounds {
             report::progress(&format!("{name}: round {} of {}", round + 1, options.rounds));
             if !options.only_ours {
-                table.real(name, one(&real, load, options).await?);
+                table.real(name, one(&real()?, load, options).await?);
             }
             table.ours(name, one(&ours, load, options).await?);
         }
@@ -109,13 +116,13 @@ async fn run(options: &Options) -> Result<()> {
             seen.with_context(|| program.display().to_string())
         };
         let theirs = match options.only_ours {
-            false => Some((options.against.as_str(), measure(&real).await?)),
+            false => Some((against, measure(&real()?).await?)),
             true => None,
         };
         million::print((keys, leases), measure(&ours).await?, theirs);
     }
     if options.recoveries > 0 {
-        recovery::measure((&real, &options.against), (options.recoveries, keys)).await?;
+        recovery::measure((&real()?, against), (options.recoveries, keys)).await?;
     }
     if !options.no_manager {
         let length = Duration::from_secs(options.seconds);

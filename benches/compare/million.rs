@@ -69,7 +69,7 @@ pub(crate) async fn measure(program: &Path, keys: u64, leases: u64) -> Result<Se
     fill(&url, keys, leases).await?;
     let fill = start.elapsed();
     let rss_bytes = servers.rss_bytes()?;
-    // Killed right after a write, 3.5.1 may come back without it: its consistent index runs ahead of the apply.
+    // Killed right after a write, etcd 3.5.0 to 3.5.2 may come back without it.
     KvClient::new(servers::connect(&url).await?).put(rewrite()).await?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     let start = Instant::now();

@@ -21,7 +21,7 @@ use crate::harness::{
     manager::{Managed, kill_all, pids_or_null},
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    wait,
+    skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -320,9 +320,7 @@ fn those_that_no_rule_keeps_are_pruned_without_an_agent() -> Result<()> {
 
 #[test]
 fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(1, "[backup]\nto = [\"backups\", \"small\"]\n")?;
     let small = SmallDisk::mount(&managed.root().join("small"), "64m")?;
     managed.ended(&["apply"], 0)?;
@@ -431,7 +429,7 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     fs::rename(&away, &there)?;
     let said = managed.ended(&["apply"], 0)?;
     ensure!(said.contains("is taken: revision 6"), "{said}");
-    assert_eq!(version(&managed)?, "3.5.1");
+    assert_eq!(version(&managed)?, Version::V35.number());
     put(&managed, 5..7)?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
     ensure!(said.contains("is taken: revision 8"), "{said}");

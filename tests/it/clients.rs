@@ -1,5 +1,5 @@
 //! Programs that use the client libraries of Python, Node.js and Rust, written against the real etcd: what they see of ours
-//! is what they see of a real 3.5.1.
+//! is what they see of a real 3.5.
 
 use std::{path::PathBuf, process::Command};
 
@@ -24,21 +24,24 @@ enum Program {
 impl Program {
     #[expect(clippy::disallowed_methods, reason = "the tests run programs that use the server")]
     fn command(self) -> Result<Command> {
-        let (here, clients) = (PathBuf::from(env!("CARGO_MANIFEST_DIR")), oracle::clients()?);
+        let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
         let script = |name: &str| here.join("tests/it/clients").join(name);
         let mut command = Command::new("timeout");
         command.arg(WALK_MAX);
         match self {
-            Self::Python(name) => command.arg("python3").arg(script(name)),
-            Self::Node(name) => command.arg("node").arg(script(name)),
-            Self::Rust => command.arg(clients.join("rust/debug/etcd-client-walk")),
+            Self::Python(name) => command
+                .arg("python3")
+                .arg(script(name))
+                .env("PYTHONPATH", oracle::clients("python")?)
+                .env("PYTHONDONTWRITEBYTECODE", "1")
+                // An older client's generated code needs this with a newer protobuf.
+                .env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python"),
+            Self::Node(name) => command
+                .arg("node")
+                .arg(script(name))
+                .env("NODE_PATH", oracle::clients("node")?.join("node_modules")),
+            Self::Rust => command.arg(oracle::clients("rust")?.join("debug/etcd-client-walk")),
         };
-        command
-            .env("PYTHONPATH", clients.join("python"))
-            .env("PYTHONDONTWRITEBYTECODE", "1")
-            // What the generated code of an older client needs beside a newer protobuf.
-            .env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
-            .env("NODE_PATH", clients.join("node/node_modules"));
         Ok(command)
     }
 

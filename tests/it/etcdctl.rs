@@ -1,4 +1,4 @@
-//! The real etcdctl 3.4.23 and 3.5.1 against ours and a real etcd 3.5.1: the same commands, the same output,
+//! The real etcdctl 3.4 and 3.5 against ours and a real etcd 3.5: the same commands, the same output,
 //! in simple, json, fields and table formats; only ids, terms, ports, sizes and times may differ.
 
 mod formats;

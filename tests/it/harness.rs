@@ -16,6 +16,7 @@ pub(crate) mod oracle;
 pub(crate) mod ports;
 pub(crate) mod promise;
 pub(crate) mod s3;
+pub(crate) mod skip;
 pub(crate) mod soak;
 pub(crate) mod wait;
 

@@ -1,4 +1,4 @@
-//! The HTTP endpoints of the client port, against a real etcd 3.5.1 with API v2 switched on.
+//! The HTTP endpoints of the client port, against a real etcd 3.5 with API v2 switched on.
 
 use anyhow::{Result, ensure};
 

@@ -14,12 +14,13 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::harness::{manager::Managed, oracle, wait};
+use crate::harness::{manager::Managed, oracle, skip, wait};
 
 const SOON: Duration = Duration::from_secs(40);
 
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn walk(shell: &str, style: &str) -> Result<()> {
+    skip::unless_root()?;
     let repo = Path::new(env!("CARGO_MANIFEST_DIR"));
     let programs = oracle::manager().parent().context("folder of the programs")?.to_owned();
     let output = Command::new("unshare")

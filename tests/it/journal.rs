@@ -6,11 +6,10 @@ use anyhow::{Context, Result, ensure};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
-    unistd::Uid,
 };
 use serde_json::Value;
 
-use crate::harness::{cluster::Cluster, oracle::Kind, wait};
+use crate::harness::{cluster::Cluster, oracle::Kind, skip, wait};
 
 /// From here on this thread, and what it starts, has a `/run` of its own.
 fn with_own_run() -> Result<()> {
@@ -73,9 +72,7 @@ fn lines_go_there() -> Result<()> {
 
 #[test]
 fn lines_go_to_journald_as_those_of_the_real_one() -> Result<()> {
-    if !Uid::effective().is_root() {
-        return Ok(()); // The messages themselves are judged by unit tests.
-    }
+    skip::unless_root()?;
     std::thread::scope(|scope| {
         let walked = scope.spawn(lines_go_there);
         walked.join().map_err(|_panic| anyhow::anyhow!("it panicked"))?

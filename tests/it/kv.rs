@@ -1,4 +1,4 @@
-//! KV against the oracle: one random sequence of calls goes to a real etcd 3.5.1 and to ours, and every
+//! KV against the oracle: one random sequence of calls goes to a real etcd 3.5 and to ours, and every
 //! response must be equal, field by field, except ids and terms; HashKV at every compared revision.
 
 mod calls;
@@ -60,10 +60,6 @@ impl Pair {
             }
             for at in start..=revision {
                 let expected = calls::hash(&mut real, at).await;
-                // 3.5.1 refuses the compacted revision itself; later 3.5 hash it (docs/compatibility.md).
-                if matches!(expected, Answer::Refused { .. }) {
-                    continue;
-                }
                 let answer = calls::hash(&mut ours, at).await;
                 if answer != expected {
                     return Err(format!("HashKV({at}): ours {answer:?}, real {expected:?}"));

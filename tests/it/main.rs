@@ -54,4 +54,5 @@ mod tls;
 mod traces;
 mod update;
 mod user;
+mod versions;
 mod watch;

@@ -16,7 +16,7 @@ use crate::harness::{
     cluster::{Cluster, Node},
     ctl::{self, Said},
     oracle::{self, Kind, Version},
-    wait,
+    skip, wait,
 };
 
 #[expect(clippy::disallowed_methods, reason = "the tests start the programs under test")]
@@ -45,14 +45,10 @@ pub(crate) fn flags(node: &Node, dir: &Path) -> Vec<String> {
 pub(crate) fn restore(backup: &Path, node: &Node, dir: &Path) -> Result<()> {
     let backup = backup.display().to_string();
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
-    let said = match node.kind {
-        Kind::Ours => ours(&[flags(node, dir), vec![backup]].concat())?,
-        Kind::Real35 => run(
-            oracle::tool(Version::V35, "etcdutl")?,
-            &[words(&["snapshot", "restore", &backup]), flags(node, dir)].concat(),
-        )?,
-        Kind::Real34 => run(
-            oracle::tool(Version::V34, "etcdctl")?,
+    let said = match node.kind.version() {
+        None => ours(&[flags(node, dir), vec![backup]].concat())?,
+        Some(version) => run(
+            oracle::tool(version, version.snapshot_tool())?,
             &[words(&["snapshot", "restore", &backup]), flags(node, dir)].concat(),
         )?,
     };
@@ -201,9 +197,7 @@ async fn a_stopped_members_dir_is_restored_whole_with_its_log() -> Result<()> {
 #[test]
 fn files_belong_to_the_owner_of_the_dir_or_of_the_folder_it_is_in() -> Result<()> {
     const ACCOUNT: u32 = 54321;
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::unless_root()?;
     let folder = tempfile::tempdir()?;
     let at = |name: &str| folder.path().join(name);
     for name in ["there", "above"] {

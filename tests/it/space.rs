@@ -14,7 +14,7 @@ use crate::harness::{
     manager::Managed,
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    wait,
+    skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -148,9 +148,7 @@ async fn holes_in_databases_are_given_back_by_the_leader_last() -> Result<()> {
 
 #[tokio::test]
 async fn a_full_disk_gets_its_ballast_and_makes_a_new_one_once_there_is_room() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // Only root mounts; the judgement has tests of its own.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(1, "[space]\nballast = 67108864\n")?;
     let folder = managed.root().join("data").join("n1");
     let _disk = SmallDisk::mount(&folder, "320m")?;

@@ -1,4 +1,4 @@
-//! Distributed tracing: the spans that a collector gets, beside those of the real 3.5.1.
+//! Distributed tracing: the spans that a collector gets, beside those of the real 3.5.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -140,7 +140,6 @@ async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
             span.name,
             span.kind,
             hex(&span.parent_span_id),
-            // 3.5.1's library tells of success what later ones leave unsaid.
             status.code() == span_status::Code::Error,
             status.message,
             resource.get("service.name"),

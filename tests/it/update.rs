@@ -63,7 +63,7 @@ async fn a_cluster_of_3_4_becomes_one_of_3_5_under_load() -> Result<()> {
         ctl::ok(Version::V35, &managed.endpoints(), &["endpoint", "status", "-w", "json"])?;
     let status: Value = serde_json::from_str(&status)?;
     for member in status.as_array().context("members")? {
-        ensure!(member["Status"]["version"] == "3.5.1", "{member}");
+        ensure!(member["Status"]["version"] == Version::V35.number(), "{member}");
     }
     Ok(())
 }
@@ -218,7 +218,8 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
 /// By upstream's own notes; a cluster that was stopped first is no exception.
 #[test]
 fn an_upgrade_that_harms_is_refused() -> Result<()> {
-    let managed = Managed::new(3, &spec(&oracle::server(Kind::Real35)?, ""))?;
+    // The reference 3.5 is new enough for this upgrade; `etcd-node` reports an older patch.
+    let managed = Managed::new(3, &spec(&oracle::server(Kind::Ours)?, ""))?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let before = pids(&managed)?;
     let next = program(&managed, "etcd-next", &says("3.6.14", "exit 3"))?;
@@ -227,7 +228,7 @@ fn an_upgrade_that_harms_is_refused() -> Result<()> {
         let said = managed.run(&["apply", "cluster.toml"])?;
         let text = format!("{said:?}");
         let is_named =
-            text.contains("beside n1 (3.5.1)") && text.contains("name a binary of 3.5.32");
+            text.contains("beside n1 (3.5.21)") && text.contains("name a binary of 3.5.32");
         ensure!(said.code == 5 && is_named, "{text}");
         Ok(())
     };

@@ -2,21 +2,17 @@
 //! check, `snapshot restore` opens the file for writing.
 
 use std::{
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Output},
 };
 
 use disk::RealDisk;
+use oracle::Version;
 
 use super::{Buckets, golden, large, status_hash, write_all};
 
-/// Tools that `scripts/oracle` fetched.
-const TOOLS: [&str; 2] = ["3.4.23/etcdctl", "3.5.1/etcdutl"];
-
 #[expect(clippy::disallowed_methods, reason = "runs the real tools")]
-fn run(tool: &str, arguments: &[&str]) -> Output {
-    let tool = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../.cache/oracle").join(tool);
-    assert!(tool.exists(), "{} is missing: run scripts/oracle", tool.display());
+fn run(tool: &Path, arguments: &[&str]) -> Output {
     let output = Command::new(tool).env("ETCDCTL_API", "3").args(arguments).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {said}");
@@ -30,14 +26,16 @@ fn check(buckets: &Buckets) {
     let pairs: usize = buckets.values().map(std::collections::BTreeMap::len).sum();
     let expected =
         [format!("\"hash\":{},", status_hash(buckets)), format!("\"totalKey\":{pairs},")];
-    for tool in TOOLS {
+    for version in Version::ALL {
+        let name = version.snapshot_tool();
+        let tool = &version.program(name).unwrap();
         let file = path.to_str().unwrap();
         let status = run(tool, &["snapshot", "status", file, "-w", "json"]);
         let status = String::from_utf8_lossy(&status.stdout).into_owned();
         for part in &expected {
-            assert!(status.contains(part), "{tool} says {status}, which lacks {part}");
+            assert!(status.contains(part), "{name} says {status}, which lacks {part}");
         }
-        let restored = folder.path().join(tool.replace('/', "-"));
+        let restored = folder.path().join(name);
         let target = restored.to_str().unwrap();
         run(tool, &["snapshot", "restore", file, "--skip-hash-check", "--data-dir", target]);
         check_restored(&restored.join("member/snap/db"), buckets);

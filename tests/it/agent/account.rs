@@ -13,6 +13,7 @@ use crate::harness::{
     manager::Managed,
     oracle::{self, Kind, Version},
     ports::Port,
+    skip,
 };
 
 /// Its user; a process's folder in /proc is the effective user's.
@@ -71,9 +72,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn a_changed_user_takes_the_files_along() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // Only root gives files away.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(1, "")?;
     let (node, manager) = (managed.root().join("etcd-node"), managed.root().join("etcd-manager"));
     std::fs::copy(oracle::server(Kind::Ours)?, &node)?;
@@ -124,9 +123,7 @@ fn an_unknown_user_is_named_with_the_remedy() -> Result<()> {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn a_bootstrap_that_could_not_start_gives_way_to_one_of_a_higher_epoch() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // The records' own tests walk through every crash of this.
-    }
+    skip::unless_root()?;
     let mut managed = Managed::new(1, "")?;
     let (node, manager) = (managed.root().join("etcd-node"), managed.root().join("etcd-manager"));
     std::fs::copy(oracle::server(Kind::Ours)?, &node)?;

@@ -42,7 +42,11 @@ fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
         let after = member_pids(&status);
         ensure!(before.iter().all(|pid| !after.contains(pid)), "{before:?} {after:?}");
         if second == Kind::Real35 {
-            assert_eq!(status["members"][0]["version"], "3.5.1", "it runs the new one");
+            assert_eq!(
+                status["members"][0]["version"],
+                oracle::Version::V35.number(),
+                "it runs the new one"
+            );
         }
         let plan = managed.run(&["plan", "cluster.toml"])?;
         ensure!(!plan.out.contains("was replaced"), "done: {plan:?}");

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::SOON;
-use crate::harness::{ctl::Said, manager::Managed, mount::SmallDisk, wait};
+use crate::harness::{ctl::Said, manager::Managed, mount::SmallDisk, skip, wait};
 
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
 fn program(managed: &Managed, script: &str) -> Result<String> {
@@ -54,9 +54,7 @@ fn an_exit_code_is_shown_with_the_last_words() -> Result<()> {
 
 #[test]
 fn a_full_disk_is_named_as_such() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // Only root mounts; the classifier's own tests know the texts.
-    }
+    skip::unless_root()?;
     let spec = "[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"4s\"\n";
     let managed = Managed::new(1, spec)?;
     let _disk = SmallDisk::mount(&managed.root().join("data").join("n1"), "256k")?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
 
 use super::{SOON, agent_pid};
-use crate::harness::{manager::Managed, wait};
+use crate::harness::{manager::Managed, skip, wait};
 
 /// More than agent and shim need, and soon reached by what eats memory.
 const LIMIT: &str = "134217728";
@@ -59,7 +59,7 @@ impl Drop for Cage {
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
 fn a_node_killed_for_memory_is_named_as_such_and_is_no_crash_loop() -> Result<()> {
     let Some(cage) = Cage::new() else {
-        return Ok(()); // The classifier's own tests know the facts; only root makes control groups.
+        return Err(skip::unavailable("the test needs root and a memory control group"));
     };
     let managed = Managed::new(1, "")?;
     let (program, hungry) = (managed.root().join("program"), managed.root().join("hungry"));

@@ -1,4 +1,4 @@
-//! Every auth, user and role command of the real etcdctl 3.4.23 and 3.5.1, against ours and a real 3.5.1.
+//! Every auth, user and role command of the real etcdctl 3.4 and 3.5, against ours and a real 3.5.
 
 use anyhow::Result;
 

@@ -136,11 +136,6 @@ async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> 
         ensure!(cluster.nodes[2].snapshots_received()? > 0, "not yet");
         Ok(())
     })?;
-    if kinds[2] == Kind::Real35 {
-        // 3.5.1 knows the users then, and forgets to begin with tokens until its next start.
-        cluster.nodes[2].stop()?;
-        cluster.nodes[2].start()?;
-    }
     knows(&cluster.nodes[2], "ann", "ann").await?;
     let mut revisions = Vec::new();
     for node in &cluster.nodes {

@@ -15,7 +15,7 @@ use crate::harness::{api::Api, cluster::Node};
 pub(crate) struct Session {
     pub(crate) api: Api,
     tokens: BTreeMap<String, String>,
-    /// Whether auth is on, as far as this client has seen: while it is off no token is sent, for 3.4 and 3.5.1 refuse
+    /// Whether auth is on, as far as this client has seen: while it is off no token is sent, because 3.4 refuses
     /// any then (docs/compatibility.md).
     pub(crate) enabled: bool,
 }

@@ -16,7 +16,7 @@ use crate::harness::{
     netns::Network,
     oracle::Version,
     s3::{S3, SECRET},
-    wait,
+    skip, wait,
 };
 
 fn table(s3: &S3, to: &str) -> String {
@@ -185,9 +185,7 @@ fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
 /// In a namespace without a route: whatever a client makes of its settings, it reaches no cloud and no metadata service.
 #[test]
 fn a_service_account_of_google_and_the_role_of_a_machine_upload_over_https() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(()); // Only root makes namespaces.
-    }
+    skip::unless_root()?;
     let network = Network::new(&[15])?;
     let test = network.on(15, || {
         let (s3, managed) = (S3::with_scheme("https", "127.0.0.1")?, Managed::new(1, "")?);

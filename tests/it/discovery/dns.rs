@@ -18,7 +18,6 @@ use hickory_resolver::proto::{
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
-    unistd::Uid,
 };
 
 use crate::harness::{
@@ -27,7 +26,7 @@ use crate::harness::{
     hosts::joined,
     netns::Network,
     oracle::{Kind, Version},
-    wait,
+    skip, wait,
 };
 
 const DOMAIN: &str = "cluster.test";
@@ -140,9 +139,7 @@ fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
 }
 
 fn in_a_namespace(kinds: &'static [Kind], service: &'static str) -> Result<()> {
-    if !Uid::effective().is_root() {
-        return Ok(()); // The records themselves are judged by unit tests.
-    }
+    skip::unless_root()?;
     let network = Network::new(&[15])?;
     joined(network.on(15, move || run(kinds, service)))
 }

@@ -1,4 +1,4 @@
-//! Each command that asks a server, in each output format. A real 3.5.1 and ours run one after the other at the same URLs, so that even
+//! Each command that asks a server, in each output format. A real 3.5 and ours run one after the other at the same URLs, so that even
 //! their ids are equal. `make-mirror` has a test of its own, and `check` judges speed.
 
 use anyhow::{Result, ensure};

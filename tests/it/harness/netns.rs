@@ -15,6 +15,8 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
 };
 
+use super::skip;
+
 static MADE: AtomicU32 = AtomicU32::new(0);
 
 /// The namespaces of one test; gone with it.
@@ -30,6 +32,7 @@ impl Network {
     /// # Errors
     /// If the system gives none: not root, or no `ip`.
     pub(crate) fn new(hosts: &[u8]) -> Result<Self> {
+        skip::unless_root()?;
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("em{}-{number}", std::process::id());
         let network = Self { prefix, hosts: hosts.to_vec() };
@@ -161,8 +164,8 @@ fn ip(arguments: &[&str]) -> Result<()> {
         .args(arguments)
         .env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin")
         .output()
-        .context("run ip (package iproute2)")?;
+        .map_err(|error| skip::unavailable(format!("cannot run ip (package iproute2): {error}")))?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "ip {arguments:?}: {said} (these tests need root)");
+    ensure!(output.status.success(), "ip {arguments:?}: {said}");
     Ok(())
 }

@@ -1,37 +1,32 @@
-//! The real etcd, side by side with ours.
+//! The programs under test, and the reference programs that they are compared with.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+pub(crate) use oracle::Version;
 
-/// Which program a test runs.
+/// The server that a test runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The in-tree node.
+    /// The in-tree `etcd-node`.
     Ours,
-    /// Debian's etcd 3.4.23.
+    Real33,
     Real34,
-    /// PyPI's etcd 3.5.1.
     Real35,
+    Real36,
+    Real37,
 }
 
-/// A version of the real tools.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Version {
-    /// 3.4.23
-    V34,
-    /// 3.5.1
-    V35,
-}
-
-impl Version {
-    /// Both.
-    pub(crate) const ALL: [Self; 2] = [Self::V34, Self::V35];
-
-    fn folder(self) -> &'static str {
+impl Kind {
+    /// The version of stock etcd; none for `etcd-node`.
+    pub(crate) fn version(self) -> Option<Version> {
         match self {
-            Self::V34 => "3.4.23",
-            Self::V35 => "3.5.1",
+            Self::Ours => None,
+            Self::Real33 => Some(Version::V33),
+            Self::Real34 => Some(Version::V34),
+            Self::Real35 => Some(Version::V35),
+            Self::Real36 => Some(Version::V36),
+            Self::Real37 => Some(Version::V37),
         }
     }
 }
@@ -39,12 +34,11 @@ impl Version {
 /// The server program of a kind.
 ///
 /// # Errors
-/// If the oracle was not fetched.
+/// If that reference version is unavailable.
 pub(crate) fn server(kind: Kind) -> Result<PathBuf> {
-    match kind {
-        Kind::Ours => Ok(PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"))),
-        Kind::Real34 => tool(Version::V34, "etcd"),
-        Kind::Real35 => tool(Version::V35, "etcd"),
+    match kind.version() {
+        None => Ok(PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"))),
+        Some(version) => tool(version, "etcd"),
     }
 }
 
@@ -53,27 +47,21 @@ pub(crate) fn manager() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_etcd-manager"))
 }
 
-/// A tool of the real etcd: `etcd`, `etcdctl`, and `etcdutl` (3.5 only).
+/// A program of stock etcd: `etcd`, `etcdctl` or, from 3.5 on, `etcdutl`.
 ///
 /// # Errors
-/// If the oracle was not fetched.
+/// If that reference version is unavailable.
 pub(crate) fn tool(version: Version, name: &str) -> Result<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join(".cache/oracle")
-        .join(version.folder())
-        .join(name);
-    ensure!(path.exists(), "{} is missing: run scripts/oracle", path.display());
-    Ok(path)
+    Ok(version.program(name)?)
 }
 
-/// The folder of clients in other languages: `python` and `node/node_modules` below it.
+/// The directory with the client libraries of a language: `python`, `node` or `rust`.
 ///
 /// # Errors
-/// If they were not fetched.
-pub(crate) fn clients() -> Result<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/clients");
-    ensure!(path.join("complete").exists(), "{} is missing: run scripts/clients", path.display());
-    Ok(path)
+/// If they are unavailable.
+pub(crate) fn clients(language: &str) -> Result<PathBuf> {
+    let (mark, name) = (format!("clients/{language}.complete"), format!("{language}-clients"));
+    Ok(oracle::cached(&mark, &name, "scripts/clients")?.with_extension(""))
 }
 
 /// A program of an earlier build of this project.

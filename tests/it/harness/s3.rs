@@ -33,7 +33,7 @@ impl S3 {
         let arguments = ["python3", script, scheme, address, &number, &at].map(str::to_owned);
         // The Python that scripts/clients has used.
         let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
-        let all = own.into_iter().chain([("PYTHONPATH", oracle::clients()?.join("python").into())]);
+        let all = own.into_iter().chain([("PYTHONPATH", oracle::clients("python")?.into())]);
         let environment: Vec<_> =
             all.map(|(name, value)| (name.to_owned(), value.display().to_string())).collect();
         let server = Process::start(

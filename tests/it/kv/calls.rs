@@ -19,7 +19,7 @@ pub(super) enum Call {
     Put(PutRequest),
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
-    /// Always physical: while a compaction runs, 3.5.1's own HashKV depends on how far it is.
+    /// Always physical: while a compaction runs, etcd's HashKV may depend on how far it is.
     Compact {
         behind: i64,
     },

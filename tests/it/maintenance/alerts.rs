@@ -1,4 +1,4 @@
-//! The values that etcd's dashboard and alert rules go by move when they should, in ours and in the real 3.5.1.
+//! The values that etcd's dashboard and alert rules go by move when they should, in ours and in the real 3.5.
 //! `dashboard` compares their names, labels and buckets.
 
 use std::time::Duration;

@@ -50,14 +50,6 @@ async fn all(api: &mut Api) -> Result<RangeResponse> {
     Ok(answer)
 }
 
-/// The tool that restores in this version.
-const fn restorer(version: Version) -> &'static str {
-    match version {
-        Version::V34 => "etcdctl",
-        Version::V35 => "etcdutl",
-    }
-}
-
 #[tokio::test]
 async fn the_real_tools_restore_a_backup_and_the_real_etcd_serves_its_keys() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
@@ -77,7 +69,7 @@ async fn the_real_tools_restore_a_backup_and_the_real_etcd_serves_its_keys() -> 
         ensure!(said.contains("Snapshot saved at"), "{said}");
         ensure!(fs::metadata(&file)?.len() % 512 == 32, "the hash is behind whole pages");
         let status = ["snapshot", "status", path, "-w", "json"].map(str::to_owned);
-        let status = run(oracle::tool(server, restorer(server))?, &status)?;
+        let status = run(oracle::tool(server, server.snapshot_tool())?, &status)?;
         ensure!(status.code == 0, "{status:?}");
         let revision = keys.header.as_ref().context("a header")?.revision;
         ensure!(status.out.contains(&format!("\"revision\":{revision},")), "{status:?}");

@@ -1,4 +1,4 @@
-//! The other calls, the same ones to ours and to the real 3.5.1: what they answer, word for word.
+//! The other calls, the same ones to ours and to the real 3.5: what they answer, word for word.
 
 use anyhow::{Context, Result, ensure};
 use tonic::{Code, Status};

@@ -1,5 +1,5 @@
 //! What etcd's Grafana dashboard and alert rules (contrib/mixin of 3.5 and of main) ask for, in a cluster of our nodes and
-//! the real 3.5.1, one member down.
+//! the real 3.5, one member down.
 
 use anyhow::{Context, Result, ensure};
 

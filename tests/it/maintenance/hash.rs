@@ -1,4 +1,4 @@
-//! `Maintenance.Hash` in a cluster of our nodes and the real 3.5.1: the same checksum, of the same rows.
+//! `Maintenance.Hash` in a cluster of our nodes and the real 3.5: the same checksum, of the same rows.
 
 use std::ops::ControlFlow;
 
@@ -32,8 +32,6 @@ struct Hashes {
     answered: u32,
     /// Computed from its backup.
     computed: u32,
-    /// The same without the bucket `members`, where 3.5.1 does not store client URLs.
-    without_members: u32,
 }
 
 async fn hashes(node: &Node) -> Result<Hashes> {
@@ -43,7 +41,7 @@ async fn hashes(node: &Node) -> Result<Hashes> {
     let file = node.root().join("backup.db");
     disk::replace(&RealDisk, &file, &backup)?;
     let reader = bolt::Reader::open(&RealDisk, &file)?;
-    let mut hashes = Hashes { answered, computed: 0, without_members: 0 };
+    let mut hashes = Hashes { answered, computed: 0 };
     for bucket in reader.buckets()? {
         let mut bytes = bucket.clone();
         reader.scan(&bucket, &mut |key, value| {
@@ -53,9 +51,6 @@ async fn hashes(node: &Node) -> Result<Hashes> {
             ControlFlow::Continue(())
         })?;
         hashes.computed = crc32c::crc32c_append(hashes.computed, &bytes);
-        if bucket != b"members" {
-            hashes.without_members = crc32c::crc32c_append(hashes.without_members, &bytes);
-        }
     }
     Ok(hashes)
 }
@@ -68,7 +63,7 @@ async fn agreed(cluster: &Cluster) -> Result<u32> {
         let all = [hashes(&nodes[0]).await?, hashes(&nodes[1]).await?, hashes(&nodes[2]).await?];
         let [ours, other, real] = all;
         ensure!(all.iter().all(|one| one.answered == one.computed), "{all:?}");
-        ensure!(ours == other && ours.without_members == real.without_members, "{all:?}");
+        ensure!(ours == other && ours == real, "{all:?}");
         Ok(ours.answered)
     })
     .await

@@ -1,4 +1,4 @@
-//! /metrics, /livez, /readyz and /debug/vars beside the real 3.5.1 after the same load.
+//! /metrics, /livez, /readyz and /debug/vars beside the real 3.5 after the same load.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The Cluster service, call by call: ours answers what a real etcd 3.5.1 answers, codes and texts.
+//! The Cluster service, call by call: ours answers what a real etcd 3.5 answers, codes and texts.
 
 use anyhow::{Context, Result};
 use tonic::{Response, Status};

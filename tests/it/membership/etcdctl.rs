@@ -1,4 +1,4 @@
-//! `member …` of the real etcdctl 3.4.23 and 3.5.1 prints against ours what it prints against a real etcd 3.5.1.
+//! `member …` of the real etcdctl 3.4 and 3.5 prints against ours what it prints against a real etcd 3.5.
 
 use anyhow::{Context, Result};
 

@@ -1,4 +1,4 @@
-//! Changes by API v2, as old runbooks make them with curl: codes and bodies of a real etcd 3.5.1.
+//! Changes by API v2, as old runbooks make them with curl: codes and bodies of a real etcd 3.5.
 
 use anyhow::{Context, Result};
 use serde_json::Value;

@@ -11,14 +11,10 @@ use crate::harness::{
     manager::{self, Managed},
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    wait,
+    skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
-
-fn is_root() -> bool {
-    nix::unistd::Uid::effective().is_root()
-}
 
 /// A disk as mkfs leaves it.
 fn fresh_disk(path: &Path) -> Result<SmallDisk> {
@@ -36,9 +32,7 @@ fn all_vote(managed: &Managed, count: u64) -> Result<()> {
 
 /// Its disks cannot be renamed: the member is given up for a new one all the same, and so is one whose disk was lost.
 fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
-    if !is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(3, &spec(kind)?)?;
     let (home, log) = (managed.root().join("data/n2"), managed.root().join("fast/n2"));
     let data_disk = fresh_disk(&home)?;
@@ -86,9 +80,7 @@ fn a_member_of_real_etcd_on_a_disk_of_its_own_is_replaced() -> Result<()> {
 /// R4: it would delete what is in there, and then fail to rename another folder to its place.
 #[test]
 fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
-    if !is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(1, "")?;
     let log = managed.root().join("fast");
     let _disks = (fresh_disk(&log)?, fresh_disk(&managed.root().join("data/n1"))?);
@@ -108,9 +100,7 @@ fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
 /// The disk would go along into the archive, and be mounted under the next member at the next boot.
 #[test]
 fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Result<()> {
-    if !is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     let (inside, outside) =
         (managed.root().join("data/n2/member/wal"), managed.root().join("fast"));
@@ -220,9 +210,7 @@ fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
 /// Another disk is mounted over the data of a running node: it is told at once, and nothing is done to the node.
 #[test]
 fn a_disk_exchanged_under_a_running_node_is_told() -> Result<()> {
-    if !is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pids = manager::pids(&managed.status()?)?;
@@ -255,9 +243,7 @@ fn a_member_whose_data_dir_is_a_link_is_replaced_behind_it() -> Result<()> {
 /// All that the manager has is on the disk that fills up, as by default.
 #[test]
 fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Result<()> {
-    if !is_root() {
-        return Ok(()); // Only root mounts.
-    }
+    skip::unless_root()?;
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"100ms\"\nbackoff-max = \"2s\"\n")?;
     let disk = managed.root().join("data");
     let _disk = SmallDisk::mount(&disk, "400m")?;

@@ -156,6 +156,6 @@ fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() ->
     ensure!(said.code == 5 && said.err.contains("etcdctl auth disable"), "{said:?}");
     ensure!(etcdctl(&managed, "root", &["auth", "disable"])?.code == 0, "it is switched off");
     done(&managed, &["apply"])?;
-    assert_eq!(managed.status()?["members"][0]["version"], "3.5.1");
+    assert_eq!(managed.status()?["members"][0]["version"], Version::V35.number());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Client certificates name users: the same commands with the same certificates, against ours and the real 3.5.1.
+//! Client certificates name users: the same commands with the same certificates, against ours and the real 3.5.
 
 use base::Clock;
 use tls::authority::Purpose;

@@ -2,7 +2,6 @@
 //! and how events are put together into messages.
 
 use std::{
-    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -15,7 +14,7 @@ use wire::{
         WatchCancelRequest, WatchCreateRequest, WatchResponse, request_op::Request,
         watch_request::RequestUnion,
     },
-    mvccpb::{Event, event::EventType},
+    mvccpb::event::EventType,
 };
 
 use super::{metric, on, stream::Watching};
@@ -66,13 +65,8 @@ enum Told {
     Event(String),
 }
 
-/// What each watcher was told. A delete at exactly a compacted revision is left out: whoever reads the history finds it with
-/// ours (as with the real one since 3.5.16, docs/compatibility.md) and not with 3.5.1.
-fn told(replies: &[WatchResponse], compacted: &BTreeSet<i64>) -> BTreeMap<i64, Vec<Told>> {
-    let is_told = |event: &&Event| {
-        let at = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        event.r#type() != EventType::Delete || !compacted.contains(&at)
-    };
+/// The replies that each watcher received.
+fn told(replies: &[WatchResponse]) -> BTreeMap<i64, Vec<Told>> {
     let mut all: BTreeMap<i64, Vec<Told>> = BTreeMap::new();
     for reply in replies {
         let list = all.entry(reply.watch_id).or_default();
@@ -89,8 +83,7 @@ fn told(replies: &[WatchResponse], compacted: &BTreeSet<i64>) -> BTreeMap<i64, V
         }
         let last = reply.events.last().and_then(|event| event.kv.as_ref());
         assert!(last.is_none_or(|last| last.mod_revision <= header.revision));
-        let events = reply.events.iter().filter(is_told);
-        list.extend(events.map(|event| Told::Event(format!("{event:?}"))));
+        list.extend(reply.events.iter().map(|event| Told::Event(format!("{event:?}"))));
     }
     all
 }
@@ -106,12 +99,12 @@ struct Side {
 }
 
 impl Side {
-    async fn new(cluster: &Cluster, compacted: BTreeSet<i64>) -> Result<Self> {
+    async fn new(cluster: &Cluster) -> Result<Self> {
         let mut api = cluster.nodes[0].api()?;
         let revision = api.get("x").await?.header.map_or(0, |header| header.revision);
         let stream = Watching::open(&api, false);
         let url = cluster.nodes[0].url();
-        let mut side = Self { api, url, stream, revision, creates: 0, compacted };
+        let mut side = Self { api, url, stream, revision, creates: 0, compacted: BTreeSet::new() };
         // This one sees that everything has arrived.
         let all = WatchCreateRequest { watch_id: 100, prev_kv: true, ..on("", "\0") };
         side.watch(all).await?;
@@ -197,8 +190,7 @@ async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
             let slow = metric(&side.url, "etcd_debugging_mvcc_slow_watcher_total")?;
             ensure!(slow == 0, "{slow} watchers lack events");
         }
-        let [mine, expected] =
-            [ours, real].map(|side| told(&side.stream.replies(), &side.compacted));
+        let [mine, expected] = [ours, real].map(|side| told(&side.stream.replies()));
         for id in expected.keys().chain(mine.keys()) {
             let (mine, expected) = (mine.get(id), expected.get(id));
             ensure!(mine == expected, "watcher {id}\n ours: {mine:?}\n real: {expected:?}");
@@ -214,15 +206,9 @@ async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
     .await
 }
 
-/// `compacted`: revisions that were compacted up to, in this run and those before.
-async fn compare(
-    clusters: &[Cluster; 2],
-    steps: &[Step],
-    compacted: &RefCell<BTreeSet<i64>>,
-) -> Result<()> {
-    let known = compacted.borrow().clone();
-    let mut ours = Side::new(&clusters[0], known.clone()).await?;
-    let mut real = Side::new(&clusters[1], known).await?;
+async fn compare(clusters: &[Cluster; 2], steps: &[Step]) -> Result<()> {
+    let mut ours = Side::new(&clusters[0]).await?;
+    let mut real = Side::new(&clusters[1]).await?;
     ensure!(ours.revision == real.revision, "revisions before");
     let start = real.revision;
     for step in steps {
@@ -234,7 +220,6 @@ async fn compare(
         real.step(step).await?;
         ensure!(ours.revision == real.revision, "revisions after {step:?}");
         ensure!(ours.compacted == real.compacted, "compacted after {step:?}");
-        compacted.borrow_mut().clone_from(&ours.compacted);
     }
     settled(&ours, &real, start).await
 }
@@ -254,9 +239,8 @@ fn every_watcher_is_told_what_the_real_one_tells() {
         .expect("both servers start");
     let config = Config { cases: 30, max_shrink_iters: 60, ..Config::default() };
     let mut runner = proptest::test_runner::TestRunner::new(config);
-    let compacted = RefCell::default();
     let outcome = runner.run(&vec(step(), 1..50), |steps| {
-        let compared = runtime.block_on(compare(&clusters, &steps, &compacted));
+        let compared = runtime.block_on(compare(&clusters, &steps));
         compared.map_err(|error| TestCaseError::fail(format!("{error:#}")))
     });
     if let Err(error) = outcome {
@@ -311,7 +295,7 @@ async fn odd_requests_are_answered_as_by_both_versions() -> Result<()> {
     ];
     let mut sides = Vec::new();
     for cluster in &clusters {
-        let mut side = Side::new(cluster, BTreeSet::new()).await?;
+        let mut side = Side::new(cluster).await?;
         for step in [Step::Put("a", 1), Step::Put("b", 2), Step::Delete("a", ""), Step::Put("a", 3)]
         {
             side.step(&step).await?;

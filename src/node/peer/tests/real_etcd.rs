@@ -1,13 +1,14 @@
 //! A real etcd configured for two members, the second of which is our transport with a raft
 //! played by hand: it follows the real one, leads it, and takes a snapshot from it.
 
-use std::{fs::File, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
+use std::{fs::File, process::Stdio, sync::Arc, time::Duration};
 
 use base::{MemberId, Revision};
 use bytes::Bytes;
 use disk::{Disk, DiskFile, Open, RealDisk};
 use http::Request;
 use http_body_util::{BodyExt, Full};
+use oracle::Version;
 use parking_lot::Mutex;
 use prost::Message;
 use tempfile::TempDir;
@@ -42,23 +43,13 @@ struct RealEtcd {
 }
 
 impl RealEtcd {
-    fn binary(version: &str) -> PathBuf {
-        let root = std::env::var_os("ORACLE_DIR").map_or_else(
-            || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.cache/oracle")),
-            PathBuf::from,
-        );
-        let binary = root.join(version).join("etcd");
-        assert!(binary.exists(), "{} is missing: run scripts/oracle first", binary.display());
-        binary
-    }
-
     /// Starts a member of a new cluster with us as the other one.
-    async fn start(version: &str, our_url: &str) -> Self {
+    async fn start(version: Version, our_url: &str) -> Self {
         let folder = TempDir::new().unwrap();
         let peer_url = format!("http://{}", free_address().await);
         let client_url = format!("http://{}", free_address().await);
         let log = File::create(folder.path().join("log")).unwrap();
-        let mut command = Command::new(Self::binary(version));
+        let mut command = Command::new(version.program("etcd").unwrap());
         command
             .env_clear()
             .arg("--name=real")
@@ -121,7 +112,7 @@ async fn free_address() -> std::net::SocketAddr {
 }
 
 /// A real member, and our own with the ids that the real one gave both.
-async fn start(version: &str) -> (RealEtcd, Puppet) {
+async fn start(version: Version) -> (RealEtcd, Puppet) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let our_url = format!("http://{}", listener.local_addr().unwrap());
     let real = RealEtcd::start(version, &our_url).await;
@@ -152,7 +143,7 @@ fn put(id: u64, key: &'static str, value: Vec<u8>) -> Vec<u8> {
 }
 
 /// The real one leads: its votes, heartbeats and appends reach us on streams, our answers it.
-async fn follow(version: &str) {
+async fn follow(version: Version) {
     let (real, mut puppet) = start(version).await;
     let their_id = puppet.peer;
     puppet
@@ -196,11 +187,11 @@ async fn follow(version: &str) {
 }
 
 /// What it answers to the questions of bootstrap, version monitor and corruption check.
-async fn expect_answers(version: &str, real: &RealEtcd, id: MemberId) {
+async fn expect_answers(version: Version, real: &RealEtcd, id: MemberId) {
     let fetcher = Fetcher::new(Connector::new(LIMIT, None));
     let url = &real.peer_url;
     let theirs = fetcher.version(url, LIMIT).await.unwrap();
-    assert_eq!(theirs.server, version);
+    assert_eq!(theirs.server, version.number());
     let known = fetcher.members(url, LIMIT).await.unwrap();
     let itself = known.members.iter().find(|it| it.id == id.get()).unwrap();
     assert_eq!(itself.name, "real");
@@ -222,13 +213,15 @@ async fn expect_answers(version: &str, real: &RealEtcd, id: MemberId) {
     assert!(matches!(learner, FetchError::Status { status, .. } if status.as_u16() == 404));
     let downgrade = fetcher.downgrade_enabled(url, LIMIT).await;
     match version {
-        "3.4.23" => assert!(matches!(downgrade, Err(FetchError::Status { .. })), "{downgrade:?}"),
+        Version::V34 => {
+            assert!(matches!(downgrade, Err(FetchError::Status { .. })), "{downgrade:?}");
+        }
         _ => assert!(!downgrade.unwrap()),
     }
 }
 
 /// We lead: the real one takes our appends, then leads and sends us its snapshot.
-async fn lead_then_take_a_snapshot(version: &str) {
+async fn lead_then_take_a_snapshot(version: Version) {
     const PUTS: u64 = 5600;
     let (real, mut puppet) = start(version).await;
     puppet.role = Role::Candidate;
@@ -305,20 +298,20 @@ async fn send_back(puppet: Puppet, message: raftpb::Message, file: Box<dyn DiskF
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_leads_over_our_transport() {
-    follow("3.4.23").await;
+    follow(Version::V34).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_5_leads_over_our_transport() {
-    follow("3.5.1").await;
+    follow(Version::V35).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_follows_and_sends_its_snapshot() {
-    lead_then_take_a_snapshot("3.4.23").await;
+    lead_then_take_a_snapshot(Version::V34).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_5_follows_and_sends_its_snapshot() {
-    lead_then_take_a_snapshot("3.5.1").await;
+    lead_then_take_a_snapshot(Version::V35).await;
 }
