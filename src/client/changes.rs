@@ -1,7 +1,6 @@
 //! Follows what changes in a cluster: keys by a watch, leases by their list, users by their revision.
 
 use base::Revision;
-use tokio_stream::StreamExt as _;
 use tonic::{Code, Status, Streaming};
 use wire::etcdserverpb::{
     AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, WatchCreateRequest,
@@ -14,7 +13,7 @@ use crate::{
     health::HEALTH_KEY,
 };
 
-/// The watch of all keys; the member forgets it once this is dropped.
+/// A watch of all keys. Dropping it resets the stream, which cancels the watcher on the member.
 #[derive(Debug)]
 pub struct Watch(Streaming<WatchResponse>);
 
@@ -46,9 +45,9 @@ impl Client {
         let call = |to: Connection| {
             let request =
                 WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-            // The watch ends with its requests.
-            let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-            async move { to.watches().watch(requests).await }
+            // The request stream must end. While it is open, hyper keeps the HTTP/2 stream alive even after the response is
+            // dropped, and the member keeps the watcher. etcd continues to send events on a half-closed stream.
+            async move { to.watches().watch(tokio_stream::once(request)).await }
         };
         Ok(Watch(self.call("watch", call).await?.0))
     }

@@ -1,5 +1,7 @@
 //! What is written between two backups: any revision and any second can be had again, and a disaster costs next to nothing.
 
+mod watchers;
+
 use std::{
     collections::BTreeMap,
     fs,
