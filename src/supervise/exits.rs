@@ -105,7 +105,9 @@ pub const EXIT_TABLE: [Row; 20] = [
         matches: |facts| {
             let is_told = facts.has_ever_said("permanently removed from the cluster");
             let panicked = facts.says(&[PANIC_OF_A_REMOVED_MEMBER]);
-            facts.code == Some(0) && is_told
+            // Recent stock releases may report their own shutdown as a listener failure.
+            let stopping = facts.code == Some(1) && facts.says(&["server is stopping"]);
+            (facts.code == Some(0) || stopping) && is_told
                 || panicked && (is_told || facts.tail.iter().any(|line| is_own_removal(line)))
         },
     },

@@ -141,6 +141,14 @@ fn a_removed_node_that_panics_at_its_end_is_removed() {
 }
 
 #[test]
+fn a_removed_node_that_exits_with_a_listener_failure_is_removed() {
+    let removed = "the member has been permanently removed from the cluster";
+    let fatal = r#"{"level":"fatal","msg":"listener failed","error":"server is stopping"}"#;
+    assert_eq!(classify(&exited(1, &[removed, fatal])).cause, Cause::Removed);
+    assert_ne!(classify(&exited(1, &[fatal])).cause, Cause::Removed);
+}
+
+#[test]
 fn a_removed_node_is_known_by_what_it_said_before_it_tidied_up() {
     let mut tail = vec!["the member has been permanently removed from the cluster".to_owned()];
     tail.extend((0..25).map(|n| format!("closing {n}")));

@@ -166,8 +166,12 @@ impl Cluster {
     pub(crate) fn ends_as_removed(&mut self, place: usize) -> Result<()> {
         let mut process = self.nodes[place].process.take().context("it runs")?;
         let ended = process.wait(READY)?;
-        ensure!(ended.code() == Some(0), "{ended}: {}", process.log_tail());
         let log = process.log();
+        // Stock 3.5 may report its own shutdown as a listener failure.
+        let is_stock_race = self.nodes[place].kind == Kind::Real35
+            && ended.code() == Some(1)
+            && log.contains("server is stopping");
+        ensure!(ended.success() || is_stock_race, "{ended}: {}", process.log_tail());
         for words in [
             "the member has been permanently removed from the cluster",
             "data-dir used by this member must be removed",
