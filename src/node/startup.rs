@@ -214,12 +214,16 @@ impl Start<'_> {
     fn wal_config(&self) -> WalConfig {
         let metrics = &self.around.metrics;
         let fsync = Arc::clone(&metrics.wal_fsync);
+        let write = Arc::clone(&metrics.wal_write);
         let written = Arc::clone(&metrics.wal_written_bytes);
         WalConfig {
             sync: self.config.sync,
             clock: Arc::clone(&self.around.clock),
             on_sync: Some(Arc::new(move |took| fsync.observe(took))),
-            on_write: Some(Arc::new(move |bytes| written.add(bytes))),
+            on_write: Some(Arc::new(move |bytes, took| {
+                written.add(bytes);
+                write.observe(took);
+            })),
             ..WalConfig::default()
         }
     }

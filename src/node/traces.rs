@@ -120,13 +120,19 @@ impl OpenSpan {
         let value = AnyValue { value: Some(Value::IntValue(code.into())) };
         let key = "rpc.grpc.status_code".to_owned();
         self.span.attributes.push(KeyValue { key, value: Some(value) });
-        if status.code() != Code::Ok {
+        if is_server_error(status.code()) {
             let code = span_status::Code::Error.into();
             self.span.status = Some(SpanStatus { message: status.message().to_owned(), code });
         }
         // Without room it is dropped: a collector must not slow the member down.
         drop(self.tracer.finished.try_send(self.span));
     }
+}
+
+/// Whether OpenTelemetry's conventions mark a server span with this code as failed.
+fn is_server_error(code: Code) -> bool {
+    use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
+    matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
 
 /// Makes a span of a call, until its trailers.

@@ -114,12 +114,7 @@ impl Hub {
         let wanted = Wanted {
             id: request.watch_id,
             span: Span::new(&request.key, &request.range_end),
-            // Nothing was ever compacted, and upstream finds nothing at revision -1.
-            start: if request.start_revision == self.kv.compacted().min(0) {
-                0
-            } else {
-                request.start_revision
-            },
+            start: request.start_revision,
             wishes: Wishes {
                 no_put: filters(FilterType::Noput),
                 no_delete: filters(FilterType::Nodelete),

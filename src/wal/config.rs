@@ -16,9 +16,9 @@ pub struct WalConfig {
     pub background: bool,
     /// Told how long each fdatasync of the log took.
     pub on_sync: Option<Arc<dyn Fn(Duration) + Send + Sync>>,
-    /// Told how many bytes each write laid down.
-    pub on_write: Option<Arc<dyn Fn(u64) + Send + Sync>>,
-    /// Measures the syncs.
+    /// Called after each write with its size in bytes and its duration.
+    pub on_write: Option<Arc<dyn Fn(u64, Duration) + Send + Sync>>,
+    /// Measures writes and syncs.
     pub clock: Arc<dyn Clock>,
 }
 

@@ -189,11 +189,13 @@ impl Wal {
         }
         let end = self.tail.offset + widen(bytes.len());
         self.lay_zeroes(end)?;
+        let started = self.config.clock.now();
         let written = self.tail.file.write_at(self.encoder.bytes(), self.tail.offset);
         written.map_err(io_error("write", &self.tail.path))?;
         self.encoder.clear();
         if let Some(on_write) = &self.config.on_write {
-            on_write(end - self.tail.offset);
+            let took = self.config.clock.now().saturating_duration_since(started);
+            on_write(end - self.tail.offset, took);
         }
         self.tail.offset = end;
         self.tail.dirty = true;

@@ -224,8 +224,17 @@ async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -
     for kind in [Kind::Ours, Kind::Real35] {
         let mut cluster = Cluster::prepare(&[kind], &[])?;
         let node = &mut cluster.nodes[0];
-        let socket = node.root().join("etcd.sock");
-        let url = format!("unix://{}", socket.display());
+        // Stock etcd advertises only addresses of the form host:port, which name a file in its working directory.
+        let port = node.peer_url().rsplit(':').next().context("a port")?.to_owned();
+        let name = format!("etcd-it-{}:{port}", std::process::id());
+        let socket = match kind {
+            Kind::Ours => node.root().join("etcd.sock"),
+            _ => std::env::current_dir()?.join(&name),
+        };
+        let url = match kind {
+            Kind::Ours => format!("unix://{}", socket.display()),
+            _ => format!("unix://{name}"),
+        };
         let both = format!("{},{url}", node.url());
         node.set_flag("--listen-client-urls", &both);
         node.set_flag("--advertise-client-urls", &both);

@@ -71,7 +71,7 @@ fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     ensure!(said.err.contains("[auth]"), "{said:?}");
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &flags(7000))?)?;
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
-    if kind == Kind::Ours {
+    if kind != Kind::Real34 {
         ensure!(said.code == 1 && said.err.contains("not known who leads"), "{said:?}");
         managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
         done(managed, &["apply", "cluster.toml"])?;
@@ -137,7 +137,7 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     let pids = crate::harness::manager::pids(&managed.status()?)?;
     let secret = managed.root().join("root.password");
     let auth = format!("[auth]\nuser = \"root\"\npassword-file = \"{}\"\n", secret.display());
-    let count = if kind == Kind::Ours { String::new() } else { flags(7000) };
+    let count = if kind == Kind::Real34 { flags(7000) } else { String::new() };
     a_user_needs_the_role_root(&managed, (kind, version), &count)?;
     let same = spec(kind, &format!("{auth}{count}"))?;
     managed.write_spec_of(&[0, 1, 2], &same)?;

@@ -22,7 +22,7 @@ fn forms_and_restarts(kind: Kind) -> Result<()> {
     let members = status["members"].as_array().context("members")?;
     assert_eq!(members.len(), 3);
     for member in members {
-        ensure!(member["version"] == version.number() && member["healthy"] == true, "{member}");
+        ensure!(member["version"] == version.number() && member["health"] == "healthy", "{member}");
     }
     assert_eq!(ctl::ok(version, &managed.urls()[0], &["get", "key"])?, "key\nvalue\n");
     Ok(())

@@ -126,6 +126,9 @@ async fn read(
         };
         let watches = server.watches();
         match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
+                watches.refuse(stream, "etcdserver: mvcc: required revision has been compacted");
+            }
             Some(RequestUnion::CreateRequest(create)) => {
                 match permit(server, caller, &create).await {
                     Ok(()) => watches.create(stream, &create),

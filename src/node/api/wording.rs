@@ -63,13 +63,13 @@ pub(super) fn redirect(uri: &Uri, path: &str) -> Option<Response> {
     (clean != path).then(|| moved(uri, &clean))
 }
 
-/// Go's answer that a path is another one.
+/// Redirects to the canonical path, as Go's router does.
 pub(super) fn moved(uri: &Uri, path: &str) -> Response {
     let location = match uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
-    (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, location)]).into_response()
+    (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()
 }
 
 /// The path as Go's router wants it: one slash at a time, and no `.` or `..`.

@@ -27,6 +27,8 @@ pub type DiskHistogram = Histogram<14>;
 pub struct Metrics {
     /// `etcd_disk_wal_fsync_duration_seconds`.
     pub wal_fsync: Arc<DiskHistogram>,
+    /// `etcd_disk_wal_write_duration_seconds`.
+    pub wal_write: Arc<DiskHistogram>,
     /// `etcd_disk_wal_write_bytes_total`.
     pub wal_written_bytes: Arc<Counter>,
     /// `etcd_disk_backend_commit_duration_seconds`.
@@ -94,6 +96,7 @@ impl Default for Metrics {
         let disk = || Arc::new(Histogram::new(Duration::from_millis(1)));
         Self {
             wal_fsync: disk(),
+            wal_write: disk(),
             wal_written_bytes: Arc::default(),
             backend_commit: disk(),
             backup: Arc::new(Histogram::new(Duration::from_millis(10))),
@@ -215,6 +218,7 @@ impl Server {
         let counts = self.kv.counts();
         page.histogram("etcd_disk_wal_fsync_duration_seconds", &self.metrics.wal_fsync.read());
         page.gauge("etcd_disk_wal_write_bytes_total", self.metrics.wal_written_bytes.get());
+        page.histogram("etcd_disk_wal_write_duration_seconds", &self.metrics.wal_write.read());
         page.histogram(
             "etcd_disk_backend_commit_duration_seconds",
             &self.metrics.backend_commit.read(),

@@ -1,4 +1,4 @@
-//! What ours checks though 3.5 does not (docs/compatibility.md): while auth is on, only the member list is told without a user.
+//! Checks that older releases of etcd lack (docs/compatibility.md): while auth is on, only the member list needs no user.
 
 use anyhow::Result;
 use tonic::Code;

@@ -76,18 +76,19 @@ async fn each_caller_is_served_or_refused_as_by_the_real_ones() -> Result<()> {
                 );
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }
-            let list = "cluster/member/list";
-            same(&ask(&ours, mine, list, "{}")?, &ask(&real, theirs, list, "{}")?, kind, list)?;
-            // Watches are refused as by 3.4.23 and later patches of 3.5.
-            let is_late = kind == Kind::Real34;
+            // Only 3.5 requires a user for the member list (docs/compatibility.md).
+            if is_user || kind == Kind::Real34 {
+                let list = "cluster/member/list";
+                same(&ask(&ours, mine, list, "{}")?, &ask(&real, theirs, list, "{}")?, kind, list)?;
+            }
+            if !is_user && kind == Kind::Real35 {
+                let (call, body) = ("lease/keepalive", r#"{"ID":9}"#);
+                same(&ask(&ours, mine, call, body)?, &ask(&real, theirs, call, body)?, kind, call)?;
+            }
             for (call, body, is_alike) in [
-                (
-                    "watch",
-                    r#"{"create_request":{"key":"aw==","range_end":"bA=="}}"#,
-                    is_user || is_late,
-                ),
-                ("watch", r#"{"create_request":{"key":"aw==","range_end":"eg=="}}"#, is_late),
-                ("watch", r#"{"create_request":{"key":"eg==","watch_id":5}}"#, is_late),
+                ("watch", r#"{"create_request":{"key":"aw==","range_end":"bA=="}}"#, true),
+                ("watch", r#"{"create_request":{"key":"aw==","range_end":"eg=="}}"#, true),
+                ("watch", r#"{"create_request":{"key":"eg==","watch_id":5}}"#, true),
                 ("election/observe", r#"{"name":"aw=="}"#, is_user),
                 ("lease/keepalive", r#"{"ID":1}"#, is_user),
             ] {
@@ -106,7 +107,7 @@ async fn each_caller_is_served_or_refused_as_by_the_real_ones() -> Result<()> {
 
 /// docs/compatibility.md
 #[tokio::test]
-async fn what_the_real_ones_let_pass_is_refused() -> Result<()> {
+async fn calls_that_3_4_lets_pass_are_refused() -> Result<()> {
     let (ours, tokens) = start(Kind::Ours).await?;
     for (token, words) in
         tokens.iter().zip(["permission denied", "user name is empty", "invalid auth token"])

@@ -271,8 +271,6 @@ fn odd_requests() -> Vec<RequestUnion> {
         cancel(7),
         cancel(7),
         create(with_id(7, "b", "")),
-        create(from(-1, "a", "")),
-        create(from(-9, "a", "")),
         create(from(1, "a", "c")),
         create(from(2, "a", "c")),
         create(from(3, "a", "c")),
@@ -331,6 +329,22 @@ async fn odd_requests_are_answered_as_by_both_versions() -> Result<()> {
         settled(&sides[0], real, 0).await?;
     }
     Ok(())
+}
+
+/// 3.4 creates such a watcher.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_negative_start_revision_is_refused_as_by_3_5() -> Result<()> {
+    let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
+    let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let (mut ours, mut real) = (Side::new(&ours).await?, Side::new(&real).await?);
+    for side in [&mut ours, &mut real] {
+        for start_revision in [-1, -9, i64::MIN] {
+            side.watch(WatchCreateRequest { start_revision, ..on("a", "") }).await?;
+        }
+        side.step(&Step::Put("a", 1)).await?;
+    }
+    assert_eq!(told(&ours.stream.replies())[&-1].len(), 3);
+    settled(&ours, &real, 0).await
 }
 
 /// A revision too large for one message.

@@ -94,6 +94,7 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("etcd_disk_wal_fsync_duration_seconds", "The latency distributions of fsync called by WAL."),
     ("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
+    ("etcd_disk_wal_write_duration_seconds", "The latency distributions of write called by WAL."),
     ("etcd_mvcc_db_open_read_transactions", "The number of currently open read transactions"),
     (
         "etcd_mvcc_db_total_size_in_bytes",
