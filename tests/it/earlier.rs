@@ -1,4 +1,4 @@
-//! Members of an earlier build beside those of this one, as while a cluster is upgraded node by node.
+//! A released `etcd-node` in a cluster with today's, as during a rolling upgrade.
 
 use anyhow::{Result, ensure};
 
@@ -6,34 +6,28 @@ use crate::{
     harness::{
         cluster::{Cluster, READY},
         ctl,
-        hosts::Build,
-        note,
         oracle::{Kind, Version},
+        release::Release,
         wait,
     },
-    lease::{grant, renew},
+    lease::{grant, put, renew, time_to_live},
 };
 
-/// Three members, of which the first is of the earlier build; none where that is only this source once more.
-async fn one_is_earlier() -> Result<Option<Cluster>> {
-    let which = Build::earlier_is()?;
-    note(&format!("the earlier build: {which}"));
-    if which.starts_with("this source") {
-        return Ok(None);
-    }
+/// Starts three members, of which the first runs a release.
+async fn cluster_with(release: Release) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;
-    cluster.nodes[0].is_earlier = true;
+    cluster.nodes[0].release = Some(release);
     for node in &mut cluster.nodes {
         node.start()?;
     }
     cluster.ready().await?;
-    Ok(Some(cluster))
+    Ok(cluster)
 }
 
 /// It would end at the first change of users, and at each start after it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> {
-    let Some(mut cluster) = one_is_earlier().await? else { return Ok(()) };
+    let mut cluster = cluster_with(Release::Oldest).await?;
     let url = cluster.nodes[1].url();
     for change in [&["role", "add", "reader"][..], &["user", "add", "ann:ann"], &["auth", "enable"]]
     {
@@ -43,7 +37,7 @@ async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> 
     let node = &mut cluster.nodes[0];
     ensure!(node.is_alive(), "it was not touched");
     node.stop()?;
-    node.is_earlier = false;
+    node.release = None;
     node.start()?;
     cluster.ready().await?;
     ctl::ok(Version::V35, &url, &["role", "add", "reader"])?;
@@ -53,7 +47,7 @@ async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> 
 /// It cannot tell of a lease, which does not mean that there is none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lease_is_called_lost_while_an_earlier_build_leads() -> Result<()> {
-    let Some(cluster) = one_is_earlier().await? else { return Ok(()) };
+    let cluster = cluster_with(Release::Oldest).await?;
     let api = cluster.nodes[1].api()?;
     grant(&api, 1, 300).await?;
     wait::until(READY, "the earlier build leads", || cluster.lead(0)).await?;
@@ -64,5 +58,24 @@ async fn no_lease_is_called_lost_while_an_earlier_build_leads() -> Result<()> {
     );
     wait::until(READY, "this build leads", || cluster.lead(1)).await?;
     ensure!(renew(&api, 1).await? == 300);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_and_leases_work_with_the_latest_release_whichever_member_leads() -> Result<()> {
+    let cluster = cluster_with(Release::Latest).await?;
+    for (leader, follower, lease) in [(0, 1, 1), (1, 0, 2)] {
+        wait::until(READY, "the member leads", || cluster.lead(leader)).await?;
+        let (api, name) = (cluster.nodes[follower].api()?, format!("name{lease}"));
+        grant(&api, lease, 300).await?;
+        put(&api, &name, lease).await?;
+        assert_eq!(renew(&api, lease).await?, 300);
+        assert_eq!(time_to_live(&api, lease).await?.keys, [name.as_bytes()]);
+        let user = format!("{name}:password");
+        ctl::ok(Version::V35, &cluster.nodes[follower].url(), &["user", "add", &user])?;
+    }
+    for node in &cluster.nodes {
+        assert_eq!(ctl::ok(Version::V35, &node.url(), &["user", "list"])?, "name1\nname2\n");
+    }
     Ok(())
 }

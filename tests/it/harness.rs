@@ -15,6 +15,7 @@ pub(crate) mod netns;
 pub(crate) mod oracle;
 pub(crate) mod ports;
 pub(crate) mod promise;
+pub(crate) mod release;
 pub(crate) mod s3;
 pub(crate) mod skip;
 pub(crate) mod soak;

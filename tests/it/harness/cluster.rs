@@ -21,6 +21,7 @@ use super::{
     oracle::{self, Kind},
     ports::Port,
     promise::ensure_kept,
+    release::Release,
     wait,
 };
 
@@ -34,8 +35,8 @@ pub(crate) struct Node {
     pub(crate) name: String,
     /// Which program runs it.
     pub(crate) kind: Kind,
-    /// Whether that is the in-tree node of an earlier build; takes effect with the next start.
-    pub(crate) is_earlier: bool,
+    /// The release whose `etcd-node` runs instead, from the next start on.
+    pub(crate) release: Option<Release>,
     client: Port,
     peer: Port,
     root: PathBuf,
@@ -100,10 +101,9 @@ impl Node {
     /// If it cannot be started.
     pub(crate) fn start_in(&mut self, environment: &[(String, String)]) -> Result<()> {
         let log = self.root.join(format!("{}.log", self.name));
-        let program = if self.is_earlier {
-            oracle::earlier("etcd-node")?
-        } else {
-            oracle::server(self.kind)?
+        let program = match self.release {
+            Some(release) => release.program("etcd-node")?,
+            None => oracle::server(self.kind)?,
         };
         self.process = Some(Process::start(&program, &self.arguments, environment, &log)?);
         Ok(())
@@ -258,17 +258,7 @@ impl Cluster {
             "--initial-cluster-token=it".to_owned(),
         ];
         arguments.extend(self.extra.iter().cloned());
-        Node {
-            name,
-            kind,
-            is_earlier: false,
-            client,
-            peer,
-            root,
-            arguments,
-            disk: None,
-            process: None,
-        }
+        Node { name, kind, release: None, client, peer, root, arguments, disk: None, process: None }
     }
 
     /// `count` nodes of one kind, all answering.

@@ -96,13 +96,26 @@ impl Managed {
     ///
     /// # Errors
     /// As [`Managed::run`].
-    #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
     pub(crate) fn run_in(
         &self,
         arguments: &[&str],
         environment: &[(String, String)],
     ) -> Result<Said> {
-        let output = Command::new(oracle::manager())
+        self.run_program(&oracle::manager(), arguments, environment)
+    }
+
+    /// Runs another `etcd-manager`, such as a released one.
+    ///
+    /// # Errors
+    /// As [`Managed::run`].
+    #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
+    pub(crate) fn run_program(
+        &self,
+        program: &Path,
+        arguments: &[&str],
+        environment: &[(String, String)],
+    ) -> Result<Said> {
+        let output = Command::new(program)
             .args(arguments)
             .envs(self.environment.iter().chain(environment).cloned())
             .current_dir(self.root.path())

@@ -1,8 +1,8 @@
 //! The programs under test, and the reference programs that they are compared with.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 pub(crate) use oracle::Version;
 
 /// The server that a test runs.
@@ -62,14 +62,4 @@ pub(crate) fn tool(version: Version, name: &str) -> Result<PathBuf> {
 pub(crate) fn clients(language: &str) -> Result<PathBuf> {
     let (mark, name) = (format!("clients/{language}.complete"), format!("{language}-clients"));
     Ok(oracle::cached(&mark, &name, "scripts/clients")?.with_extension(""))
-}
-
-/// A program of an earlier build of this project.
-///
-/// # Errors
-/// If it was not built.
-pub(crate) fn earlier(name: &str) -> Result<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/earlier").join(name);
-    ensure!(path.exists(), "{} is missing: run scripts/earlier", path.display());
-    Ok(path)
 }

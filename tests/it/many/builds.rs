@@ -1,5 +1,5 @@
 //! Agents of two builds in one group: the earlier ones are replaced one after another under a running cluster, and
-//! everything works on the way, whoever leads. `scripts/earlier` says what the earlier build is.
+//! everything works on the way, whoever leads. The earlier build is a release.
 
 use std::time::Duration;
 
@@ -9,13 +9,16 @@ use serde_json::Value;
 use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Build, Hosts},
-    netns, note, wait,
+    netns,
+    release::Release,
+    wait,
 };
 
 /// How often the leading agent is restarted until the right one leads.
 const ELECTIONS_MAX: u32 = 12;
+const OLDEST: Build = Build::Released(Release::Oldest);
 
-/// No node was touched since `before`, but for the one of a host whose agent was of the earlier build meanwhile: that may
+/// No node was touched since `before`, but for the one of a host whose agent was of the oldest release meanwhile: that may
 /// repeat an order of its last life, and so restart its own node.
 fn ran_on(hosts: &Hosts, status: &Value, before: &[Value], earlier: Option<u8>) -> Result<()> {
     let now = pids(status);
@@ -38,7 +41,7 @@ fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
     hosts.exchange(number, build)?;
     wait::until_blocking(SOON, "all nodes are known again", || {
         let status = hosts.status_of(number)?;
-        ran_on(hosts, &status, &before, (build == Build::Earlier).then_some(number))?;
+        ran_on(hosts, &status, &before, (build == OLDEST).then_some(number))?;
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
         ensure!(hosts.iter().all(|host| host["answers"] == true), "{status:#}");
         Ok::<_, anyhow::Error>(())
@@ -73,8 +76,13 @@ fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
 }
 
 /// Every command works through an agent of either build, by a command line of either build.
-fn everything_works(hosts: &Hosts, (earlier, this): (u8, u8), count: u32) -> Result<()> {
-    for (build, number) in [(Build::Earlier, this), (Build::This, earlier)] {
+fn everything_works(
+    hosts: &Hosts,
+    released: Build,
+    (earlier, this): (u8, u8),
+    count: u32,
+) -> Result<()> {
+    for (build, number) in [(released, this), (Build::This, earlier)] {
         let asked = agent(number);
         let out = ok(hosts, build, &["status", "--output", "json", "--agent", &asked])?;
         let status: Value = serde_json::from_str(&out)?;
@@ -96,8 +104,7 @@ fn everything_works(hosts: &Hosts, (earlier, this): (u8, u8), count: u32) -> Res
         }
         ok(hosts, build, &["resume", "--agent", &asked])?;
     }
-    for (build, number, count) in [(Build::This, earlier, count), (Build::Earlier, this, count + 1)]
-    {
+    for (build, number, count) in [(Build::This, earlier, count), (released, this, count + 1)] {
         hosts.write_spec(&flags(count))?;
         let arguments = ["apply", "cluster.toml", "--timeout", "90s", "--agent", &agent(number)];
         let out = ok(hosts, build, &arguments)?;
@@ -120,8 +127,16 @@ fn told(hosts: &Hosts, number: u8) -> Result<Option<String>> {
 
 #[test]
 fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()> {
-    note(&format!("the earlier build: {}", Build::earlier_is()?));
-    let mut hosts = Hosts::of_earlier_build(3, 1, &flags(5000))?;
+    Release::Oldest.or_all_in_soak(upgrade_one_after_another)
+}
+
+fn upgrade_one_after_another(release: Release) -> Result<()> {
+    let released = Build::Released(release);
+    let check_features = match release {
+        Release::Oldest => refuses_what_is_new,
+        Release::Latest => backups_and_defragmentation_work,
+    };
+    let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     // The agent that leads is of the earlier build.
@@ -129,20 +144,23 @@ fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()>
     let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
     exchange(&mut hosts, first, Build::This)?;
     let_lead(&mut hosts, leader)?;
-    everything_works(&hosts, (leader, first), 6000)?;
-    let builds = told(&hosts, first)?.context("the group is mixed")?;
-    ensure!(builds.contains(&format!("on {}", netns::address(first))), "{builds}");
-    refuses_what_is_new(&hosts, (leader, first))?;
+    everything_works(&hosts, released, (leader, first), 6000)?;
+    if release == Release::Oldest {
+        let builds = told(&hosts, first)?.context("the group is mixed")?;
+        ensure!(builds.contains(&format!("on {}", netns::address(first))), "{builds}");
+        data_stays(&mut hosts, first)?;
+    }
+    check_features(&hosts, (leader, first))?;
     // And of this one. A host is added meanwhile, whose agent is of the earlier build.
     let_lead(&mut hosts, first)?;
-    everything_works(&hosts, (leader, first), 6100)?;
-    refuses_what_is_new(&hosts, (leader, first))?;
+    everything_works(&hosts, released, (leader, first), 6100)?;
+    check_features(&hosts, (leader, first))?;
     hosts.numbers.push(18);
     hosts.write_spec(&flags(6101))?;
-    ok(&hosts, Build::Earlier, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
+    ok(&hosts, released, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
     hosts.await_converged(first)?;
     // Back, while nothing is on record that the earlier build does not know.
-    exchange(&mut hosts, first, Build::Earlier)?;
+    exchange(&mut hosts, first, released)?;
     for number in hosts.numbers.clone() {
         exchange(&mut hosts, number, Build::This)?;
     }
@@ -155,11 +173,19 @@ fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()>
     // The agents may not have found a leader yet.
     wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
     hosts.await_converged(18)?;
-    // What is new is used, and there is no way back.
+    if release == Release::Oldest {
+        downgrade_is_refused(&mut hosts, first)?;
+    }
+    load.check_on(hosts.urls())?;
+    Ok(())
+}
+
+/// Once the spec has a key that the oldest release does not know, its agent exits and leaves its node running.
+fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
     hosts.write_spec(&new_keys(7000))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(first)?);
-    let (code, said) = hosts.exchange_in_vain(first, Build::Earlier)?;
+    let (code, said) = hosts.exchange_in_vain(first, OLDEST)?;
     ensure!(code == 8 && said.contains("which only a newer build understands"), "{code} {said}");
     let other = if first == 15 { 16 } else { 15 };
     ensure!(hosts.is_dead(first), "it ended");
@@ -167,10 +193,8 @@ fn agents_are_upgraded_one_after_another_under_a_running_cluster() -> Result<()>
     hosts.start_agent(first)?;
     hosts.await_converged(other)?;
     wait::until_blocking(SOON, "all nodes are seen to have run on", || {
-        ran_on(&hosts, &hosts.await_converged(first)?, &before, Some(first))
-    })?;
-    load.check_on(hosts.urls())?;
-    Ok(())
+        ran_on(hosts, &hosts.await_converged(first)?, &before, Some(first))
+    })
 }
 
 /// A spec with keys that came with version 4 of control entries.
@@ -179,7 +203,7 @@ fn new_keys(count: u32) -> String {
     format!("{}{auth}", flags(count))
 }
 
-/// What the earlier build does not know is refused, whoever leads, and nothing is touched.
+/// What the oldest release does not know is refused, whoever leads, and nothing is touched.
 fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let before = hosts.status_of(this)?;
     let kept = std::fs::read_to_string(hosts.spec())?;
@@ -209,5 +233,34 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     assert_eq!(pids(&after), pids(&before));
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
     std::fs::write(hosts.spec(), kept)?;
+    Ok(())
+}
+
+/// The oldest release moves no data: that is refused before anything is touched.
+fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
+    hosts.data_folder = "moved";
+    hosts.write_spec(&flags(5000))?;
+    let before = pids(&hosts.status_of(asked)?);
+    for command in ["plan", "apply"] {
+        let said = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
+        let is_named = said.err.contains("upgrade them first") && said.err.contains("10.0.34.");
+        ensure!(said.code == 5 && is_named, "{command}: {said:?}");
+    }
+    assert_eq!(pids(&hosts.status_of(asked)?), before, "nothing was touched");
+    hosts.data_folder = "data";
+    Ok(())
+}
+
+/// The latest release knows these commands, so they work through an agent of either build.
+fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
+    hosts.write_spec(&format!("{}[backup]\nto = \"data/backups\"\n", flags(6050)))?;
+    hosts.apply()?;
+    for (creator, verifier) in [(earlier, this), (this, earlier)] {
+        let out = ok(hosts, Build::This, &["backup", "create", "--agent", &agent(creator)])?;
+        ensure!(out.contains("is taken"), "{out}");
+        let out = ok(hosts, Build::This, &["backup", "verify", "--agent", &agent(verifier)])?;
+        ensure!(out.contains("is verified"), "{out}");
+        ok(hosts, Build::This, &["defrag", "--agent", &agent(creator)])?;
+    }
     Ok(())
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{SOON, agent, flags, pids};
+use super::{SOON, agent, flags};
 use crate::harness::{
     hosts::{Build, Hosts, joined},
-    note, wait,
+    note,
+    release::Release,
+    wait,
 };
 
 /// What an operator does; the rest is `apply`.
@@ -45,7 +47,7 @@ fn steps(hosts: &Hosts, number: u8) -> Result<usize> {
     Ok(said.out.lines().filter(|line| line.contains("  step  ")).count())
 }
 
-/// All members serve, but for those that the operator has stopped. One of these may run again: an agent of the earlier build may
+/// All members serve, but for those that the operator has stopped. One of these may run again: an agent of the oldest release may
 /// repeat the last order that it had before its restart. After an apply (`applied`) the cluster is also what the spec says; after other
 /// commands it need not be, for the exchange has replaced the node's program too, which the next apply starts.
 fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
@@ -61,33 +63,21 @@ fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
     })
 }
 
-/// The earlier build moves no data: that is refused before anything is touched.
-fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
-    hosts.data_folder = "moved";
-    hosts.write_spec(&flags(5000))?;
-    let before = pids(&hosts.status_of(asked)?);
-    for command in ["plan", "apply"] {
-        let said = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
-        let is_named = said.err.contains("upgrade them first") && said.err.contains("10.0.34.");
-        ensure!(said.code == 5 && is_named, "{command}: {said:?}");
-    }
-    assert_eq!(pids(&hosts.status_of(asked)?), before, "nothing was touched");
-    hosts.data_folder = "data";
-    Ok(())
-}
-
 #[test]
 fn a_change_of_each_kind_outlives_an_exchange_of_the_leading_agent() -> Result<()> {
-    let mut hosts = Hosts::of_earlier_build(3, 1, &flags(5000))?;
+    Release::Latest.or_all_in_soak(exchange_during_changes)
+}
+
+fn exchange_during_changes(release: Release) -> Result<()> {
+    let released = Build::Released(release);
+    let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
-    let mut builds: BTreeMap<u8, Build> =
-        [15, 16, 17, 18].map(|number| (number, Build::Earlier)).into();
+    let mut builds: BTreeMap<u8, Build> = [15, 16, 17, 18].map(|number| (number, released)).into();
     let first = hosts.numbers.iter().find(|it| hosts.leader().ok() != Some(**it)).copied();
     let first = first.context("a follower")?;
     hosts.exchange(first, Build::This)?;
     builds.insert(first, Build::This);
-    data_stays(&mut hosts, first)?;
     for (count, (what, edit)) in (5001..).zip(CHANGES) {
         let leader = hosts.leader()?;
         let asked = *hosts.numbers.iter().find(|it| **it != leader).context("another")?;
@@ -104,8 +94,8 @@ fn a_change_of_each_kind_outlives_an_exchange_of_the_leading_agent() -> Result<(
             Ok::<_, anyhow::Error>(())
         })?;
         let build = match builds[&leader] {
-            Build::Earlier => Build::This,
-            Build::This => Build::Earlier,
+            Build::Released(_) => Build::This,
+            Build::This => released,
         };
         hosts.exchange(leader, build).with_context(|| format!("{what}: {leader} to {build:?}"))?;
         builds.insert(leader, build);

@@ -10,49 +10,44 @@ use super::{AgentsHave, Hosts, OPERATOR, joined};
 use crate::harness::{
     ctl::Said,
     oracle::{self, Kind},
+    release::Release,
 };
 
 /// Which `etcd-manager`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
-    /// What `scripts/earlier` has built.
-    Earlier,
+    /// The programs of a release.
+    Released(Release),
     /// The one under test.
     This,
 }
 
 impl Build {
-    /// What the earlier build is, in words.
-    ///
-    /// # Errors
-    /// If it was not built.
-    pub(crate) fn earlier_is() -> Result<String> {
-        Ok(fs::read_to_string(oracle::earlier("which")?)?.trim().to_owned())
-    }
-
     /// Its `etcd-manager` and `etcd-node`.
     ///
     /// # Errors
-    /// If the earlier one was not built.
+    /// The release is not cached.
     fn programs(self) -> Result<[PathBuf; 2]> {
         Ok(match self {
-            Self::Earlier => [oracle::earlier("etcd-manager")?, oracle::earlier("etcd-node")?],
+            Self::Released(release) => {
+                [release.program("etcd-manager")?, release.program("etcd-node")?]
+            }
             Self::This => [oracle::manager(), oracle::server(Kind::Ours)?],
         })
     }
 }
 
 impl Hosts {
-    /// The same as [`Hosts::with_spare`], all agents of the earlier build.
+    /// The same as [`Hosts::with_spare`], with every agent running a release.
     ///
     /// # Errors
     /// As [`Hosts::new`].
-    pub(crate) fn of_earlier_build(count: u8, spare: u8, extra: &str) -> Result<Self> {
+    pub(crate) fn of_release(release: Release, count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.agents_have = AgentsHave::OwnPrograms;
         hosts.write_spec(extra)?;
         for number in hosts.all.clone() {
-            hosts.install(number, Build::Earlier)?;
+            hosts.install(number, Build::Released(release))?;
             hosts.start_agent(number)?;
         }
         Ok(hosts)

@@ -1,0 +1,56 @@
+//! The released versions of this project, whose programs `scripts/released` caches.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use super::{note, skip, soak};
+
+/// A release that today's programs must work with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// Commit 23db566: control entries up to version 3, and nodes without users or leases.
+    Oldest,
+    /// Commit e3bad29: control entries up to version 11, recovery, backups and deltas.
+    Latest,
+}
+
+impl Release {
+    const ALL: [Self; 2] = [Self::Oldest, Self::Latest];
+
+    const fn commit(self) -> &'static str {
+        match self {
+            Self::Oldest => "23db566",
+            Self::Latest => "e3bad29",
+        }
+    }
+
+    /// Returns the path of the release's `etcd-manager` or `etcd-node`.
+    ///
+    /// # Errors
+    /// The release is not cached, which skips the test outside CI.
+    pub(crate) fn program(self, name: &str) -> Result<PathBuf> {
+        let commit = self.commit();
+        let cache = Path::new(env!("CARGO_MANIFEST_DIR")).join(".cache/released");
+        let path = cache.join(commit).join(name);
+        if !path.exists() {
+            return Err(skip::unavailable(format!(
+                "release {commit} is not cached: run scripts/released with --build or RELEASED_DIR"
+            )));
+        }
+        Ok(path)
+    }
+
+    /// Runs a scenario against this release in the suite, and against every release in a soak.
+    ///
+    /// # Errors
+    /// The first failure, with the release's commit.
+    pub(crate) fn or_all_in_soak(self, scenario: impl Fn(Self) -> Result<()>) -> Result<()> {
+        for release in Self::ALL.into_iter().filter(|release| *release == self || soak::is_soak()) {
+            release.program("etcd-manager")?;
+            note(&format!("against release {}", release.commit()));
+            scenario(release).with_context(|| format!("against release {}", release.commit()))?;
+        }
+        Ok(())
+    }
+}
