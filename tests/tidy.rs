@@ -349,7 +349,7 @@ fn deciding_code_does_not_touch_the_world() {
 fn the_manager_speaks_the_fields_language() {
     let mut faults = Vec::new();
     // What a released build stored names things as it did.
-    let now = |path: &PathBuf| !path.ends_with("released.rs");
+    let now = |path: &PathBuf| !short(path).starts_with("src/cli/released");
     let all = WITHOUT_CIRCLES.iter().flat_map(|folder| files(&format!("src/{folder}"), ".rs"));
     for path in all.filter(now) {
         for (at, line) in read(&path).lines().enumerate() {

@@ -366,6 +366,17 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn findings_of_release_e3bad29_are_read() {
+        let golden = "../cli/testdata/e3bad29/control/split-earlier/superseded";
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(golden);
+        let findings = Findings::read(&disk::RealDisk, &file);
+        assert_eq!(findings.epoch, 2);
+        assert_eq!(findings.served_without, ["10.0.34.15".to_owned()].into());
+        let stored = disk::read_checked(&disk::RealDisk, &file).unwrap();
+        assert_eq!(serde_json::to_vec(&findings).ok(), stored);
+    }
+
     /// As recovered for the `epoch`th time, with so many members.
     fn lineage(epoch: u64, members: usize) -> Lineage {
         let spec = crate::fixture::spec(members, "");

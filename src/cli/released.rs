@@ -1,6 +1,8 @@
 //! What the programs of a released build stored and said (`testdata/`) is read whole, and is written the same today: hosts
 //! are upgraded one by one, so each build reads what the other writes.
 
+mod e3bad29;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -71,10 +73,17 @@ fn copy_of(folder: &str) -> TempDir {
 
 /// A file of checked JSON is the same again, byte for byte.
 fn same_again<T: Serialize + DeserializeOwned>(file: &str) {
-    let content = disk::read_checked(&RealDisk, &kept(file)).unwrap().expect(file);
-    let value: T = serde_json::from_slice(&content).expect(file);
+    round_trip::<T>(&kept(file));
+}
+
+/// Reads a file of checked JSON and asserts that today's code would write the same bytes.
+fn round_trip<T: Serialize + DeserializeOwned>(path: &Path) -> T {
+    let file = path.display().to_string();
+    let content = disk::read_checked(&RealDisk, path).unwrap().expect(&file);
+    let value: T = serde_json::from_slice(&content).expect(&file);
     let again = serde_json::to_string(&value).unwrap();
     assert_eq!(again, String::from_utf8(content).unwrap(), "{file}");
+    value
 }
 
 /// Whatever stands in `old` stands in `new`; told is what came since.
@@ -112,12 +121,17 @@ fn text(file: &str) -> String {
 
 /// The entries of the control log, and the state that the released build made of the first thousand.
 fn control_log() -> (Vec<raftpb::Entry>, raftpb::Snapshot) {
-    let copy = copy_of("agent/control");
+    let (entries, snapshot) = read_control(&copy_of("agent/control"));
+    (entries, snapshot.expect("a snapshot that the log confirms"))
+}
+
+/// Reads all entries and the newest snapshot from a copy of a control directory.
+fn read_control(copy: &TempDir) -> (Vec<raftpb::Entry>, Option<raftpb::Snapshot>) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let wal = copy.path().join("wal");
     let marks = wal::snapshot_marks(&*disk, &wal).unwrap();
     let snaps = SnapDir::new(disk.clone(), &copy.path().join("snap"));
-    let snapshot = snaps.newest(&marks).unwrap().expect("a snapshot that the log confirms");
+    let snapshot = snaps.newest(&marks).unwrap();
     let config = WalConfig { background: false, ..WalConfig::default() };
     let (_, replay) = Wal::open(disk, &wal, &walpb::Snapshot::default(), config).unwrap();
     (replay.entries, snapshot)

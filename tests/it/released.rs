@@ -1,6 +1,8 @@
 //! What a node of a released build left behind (`tests/testdata`): today's node goes on with it, and stores the same after
 //! the same calls.
 
+mod backups;
+
 use std::{collections::BTreeMap, fs, ops::ControlFlow, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};

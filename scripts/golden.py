@@ -1,0 +1,475 @@
+#!/usr/bin/env python3
+"""Records the golden files of a release by running its programs.
+
+Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT
+
+PROGRAMS holds the release's etcd-manager and etcd-node, ETCD holds a stock etcd and etcdctl, and
+OUTPUT must not exist. Everything runs in private mount, network and PID namespaces under /srv, so
+the files contain no local paths and no process outlives the script.
+"""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+ROOT = Path("/srv")
+MANAGER = "/srv/bin/etcd-manager"
+
+
+def run(*command: str, expect: Iterable[int] = (0,), stdin: str = "") -> str:
+    """Runs a command, checks its exit status and returns its standard output."""
+    done = subprocess.run(
+        command, input=stdin, capture_output=True, text=True, timeout=180, check=False
+    )
+    if done.returncode not in expect:
+        raise RuntimeError(f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def wait_for(description: str, condition: Callable[[], object]) -> None:
+    """Polls until the condition is true; a failing command counts as false."""
+    print(f"waiting until {description}", flush=True)
+    deadline, failure = time.monotonic() + 120, None
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except RuntimeError as error:
+            failure = error
+        time.sleep(0.3)
+    raise TimeoutError(f"timed out waiting until {description}") from failure
+
+
+def spawn(*command: str) -> "subprocess.Popen[bytes]":
+    """Starts a background process that logs to /srv/background.log."""
+    with (ROOT / "background.log").open("ab") as log:
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def enter(name: str) -> Path:
+    """Creates /srv/NAME and makes it the working directory."""
+    directory = ROOT / name
+    directory.mkdir()
+    os.chdir(directory)
+    return directory
+
+
+def save_control(source: Path, target: Path) -> None:
+    """Copies a control directory without the preallocated space of its log."""
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.tmp"))
+    for segment in (target / "wal").glob("*.wal"):
+        used = len(segment.read_bytes().rstrip(b"\0"))
+        # Frames are aligned to eight bytes and may end with zeros themselves.
+        os.truncate(segment, (used + 71) // 8 * 8)
+
+
+@contextmanager
+def saving_versions(file: Path, target: Path) -> Iterator[None]:
+    """Saves each new content of a short-lived file as TARGET/NAME-1, TARGET/NAME-2 and so on."""
+    versions: list[bytes] = []
+    done = threading.Event()
+
+    def poll() -> None:
+        while not done.wait(0.0002):
+            with suppress(FileNotFoundError):
+                if (content := file.read_bytes()) not in versions:
+                    versions.append(content)
+
+    threading.Thread(target=poll, daemon=True).start()
+    yield
+    done.set()
+    if not versions:
+        raise RuntimeError(f"{file} was never seen: run this script again")
+    target.mkdir(exist_ok=True)
+    for number, content in enumerate(versions, 1):
+        (target / f"{file.name}-{number}").write_bytes(content)
+
+
+def etcdctl(*arguments: str, stdin: str = "") -> str:
+    """Runs etcdctl against the single-host cluster."""
+    return run("/srv/bin/etcdctl", *arguments, stdin=stdin)
+
+
+def single_host_spec(name: str, sections: str) -> None:
+    """Writes the spec of a one-node cluster on loopback."""
+    node = '[[node]]\nname = "n1"\nhost = "127.0.0.1"\n'
+    Path("cluster.toml").write_text(f'[cluster]\nname = "{name}"\n{sections}{node}')
+
+
+def record_backups(output: Path, name: str, is_encrypted: bool) -> None:
+    """Takes a backup at revision 6 and records deltas up to revision 11."""
+    directory = enter(name)
+    sections = '[auth]\nuser = "root"\npassword-file = "password"\n'
+    Path("password").write_text("root-password")
+    Path("password").chmod(0o600)
+    single_host_spec("shop", sections)
+    run(MANAGER, "apply")
+    etcdctl("put", "config/colour", "red")
+    etcdctl("put", "config/size", "small")
+    etcdctl("put", "orders/1", "open")
+    etcdctl("put", "orders/2", "open")
+    etcdctl("put", "sessions/ann", "here", "--lease", etcdctl("lease", "grant", "9000").split()[1])
+    etcdctl("lease", "grant", "8000")
+    etcdctl("role", "add", "reader")
+    etcdctl("role", "grant-permission", "reader", "read", "config/", "--prefix")
+    etcdctl("user", "add", "ann:ann-password")
+    etcdctl("user", "grant-role", "ann", "reader")
+    etcdctl("user", "add", "root:root-password")
+    etcdctl("auth", "enable")
+    sections += '[backup]\nto = "backups"\ndelta-every = "1s"\n'
+    if is_encrypted:
+        run(MANAGER, "backup", "keygen", "backup.key")
+        sections += 'key-file = "backup.key"\n'
+    single_host_spec("shop", sections)
+    run(MANAGER, "apply")
+
+    def await_revision(revision: int) -> None:
+        def is_recorded() -> bool:
+            backups = json.loads(run(MANAGER, "backup", "list", "--output", "json"))
+            return any(it["verified_ms"] and it["reaches_revision"] == revision for it in backups)
+
+        wait_for(f"revision {revision} is recorded", is_recorded)
+
+    await_revision(6)
+    root = "--user=root:root-password"
+    etcdctl(root, "put", "config/colour", "green")
+    etcdctl(root, "del", "orders/1")
+    await_revision(8)
+    etcdctl(root, "txn", stdin="\nput orders/2 paid\nput orders/3 open\ndel config/size\n\n\n")
+    lease = etcdctl(root, "lease", "grant", "7000").split()[1]
+    etcdctl(root, "put", "sessions/bob", "here", "--lease", lease)
+    await_revision(10)
+    etcdctl(root, "put", "config/colour", "blue")
+    await_revision(11)
+    run(MANAGER, "stop", "--agent")
+    shutil.copytree(directory / "backups", output / name, ignore=shutil.ignore_patterns("scratch"))
+    if is_encrypted:
+        shutil.copy("backup.key", output)
+
+
+def record_single_host(output: Path) -> None:
+    """Adopts and releases a stock etcd; restores a backup into a new cluster and destroys it."""
+    directory = enter("single")
+    etcd = spawn("/srv/bin/etcd", "--name=n1", f"--data-dir={directory}/stock")
+    wait_for("etcd serves", lambda: etcdctl("put", "key", "value"))
+    run(MANAGER, "adopt")
+    run(MANAGER, "adopt", "--undo")
+    run(MANAGER, "stop", "--agent")
+    etcd.terminate()
+    etcd.wait()
+    save_control(next(directory.glob("**/control")), output / "control/adopted")
+
+    directory = enter("restored")
+    shutil.copy(ROOT / "plain/password", "password")
+    single_host_spec("copy", '[auth]\nuser = "root"\npassword-file = "password"\n')
+    run(MANAGER, "restore", "--from", "/srv/plain/backups", "--confirm", "copy")
+    run(MANAGER, "destroy", "--confirm", "copy")
+    run(MANAGER, "stop", "--agent")
+    save_control(directory / "data/agent/control", output / "control/restored")
+
+
+def address(host: int) -> str:
+    """Returns the IP address of a host."""
+    return f"10.0.34.{host}"
+
+
+class Hosts:
+    """A cluster on hosts 15 to 17, each a network namespace with an agent."""
+
+    def __init__(self, name: str) -> None:
+        self.directory = enter(name)
+        self.agents: dict[int, subprocess.Popen[bytes]] = {}
+        self.data_dirs = {host: f"data/n{host}" for host in (15, 16, 17)}
+        self.incarnations = dict.fromkeys(self.data_dirs, 1)
+        self.sections = {"supervise": 'backoff-min = "100ms"\nrestart-limit = 3'}
+        for host in self.data_dirs:
+            self.start_agent(host)
+
+    def start_agent(self, host: int) -> None:
+        """Starts the agent of a host."""
+        config = self.directory / f"agent{host}.toml"
+        config.write_text(
+            f'[agent]\nhost = "{address(host)}"\nstate-dir = "{self.directory}/agent{host}"\n'
+            f'insecure = true\n[allow]\nhooks = "{self.directory}"\n'
+        )
+        command = (MANAGER, "agent", "--config", str(config))
+        self.agents[host] = spawn("ip", "netns", "exec", f"h{host}", *command)
+        wait_for(f"agent {host} runs", (self.directory / f"agent{host}/agent.sock").exists)
+
+    def power_off(self, host: int) -> None:
+        """Kills every process of a host."""
+        while pids := run("ip", "netns", "pids", f"h{host}").split():
+            for pid in pids:
+                with suppress(ProcessLookupError):
+                    os.kill(int(pid), signal.SIGKILL)
+            self.agents[host].wait()
+        (self.directory / f"agent{host}/agent.sock").unlink(missing_ok=True)
+
+    def manager(self, *arguments: str, host: int = 15, expect: Iterable[int] = (0,)) -> str:
+        """Runs a command against the agent of a host."""
+        return run(MANAGER, *arguments, "--agent", f"{address(host)}:2378", expect=expect)
+
+    def status(self, host: int = 15) -> Any:
+        """Returns the parsed output of `status`."""
+        return json.loads(self.manager("status", "--output=json", host=host, expect=range(10)))
+
+    def write_spec(self) -> None:
+        """Writes cluster.toml from the current settings."""
+        text = '[cluster]\nname = "shop"\n'
+        text += "".join(f"[{name}]\n{keys}\n" for name, keys in self.sections.items())
+        for host, data_dir in self.data_dirs.items():
+            text += f'[[node]]\nname = "n{host}"\nhost = "{address(host)}"\n'
+            text += f'data-dir = "{data_dir}"\nincarnation = {self.incarnations[host]}\n'
+        Path("cluster.toml").write_text(text)
+
+    def apply(self, *arguments: str, expect: Iterable[int] = (0,)) -> None:
+        """Writes the spec and applies it."""
+        self.write_spec()
+        self.manager("apply", *arguments, expect=expect)
+
+    def await_event(self, text: str, host: int = 15) -> None:
+        """Waits until `events` prints the text."""
+        wait_for(f"the events show '{text}'", lambda: text in self.manager("events", host=host))
+
+    def await_converged(self, host: int = 15) -> None:
+        """Waits until the cluster matches its spec."""
+        wait_for("the cluster has converged", lambda: self.status(host)["converged"])
+
+    def lose_data(self, host: int) -> None:
+        """Restarts a host without its data directory."""
+        self.power_off(host)
+        shutil.rmtree(self.data_dirs[host])
+        self.start_agent(host)
+
+
+def change_settings(hosts: Hosts) -> None:
+    """Provokes every end of a trial and every outcome of a goal."""
+    hosts.sections["defaults.flags"] = "snapshot-count = 5000"
+    hosts.apply("--deadline=1ms", expect=[6])
+    hosts.apply()
+    hosts.sections["defaults.flags"] += '\nlisten-metrics-urls = "http://10.0.34.99:2381"'
+    hosts.apply(expect=[1])
+    hosts.sections["defaults.flags"] = "snapshot-count = 6000"
+    hosts.sections["update"] = 'soak = "10m"'
+    hosts.write_spec()
+    interrupted = spawn(MANAGER, "apply", "--agent", f"{address(15)}:2378")
+    wait_for("a trial runs", lambda: hosts.status()["trials"])
+    interrupted.send_signal(signal.SIGINT)
+    interrupted.wait()
+    del hosts.sections["update"]
+    hosts.sections["defaults.flags"] = "snapshot-count = 5000"
+    hosts.apply()
+    hosts.manager("restart", "n16")
+    hosts.manager("stop", "n17")
+    hosts.manager("restart", "n16", "--timeout=5s", expect=[1, 5])
+    hosts.manager("start", "n17")
+    hosts.manager("pause", "--reason", "maintenance")
+    hosts.sections["space"] = "defrag-percent = 50"
+    hosts.apply(expect=[6])
+    hosts.manager("resume")
+    hosts.await_converged()
+    del hosts.sections["space"]
+    hosts.power_off(17)
+    hosts.sections["defaults.flags"] = "snapshot-count = 7000"
+    hosts.apply("--timeout=5s", expect=[1, 6])
+    hosts.start_agent(17)
+    hosts.await_converged()
+
+
+def replace_member(hosts: Hosts) -> None:
+    """Replaces a member, then records an outdated spec during a pause, which is refused later."""
+    hosts.incarnations[17] = 2
+    hosts.apply()
+    hosts.manager("pause")
+    hosts.incarnations[17] = 1
+    hosts.apply(expect=[6])
+    hosts.manager("resume")
+    hosts.apply(expect=[5])
+    hosts.incarnations[17] = 2
+    hosts.apply()
+
+
+def move_data(hosts: Hosts) -> None:
+    """Moves a data directory, after an attempt during which a hook occupies the destination."""
+    hook = hosts.directory / "occupy"
+    hook.write_text(f"#!/bin/sh\nmkdir -p {hosts.directory}/moved/n17/occupied\n")
+    hook.chmod(0o755)
+    hosts.data_dirs[17] = "moved/n17"
+    hosts.sections["hooks"] = 'before = "occupy"'
+    hosts.apply(expect=[1])
+    shutil.rmtree("moved")
+    del hosts.sections["hooks"]
+    hosts.apply()
+
+
+def recover(hosts: Hosts) -> None:
+    """Replaces one member automatically, then recovers from the loss of a disk and a host."""
+    hosts.sections["recovery"] = 'mode = "auto"\nafter = "2s"'
+    hosts.apply()
+    hosts.lose_data(16)
+    wait_for("the member is replaced", lambda: list(Path("data").glob("n16/member")))
+    hosts.await_converged()
+    hosts.sections["recovery"] = 'mode = "ask"'
+    hosts.apply()
+    hosts.lose_data(16)
+    hosts.power_off(17)
+    command = ("recover", "--yes", "--accept-loss=any")
+    # A directory in place of the image makes the first attempt abort.
+    obstacle = Path("data/n15.e2.image/occupied")
+    obstacle.mkdir(parents=True)
+    wait_for(
+        "the first attempt is aborted",
+        lambda: "no image" in hosts.manager(*command, expect=[1]) + hosts.manager("report"),
+    )
+    shutil.rmtree(obstacle.parent)
+    hosts.manager(*command, expect=[6])
+    hosts.start_agent(17)
+    hosts.await_converged()
+
+
+def back_up(hosts: Hosts) -> None:
+    """Takes a backup, finds it damaged, fails to take the next, and turns encryption on."""
+    hosts.sections["backup"] = 'to = "backups"\ndeltas = false'
+    hosts.apply()
+    hosts.await_event("is verified")
+    next(Path("backups").glob("*/*.db.zst")).write_bytes(b"damaged")
+    hosts.manager("backup", "verify", expect=[1, 5])
+    Path("backups").rename("unmounted")
+    hosts.sections["backup"] += '\nevery = "2s"'
+    hosts.apply()
+    hosts.await_event("a backup failed")
+    hosts.sections["backup"] = 'to = "backups"\ndeltas = false'
+    hosts.apply()
+    Path("unmounted").rename("backups")
+    run(MANAGER, "backup", "keygen", "backup.key")
+    hosts.sections["backup"] += '\nkey-file = "backup.key"'
+    hosts.apply()
+    hosts.manager("backup", "create")
+
+
+def record_three_hosts(output: Path) -> None:
+    """Records the control log of host 15, its snapshot, and the records of its node."""
+    hosts = Hosts("three")
+    hosts.apply()
+
+    def add_entries() -> None:
+        hosts.manager("pause")
+        hosts.manager("resume")
+
+    # A snapshot is written after 1,000 entries and keeps only the latest events, so pad first.
+    for _ in range(270):
+        add_entries()
+    change_settings(hosts)
+    replace_member(hosts)
+    move_data(hosts)
+    with saving_versions(next(Path("agent15-records").glob("*/n15/fence")), output / "transient"):
+        recover(hosts)
+    back_up(hosts)
+    snapshots = hosts.directory / "agent15/control/snap"
+    if any(snapshots.glob("*.snap")):
+        raise RuntimeError("the snapshot was written before the scenario ended: pad less")
+    while not any(snapshots.glob("*.snap")):
+        add_entries()
+    for host in hosts.agents:
+        hosts.power_off(host)
+    save_control(snapshots.parent, output / "control/three-hosts")
+    shutil.copytree("agent15-records", output / "records", ignore=shutil.ignore_patterns("lock"))
+
+
+def record_split(output: Path) -> None:
+    """Lets host 15 continue alone during a partition, then keeps the other side."""
+    hosts = Hosts("split")
+    hosts.apply()
+
+    def partition(verb: str) -> None:
+        for host in (16, 17):
+            run("ip", "-n", "h15", "route", verb, "blackhole", address(host))
+            run("ip", "route", verb, "blackhole", address(host))
+
+    partition("add")
+    lost = ("--yes", "--confirm-lost", address(16), "--confirm-lost", address(17))
+    with saving_versions(Path("agent15/control/given-up"), output / "transient"):
+        wait_for(
+            "host 15 forms its own group",
+            lambda: "begins the next group" in hosts.manager("control", "recover", *lost),
+        )
+    hosts.manager("recover", "--accept-loss=any", *lost)
+    partition("del")
+    findings = [Path(f"agent{host}/control/superseded") for host in (16, 17)]
+    wait_for(
+        "hosts 16 and 17 have found the later cluster",
+        lambda: all(file.exists() and '"epoch":2' in file.read_text() for file in findings),
+    )
+    for host in hosts.agents:
+        hosts.power_off(host)
+    save_control(Path("agent15/control"), output / "control/split-later")
+    for host in (16, 17):
+        hosts.start_agent(host)
+    log = next(Path("agent16/control/wal").glob("*.wal"))
+    wait_for("the epoch is recorded as used", lambda: b"epoch-used" in log.read_bytes())
+    for host in (16, 17):
+        hosts.power_off(host)
+    save_control(Path("agent16/control"), output / "control/split-earlier")
+
+
+def prepare(programs: Path, etcd: Path) -> None:
+    """Sets up the private file systems and the network."""
+    # Adoption looks for init scripts and units, and must not find those of this machine.
+    for directory in ("/srv", "/run", "/etc/init.d", "/etc/systemd"):
+        if Path(directory).is_dir():
+            run("mount", "-t", "tmpfs", "tmpfs", directory)
+    (ROOT / "bin").mkdir()
+    for program in ("etcd-manager", "etcd-node"):
+        shutil.copy(programs / program, ROOT / "bin")
+    for program in ("etcd", "etcdctl"):
+        shutil.copy(etcd / program, ROOT / "bin")
+    commands = ["link set lo up", "link add br0 type bridge", "link set br0 up"]
+    commands.append(f"addr add {address(100)}/24 dev br0")
+    for host in (15, 16, 17):
+        commands += [
+            f"netns add h{host}",
+            f"link add v{host} type veth peer name eth0 netns h{host}",
+            f"link set v{host} master br0 up",
+            f"-n h{host} addr add {address(host)}/24 dev eth0",
+            f"-n h{host} link set eth0 up",
+            f"-n h{host} link set lo up",
+        ]
+    for command in commands:
+        run("ip", *command.split())
+
+
+def main() -> None:
+    """Enters the namespaces and records every scenario."""
+    is_isolated = sys.argv[1:2] == ["--isolated"] and os.getpid() == 1
+    arguments = sys.argv[2:] if is_isolated else sys.argv[1:]
+    if len(arguments) != 3:
+        sys.exit(__doc__)
+    programs, etcd, output = (Path(argument).resolve() for argument in arguments)
+    if not is_isolated:
+        unshare = ["unshare", "--mount", "--net", "--pid", "--kill-child", "--mount-proc"]
+        command = [*unshare, sys.executable, __file__, "--isolated", *arguments]
+        os.execvpe("unshare", command, {"PATH": "/usr/sbin:/sbin:/usr/bin:/bin"})
+    output.mkdir(parents=True)
+    prepare(programs, etcd)
+    record_backups(output / "backups", "plain", is_encrypted=False)
+    record_backups(output / "backups", "encrypted", is_encrypted=True)
+    record_single_host(output)
+    record_split(output)
+    record_three_hosts(output)
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (RuntimeError, TimeoutError):
+        print(run("tail", "-n40", "/srv/background.log", expect=[0, 1]), file=sys.stderr)
+        raise
