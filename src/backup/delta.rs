@@ -17,7 +17,7 @@ const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
 const DIGEST_BYTES: usize = 32;
 /// The last second of 9999: a name cannot hold a later time.
-const AT_MS_MAX: u64 = 253_402_300_799_000;
+pub(crate) const AT_MS_MAX: u64 = 253_402_300_799_000;
 
 /// Name of a delta: `20261223T031510Z-e1-r12345.after-12300.delta.zst`. The greater one ends later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

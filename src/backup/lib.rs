@@ -1,9 +1,11 @@
 //! Backups in a folder or an object store: what a snapshot holds, how it is packed and encrypted, which backups are there, and which of
 //! them stay. The files say all: neither an agent nor a catalogue is needed.
 
+mod activity;
 mod chain;
 mod compose;
 mod delta;
+mod delta_stream;
 #[cfg(test)]
 mod fixture;
 #[cfg(test)]
@@ -12,20 +14,26 @@ mod id;
 mod keyring;
 mod manifest;
 mod packing;
+mod replay;
 mod retention;
 mod room;
+mod scratch;
 mod snapshot;
 mod store;
 mod upload;
 
+pub use activity::{Activity, KeyGroup, RevisionActivity, Window, activity, write_time};
 pub use chain::chain_bytes;
 pub use compose::History;
 pub use delta::{Delta, DeltaId, Position, Recording};
+pub use delta_stream::TimeSpan;
 pub use id::{BackupId, find};
 pub use keyring::{Keyring, generate_key};
 pub use manifest::{Content, KeysHash, Manifest, Verified};
+pub use replay::{KeyQuery, ReplayError, SortedKeys};
 pub use retention::{Candidate, Judged, Verdict, judge};
 pub use room::{has_room, no_room, room};
+pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_snapshot};
 pub use store::{Backup, StateAt, Store, stores_at, stores_in};
 pub use upload::{Step, Uploaded, Uploader};

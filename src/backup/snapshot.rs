@@ -182,7 +182,7 @@ pub(crate) fn append_digest(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     file.sync()
 }
 
-fn is_tombstone(row: &[u8]) -> bool {
+pub(crate) fn is_tombstone(row: &[u8]) -> bool {
     row.len() == TOMBSTONE_BYTES
 }
 

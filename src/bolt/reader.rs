@@ -58,7 +58,15 @@ impl Reader {
     /// `Read`, `Damaged`.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, BoltError> {
         let unreadable = |source| BoltError::Read { path: path.to_owned(), source };
-        let file = disk.open(path, Open::Read).map_err(unreadable)?;
+        Self::from_file(disk.open(path, Open::Read).map_err(unreadable)?, path)
+    }
+
+    /// Like [`Reader::open`], for a file that is already open. `path` only appears in errors.
+    ///
+    /// # Errors
+    /// `Read`, `Damaged`.
+    pub fn from_file(file: Box<dyn DiskFile>, path: &Path) -> Result<Self, BoltError> {
+        let unreadable = |source| BoltError::Read { path: path.to_owned(), source };
         let bytes = file.len().map_err(unreadable)?;
         let meta = newest_meta(&*file).map_err(unreadable)?.ok_or_else(|| BoltError::Damaged {
             path: path.to_owned(),

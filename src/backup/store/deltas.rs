@@ -12,7 +12,7 @@ use disk::Open;
 use super::{NOT_READ_BACK, Store, if_found};
 use crate::{
     chain::{chain, to_merge},
-    delta::{Delta, DeltaId, Position, revision_of},
+    delta::{Delta, DeltaId, Position},
     id::BackupId,
     keyring::NO_KEY,
     packing::LEVEL,
@@ -320,8 +320,8 @@ impl Store {
             return Ok(state.map(|state| StateAt { state, is_exact: false, untimed: None }));
         };
         let mut untimed = None;
-        for part in self.read_delta(*next)?.parts {
-            let revision = part.events.last().map_or(0, revision_of);
+        for part in self.time_spans(*next)? {
+            let revision = part.last;
             let end = BackupId { epoch: next.end.epoch, revision, at_s: part.at_ms / 1000 };
             if part.at_ms <= at_ms {
                 state = state.max(Some(end));

@@ -1,0 +1,236 @@
+//! Summarises deltas revision by revision: when each was written and how many keys it changed. Needs no snapshot, and takes each delta
+//! from any store that has an intact copy.
+
+use std::{
+    cmp::Reverse,
+    io::{self, ErrorKind},
+};
+
+use wire::mvccpb::event::EventType;
+
+use crate::{
+    delta::{DeltaId, revision_of},
+    delta_stream::{Item, TimeSpan},
+    replay::RELISTINGS_MAX,
+    store::Store,
+};
+
+/// The revisions and keys to summarise.
+#[derive(Debug, Clone, Copy)]
+pub struct Window<'a> {
+    /// Epoch of the cluster.
+    pub epoch: u64,
+    /// The revision before the first one.
+    pub after: i64,
+    /// The last revision.
+    pub until: i64,
+    /// An empty prefix selects all keys.
+    pub prefix: &'a [u8],
+}
+
+/// An entry of the summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Activity {
+    /// A revision that changed at least one key under the prefix.
+    Revision(RevisionActivity),
+    /// Revisions that no readable delta covers.
+    Gap {
+        /// The first missing revision.
+        first: i64,
+        /// The last missing revision.
+        last: i64,
+        /// The error, if a delta exists but cannot be read.
+        cause: Option<String>,
+    },
+}
+
+/// The changes of one revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RevisionActivity {
+    /// The revision.
+    pub revision: i64,
+    /// It was not written before this Unix time.
+    pub since_ms: u64,
+    /// It was written by this Unix time.
+    pub at_ms: u64,
+    /// The keys that it created or changed.
+    pub puts: KeyGroup,
+    /// The keys that it deleted.
+    pub deletes: KeyGroup,
+}
+
+/// A number of keys and their longest common prefix.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyGroup {
+    /// The number of keys.
+    pub count: u64,
+    /// The key itself if there is only one.
+    pub prefix: Vec<u8>,
+}
+
+impl KeyGroup {
+    /// Adds `count` keys that start with `prefix`.
+    pub fn add(&mut self, prefix: &[u8], count: u64) {
+        if self.count == 0 {
+            self.prefix = prefix.to_vec();
+        } else if count > 0 {
+            let common = self.prefix.iter().zip(prefix).take_while(|(a, b)| a == b).count();
+            self.prefix.truncate(common);
+        }
+        self.count += count;
+    }
+}
+
+/// Visits the activity in a window in revision order. Only verified deltas contribute.
+///
+/// # Errors
+/// A store cannot be listed.
+pub fn activity(
+    stores: &[&Store],
+    window: Window<'_>,
+    visit: &mut dyn FnMut(Activity),
+) -> io::Result<()> {
+    let (mut deltas, mut relistings) = (deltas_of(stores, window.epoch)?, 0..RELISTINGS_MAX);
+    let mut after = window.after;
+    while after < window.until {
+        let (mut found, mut failure) = (None, None);
+        for (store, id) in deltas.iter().filter(|(_, id)| covers(id, after + 1)) {
+            match summarise(store, *id, Window { after, ..window }) {
+                Ok(revisions) => {
+                    found = Some((revisions, id.end.revision));
+                    break;
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        let was_merged = failure.as_ref().is_some_and(|error| error.kind() == ErrorKind::NotFound);
+        if let Some((revisions, end)) = found {
+            revisions.into_iter().map(Activity::Revision).for_each(&mut *visit);
+            after = end;
+        } else if was_merged && relistings.next().is_some() {
+            deltas = deltas_of(stores, window.epoch)?;
+        } else {
+            let starts = deltas.iter().map(|(_, id)| id.after).filter(|start| *start > after);
+            let last = starts.fold(window.until, i64::min);
+            visit(Activity::Gap {
+                first: after + 1,
+                last,
+                cause: failure.map(|it| it.to_string()),
+            });
+            after = last;
+        }
+    }
+    Ok(())
+}
+
+/// When a revision was written: the narrowest interval that the readable deltas give. `None` if none of them covers it.
+#[must_use]
+pub fn write_time(stores: &[&Store], epoch: u64, revision: i64) -> Option<TimeSpan> {
+    let copies = stores.iter().flat_map(|store| deltas_of(&[store], epoch).unwrap_or_default());
+    let copies = copies.filter(|(_, id)| covers(id, revision));
+    let spans = copies.flat_map(|(store, id)| store.time_spans(id).unwrap_or_default());
+    spans.filter(|span| (span.first..=span.last).contains(&revision)).reduce(|one, other| {
+        TimeSpan {
+            first: one.first.max(other.first),
+            last: one.last.min(other.last),
+            since_ms: one.since_ms.max(other.since_ms),
+            at_ms: one.at_ms.min(other.at_ms),
+        }
+    })
+}
+
+/// The deltas of an epoch. Those that reach furthest come first.
+fn deltas_of<'a>(stores: &[&'a Store], epoch: u64) -> io::Result<Vec<(&'a Store, DeltaId)>> {
+    let mut all = Vec::new();
+    for store in stores {
+        let ids = store.deltas()?.into_iter().map(|(id, _)| id);
+        all.extend(ids.filter(|id| id.end.epoch == epoch).map(|id| (*store, id)));
+    }
+    all.sort_by_key(|(_, id)| Reverse(id.end.revision));
+    Ok(all)
+}
+
+const fn covers(id: &DeltaId, revision: i64) -> bool {
+    id.after < revision && revision <= id.end.revision
+}
+
+fn summarise(store: &Store, id: DeltaId, window: Window<'_>) -> io::Result<Vec<RevisionActivity>> {
+    let mut stream = store.stream_delta(id)?;
+    let (mut revisions, mut timed) = (Vec::<RevisionActivity>::new(), 0);
+    while let Some(item) = stream.next_item()? {
+        let event = match item {
+            Item::Event(event) => event,
+            Item::Span(span) => {
+                for entry in &mut revisions[timed..] {
+                    (entry.since_ms, entry.at_ms) = (span.since_ms, span.at_ms);
+                }
+                timed = revisions.len();
+                continue;
+            }
+        };
+        let revision = revision_of(&event);
+        let key = event.kv.as_ref().map_or(&[][..], |pair| &pair.key);
+        if revision <= window.after || revision > window.until || !key.starts_with(window.prefix) {
+            continue;
+        }
+        let current = revisions.pop_if(|last| last.revision == revision);
+        let mut entry =
+            current.unwrap_or_else(|| RevisionActivity { revision, ..Default::default() });
+        match event.r#type() {
+            EventType::Put => entry.puts.add(key, 1),
+            EventType::Delete => entry.deletes.add(key, 1),
+        }
+        revisions.push(entry);
+    }
+    Ok(revisions)
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::sim::SimDisk;
+
+    use super::*;
+    use crate::fixture::{history, recorded};
+
+    fn all(stores: &[&Store], window: Window<'_>) -> Vec<Activity> {
+        let mut all = Vec::new();
+        activity(stores, window, &mut |entry| all.push(entry)).unwrap();
+        all
+    }
+
+    #[test]
+    fn a_revision_is_counted_under_the_prefix_with_its_time() {
+        let puts = vec![(1, 0, false), (2, 0, false), (3, 0, false)];
+        let history = history(&[puts, vec![(1, 0, true), (2, 0, true), (4, 0, false)]]);
+        let (store, _) = recorded(&SimDisk::new(), &history, 1, 3);
+        let window = Window { epoch: 1, after: 2, until: 3, prefix: b"" };
+        let expected = RevisionActivity {
+            revision: 3,
+            since_ms: 5100,
+            at_ms: 5500,
+            puts: KeyGroup { count: 1, prefix: b"k\x04".to_vec() },
+            deletes: KeyGroup { count: 2, prefix: b"k".to_vec() },
+        };
+        assert_eq!(all(&[&store], window), [Activity::Revision(expected)]);
+        assert_eq!(all(&[&store], Window { prefix: b"k\x03", ..window }), []);
+        assert_eq!(write_time(&[&store], 1, 3).map(|span| span.at_ms), Some(5500));
+        assert_eq!(write_time(&[&store], 1, 4), None);
+    }
+
+    #[test]
+    fn a_damaged_delta_is_a_gap_unless_another_store_has_a_copy() {
+        let (disk, history) = (SimDisk::new(), history(&vec![vec![(1, 0, false)]; 12]));
+        let (store, _) = recorded(&disk, &history, 1, 4);
+        let (copy, _) = recorded(&SimDisk::new(), &history, 1, 4);
+        let (id, _) = store.deltas().unwrap()[1];
+        disk::replace(&disk, &store.folder().join(id.to_string()), b"damage").unwrap();
+        let window = Window { epoch: 1, after: 1, until: 13, prefix: b"" };
+        let alone = all(&[&store], window);
+        assert!(
+            matches!(alone[4], Activity::Gap { first: 6, last: 9, cause: Some(_) }),
+            "{alone:?}"
+        );
+        assert_eq!(alone.len(), 9);
+        assert_eq!(all(&[&store, &copy], window), all(&[&copy], window));
+    }
+}

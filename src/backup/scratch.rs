@@ -1,0 +1,190 @@
+//! Temporary files for decrypted keys and values. Each file is created with mode 0600 and unlinked while it is still empty, so its content
+//! disappears with the process, even after SIGKILL.
+
+use std::{
+    fmt,
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use disk::{Disk, DiskFile, Open};
+use prost::Message;
+use wire::mvccpb::KeyValue;
+
+/// With a single level, the index of a file would be held in memory as a whole.
+pub(crate) const INDEX_LEVELS: u8 = 2;
+/// Names that are tried. A name is only taken while another process creates its own file.
+const NAMES_MAX: u32 = 100;
+
+/// A directory for unlinked temporary files.
+#[derive(Debug, Clone)]
+pub struct Scratch {
+    disk: Arc<dyn Disk>,
+    directory: PathBuf,
+}
+
+impl Scratch {
+    /// Uses an existing directory.
+    ///
+    /// # Errors
+    /// No file can be created there.
+    pub fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> io::Result<Self> {
+        let scratch = Self { disk, directory };
+        scratch.file()?;
+        Ok(scratch)
+    }
+
+    /// The directory whose file system holds the files.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(crate) fn file(&self) -> io::Result<Box<dyn DiskFile>> {
+        for number in 0..NAMES_MAX {
+            let path = self.directory.join(format!(".unlinked-{}-{number}", std::process::id()));
+            match self.disk.open(&path, Open::CreateNew) {
+                Ok(file) => return self.disk.remove_file(&path).map(|()| file),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(ErrorKind::AlreadyExists.into())
+    }
+}
+
+impl grenad::ChunkCreator for Scratch {
+    type Chunk = ScratchFile;
+    type Error = io::Error;
+
+    fn create(&self) -> io::Result<ScratchFile> {
+        Ok(ScratchFile { file: self.file()?, offset: 0 })
+    }
+}
+
+/// Key-value pairs that are written to disk in ascending key order and then read once.
+pub struct Spool(grenad::Writer<ScratchFile>);
+
+impl Spool {
+    /// Creates an empty spool.
+    ///
+    /// # Errors
+    /// The file cannot be created.
+    pub fn new(scratch: &Scratch) -> io::Result<Self> {
+        let file = grenad::ChunkCreator::create(scratch)?;
+        Ok(Self(grenad::Writer::builder().index_levels(INDEX_LEVELS).build(file)))
+    }
+
+    /// Appends a pair. Its key must be greater than the previous one.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn push(&mut self, mut pair: KeyValue) -> io::Result<()> {
+        let key = std::mem::take(&mut pair.key);
+        self.0.insert(key, pair.encode_to_vec())
+    }
+
+    /// Finishes writing.
+    ///
+    /// # Errors
+    /// The file cannot be written or read.
+    pub fn into_reader(self) -> io::Result<SpoolReader> {
+        let reader = grenad::Reader::new(self.0.into_inner()?);
+        Ok(SpoolReader(reader.and_then(grenad::Reader::into_cursor).map_err(io::Error::other)?))
+    }
+}
+
+/// The pairs of a [`Spool`], in key order.
+pub struct SpoolReader(grenad::ReaderCursor<ScratchFile>);
+
+impl SpoolReader {
+    /// Returns the next pair. Must not be called again after it has returned `None`.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn next_pair(&mut self) -> io::Result<Option<KeyValue>> {
+        let next = self.0.move_on_next().map_err(io::Error::other)?;
+        next.map(|(key, rest)| decode_pair(key, rest)).transpose()
+    }
+}
+
+/// Joins a key and the encoded remainder of its pair.
+pub(crate) fn decode_pair(key: &[u8], rest: &[u8]) -> io::Result<KeyValue> {
+    Ok(KeyValue { key: key.to_vec().into(), ..KeyValue::decode(rest)? })
+}
+
+impl fmt::Debug for Spool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Spool").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SpoolReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SpoolReader").finish_non_exhaustive()
+    }
+}
+
+/// An unlinked file with a cursor.
+#[derive(Debug)]
+pub struct ScratchFile {
+    file: Box<dyn DiskFile>,
+    offset: u64,
+}
+
+impl Read for ScratchFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(buffer, self.offset).inspect(|count| self.offset += *count as u64)
+    }
+}
+
+impl Write for ScratchFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_at(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Seek for ScratchFile {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let offset = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::Current(step) => self.offset.checked_add_signed(step),
+            SeekFrom::End(step) => self.file.len()?.checked_add_signed(step),
+        };
+        self.offset = offset.ok_or(ErrorKind::InvalidInput)?;
+        Ok(self.offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_spool_returns_its_pairs_and_has_no_name_on_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let scratch = Scratch::new(Arc::new(RealDisk), directory.path().to_owned()).unwrap();
+        for count in [0, 1, 30_000] {
+            let pair = |number: i64| KeyValue {
+                key: format!("{number:0200}").into(),
+                value: vec![7; 100].into(),
+                mod_revision: number,
+                ..KeyValue::default()
+            };
+            let mut spool = Spool::new(&scratch).unwrap();
+            (0..count).for_each(|number| spool.push(pair(number)).unwrap());
+            assert_eq!(RealDisk.list(directory.path()).unwrap(), []);
+            let mut reader = spool.into_reader().unwrap();
+            assert!(std::iter::from_fn(|| reader.next_pair().unwrap()).eq((0..count).map(pair)));
+        }
+    }
+}
