@@ -95,6 +95,8 @@ pub(crate) enum Command {
     ///
     /// It may serve, or have lost all of its data. Shows what it is put back to, and asks for the cluster's name. The data dirs
     /// of now go into archives. docs/backups.md
+    ///
+    /// With --prefix, only those keys are written back and the cluster keeps running. docs/operations/undo.md
     Restore(restore::Restore),
     /// Give the room back that databases do not use: followers first, then the leader
     ///

@@ -17,6 +17,7 @@ use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
 use crate::{
     chosen::{Which, choose},
     connect,
+    diff::{Diff, diff},
     listed::{Listed, Where, listed, listed_of_one, spec_of, unpack},
     options::{AgentOption, Environment, Output, SpecOption, TlsOption},
     outcome::{Failure, Outcome, REFUSED},
@@ -37,6 +38,11 @@ pub(crate) enum BackupVerb {
     Create(Ask),
     /// List those of this machine and of the object stores, with revision, size, age, and when each was verified
     List(List),
+    /// Show what changed between two points, to find the moment of a mistake
+    ///
+    /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
+    /// never printed. docs/operations/undo.md
+    Diff(Diff),
     /// Make a member of a backup that no client reaches, and compare what it has with what the cluster had
     Verify(Verify),
     /// Write the snapshot of a backup, or of any moment since, to a file, as `etcdctl snapshot save` makes it
@@ -124,6 +130,7 @@ pub(crate) async fn backup(
             screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
         }
         BackupVerb::List(list) => show(list, environment, screen).await,
+        BackupVerb::Diff(arguments) => diff(arguments, environment, screen).await,
         BackupVerb::Export(export) => write(export, environment, screen).await,
         BackupVerb::Prune(prune) => delete(prune, environment, screen).await,
         BackupVerb::Keygen { out } => keygen(out, &*environment.disk, screen),

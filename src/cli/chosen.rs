@@ -22,7 +22,7 @@ pub(crate) struct Which {
     pub(crate) at: Option<SystemTime>,
     /// The state at this revision, of the newest lineage
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["id", "at"])]
-    revision: Option<i64>,
+    pub(crate) revision: Option<i64>,
 }
 
 impl Which {
@@ -33,7 +33,7 @@ impl Which {
 }
 
 /// A time as people write it; UTC, if it does not say.
-fn moment(text: &str) -> Result<SystemTime, String> {
+pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
     let time = text.parse::<Timestamp>().ok().or_else(plain);
     time.map(SystemTime::from).ok_or_else(|| {

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The file that is meant where none is named.
-const DEFAULT: &str = "cluster.toml";
+pub(crate) const DEFAULT: &str = "cluster.toml";
 /// How long a new agent may take to answer.
 const START_MAX: Duration = Duration::from_secs(30);
 /// How long an agent may take to say that it is there.

@@ -41,6 +41,19 @@ impl Where {
     pub(crate) const fn of_spec(file: PathBuf) -> Self {
         Self { from: None, credentials_file: None, key_file: None, spec: SpecOption { file } }
     }
+
+    /// The arguments that make another command read the same backups.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let spec = Some(&self.spec.file).filter(|file| *file != Path::new(connect::DEFAULT));
+        let options = [
+            ("--from", self.from.as_ref()),
+            ("--credentials-file", self.credentials_file.as_ref()),
+            ("--key-file", self.key_file.as_ref()),
+            ("--file", spec),
+        ];
+        let given = options.into_iter().filter_map(|(name, path)| Some((name, path?)));
+        given.flat_map(|(name, path)| [name.to_owned(), path.display().to_string()]).collect()
+    }
 }
 
 /// A store of backups, and what is in it.

@@ -187,6 +187,8 @@ async fn from_backup(
     let restore = Restore {
         which: Which::default(),
         from_snapshot: None,
+        prefix: None,
+        overwrite: false,
         no_backup: true,
         again: true,
         dry_run: arguments.dry_run,

@@ -1,6 +1,7 @@
 //! `restore`: the cluster goes back to a backup, whether it serves or has lost all of its data.
 
 mod form;
+mod prefix;
 mod source;
 
 use std::{
@@ -24,6 +25,7 @@ use self::source::{Readable, Source};
 use crate::{
     chosen::{Chosen, Which, choose},
     connect,
+    key_text::Prefix,
     listed::{self, Listed, Where},
     options::{AgentOption, Environment, Output, TlsOption},
     outcome::{Failure, HELD, NO_QUORUM, Outcome, REFUSED, USAGE},
@@ -43,6 +45,14 @@ pub(crate) struct Restore {
     /// No backup, but this file of `etcdctl snapshot save`, folder of `etcdctl backup --with-v3`, or data dir of a stopped member, on this machine
     #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
     pub(crate) from_snapshot: Option<PathBuf>,
+    /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision or --id, and
+    /// refuses a state that is not recorded exactly. Write a byte as \xNN and a backslash as \\
+    #[arg(long, value_name = "PREFIX", requires = "Which", value_parser = Prefix::parse)]
+    #[arg(conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
+    pub(crate) prefix: Option<Prefix>,
+    /// With --prefix: also replace keys that have changed since
+    #[arg(long, requires = "prefix", conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
+    pub(crate) overwrite: bool,
     /// Do not take a backup of what is there now first
     #[arg(long)]
     pub(crate) no_backup: bool,
@@ -55,7 +65,7 @@ pub(crate) struct Restore {
     /// The cluster's name, in place of the question
     #[arg(long, value_name = "NAME")]
     pub(crate) confirm: Option<String>,
-    /// Follow it for so long; it goes on without you
+    /// Follow it for so long; it goes on without you. With --prefix: stop writing after this long
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
     /// Form of the progress
@@ -68,6 +78,17 @@ pub(crate) struct Restore {
 }
 
 pub(crate) async fn restore(
+    arguments: &Restore,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    match &arguments.prefix {
+        Some(prefix) => Box::pin(prefix::restore(prefix, arguments, environment, screen)).await,
+        None => restore_cluster(arguments, environment, screen).await,
+    }
+}
+
+async fn restore_cluster(
     arguments: &Restore,
     environment: &Environment,
     screen: &mut Screen,

@@ -251,7 +251,7 @@ fn kind_word(kind: Kind) -> &'static str {
     }
 }
 
-fn verdict_word(verdict: Verdict) -> &'static str {
+pub(crate) fn verdict_word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Converged => "converged",
         Verdict::Failed => "failed",

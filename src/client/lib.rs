@@ -4,6 +4,7 @@
 //! with an error that says what the caller may do.
 
 mod auth;
+mod bulk;
 mod changes;
 mod connection;
 mod dial;
@@ -14,6 +15,7 @@ mod members;
 mod space;
 
 pub use auth::Credential;
+pub use bulk::Rejection;
 pub use changes::Watch;
 pub use connection::{Client, ClientOptions};
 pub use dial::{on_socket, tls};

@@ -57,7 +57,7 @@ pub use pieces::{Pieces, read_pieces, write_pieces};
 pub use probe::Probe;
 pub use programs::is_program_unasked;
 pub use promise::follow_fences;
-pub use reach::client_of;
+pub use reach::{client_of, member_clients};
 pub use rebuild::{clear_member, image_pieces, rebuild_bytes};
 pub use scratch_member::{Restored, StoreFacts, try_backup};
 pub use status::{

@@ -1,11 +1,12 @@
 //! Clients of members of any host, for an agent: with its user, and by certificates that are on its own host.
 
 use client::{Client, ClientOptions};
-use spec::Launch;
+use spec::{AuthSpec, Launch};
 
 use crate::{
     host::Host,
     member_client::{advertised_url, connect},
+    wanted::credential,
 };
 
 /// A client of members that were started so. The files that another host's member was started with need not be here; those of this host's
@@ -24,4 +25,18 @@ pub fn client_of(
     let launches: Vec<Launch> = members.iter().cloned().chain(own).collect();
     let client = connect(&urls, &launches, options)?;
     Ok(client.with_credential(host.wanted.credential()))
+}
+
+/// One client per member, for a command that runs outside the agent and handles failover itself.
+///
+/// # Errors
+/// As [`client_of`].
+pub fn member_clients(
+    members: &[Launch],
+    auth: Option<&AuthSpec>,
+    options: ClientOptions,
+) -> Result<Vec<Client>, String> {
+    let credential = auth.map(|auth| credential(auth, None));
+    let client = |url| Ok(connect(&[url], members, options)?.with_credential(credential.clone()));
+    members.iter().filter_map(advertised_url).map(client).collect()
 }

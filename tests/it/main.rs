@@ -52,6 +52,7 @@ mod space;
 mod timing;
 mod tls;
 mod traces;
+mod undo;
 mod update;
 mod user;
 mod versions;

@@ -1,0 +1,297 @@
+//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads backups only; no agent is needed.
+
+mod deletions;
+mod net;
+mod print;
+
+use std::{
+    collections::VecDeque,
+    ops::RangeInclusive,
+    time::{Duration, SystemTime},
+};
+
+use backup::{Activity, BackupId, Window};
+use clap::Args;
+
+use self::{deletions::Deletions, net::NetChange};
+use crate::{
+    chosen::{Which, moment},
+    exact::{self, State},
+    key_text::{Prefix, escape},
+    listed::{Listed, Where, listed_of_one, spec_of},
+    meter::Meter,
+    options::{Environment, Output, TlsOption},
+    outcome::{Failure, Outcome, USAGE},
+    screen::Screen,
+    variables::shell_word,
+};
+
+/// Without `--since`, the comparison starts at least this far back if backups do. It is the default of `keep-deltas`.
+const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+/// Revisions that are listed without `--all`.
+const RECENT_REVISIONS: usize = 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct Diff {
+    /// The earlier point: a revision, a time such as "2026-12-23 03:15" (UTC), an age such as 30m, or the name of a backup [default: the
+    /// last backup that is a day older than --until, else the oldest]
+    #[arg(long, value_name = "POINT", value_parser = Point::parse)]
+    since: Option<Point>,
+    /// The later point [default: the latest recorded state]
+    #[arg(long, value_name = "POINT", value_parser = Point::parse)]
+    until: Option<Point>,
+    /// Only keys with this prefix. Write a byte as \xNN and a backslash as \\
+    #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
+    prefix: Option<Prefix>,
+    /// List every revision, not only the last 20
+    #[arg(long)]
+    all: bool,
+    /// List every key that differs: + created, ~ changed, - deleted
+    #[arg(long)]
+    keys: bool,
+    /// Output format; docs/operations/undo.md describes the JSON lines
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    place: Where,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Point {
+    Revision(i64),
+    Time(SystemTime),
+    Age(Duration),
+    Backup(BackupId),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected a revision, a time such as \"2026-12-23 03:15\" (UTC), an age such as 30m, or the full name of a backup"
+)]
+struct InvalidPoint;
+
+impl Point {
+    fn parse(text: &str) -> Result<Self, InvalidPoint> {
+        let point = text.parse().map(Self::Revision).ok();
+        let point = point.or_else(|| text.parse().map(Self::Backup).ok());
+        let point = point.or_else(|| humantime::parse_duration(text).map(Self::Age).ok());
+        point.or_else(|| moment(text).map(Self::Time).ok()).ok_or(InvalidPoint)
+    }
+
+    fn selection(self, now: SystemTime) -> Which {
+        match self {
+            Self::Revision(revision) => Which { revision: Some(revision), ..Which::default() },
+            Self::Time(at) => Which { at: Some(at), ..Which::default() },
+            Self::Age(age) => {
+                Self::Time(now.checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH)).selection(now)
+            }
+            Self::Backup(id) => Which { id: Some(id.to_string()), ..Which::default() },
+        }
+    }
+}
+
+/// The two states and the files that they come from.
+struct Comparison<'a> {
+    arguments: &'a Diff,
+    listed: &'a [Listed],
+    prefix: &'a [u8],
+    since: State<'a>,
+    until: State<'a>,
+    now: SystemTime,
+}
+
+pub(crate) async fn diff(
+    arguments: &Diff,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let listed =
+        listed_of_one((&arguments.place, TlsOption::default()), environment, screen).await?;
+    let comparison = Comparison::locate(arguments, &listed, environment.clock.wall())?;
+    let Comparison { since, until, prefix, .. } = &comparison;
+    let spec = spec_of(&arguments.place.spec).await.ok();
+    let scratch = exact::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
+    let mut meter = Meter::new(arguments.output, environment.clock.clone());
+    let (mut old, _) =
+        since.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--since", it))?;
+    let (mut new, _) =
+        until.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--until", it))?;
+    print::range(since, until, prefix, &mut meter);
+    comparison.warn_of_unreachable_changes(&mut meter);
+    if !arguments.keys {
+        meter.step("Comparing keys".to_owned());
+    }
+    let mut compared = 0_u64;
+    let net = net::compare(&mut || old.next_pair(), &mut || new.next_pair(), &mut |change, key| {
+        compared += 1;
+        if arguments.keys {
+            print::key(change, key, &mut meter);
+        } else {
+            meter.update(|| format!("{compared} keys"));
+        }
+    });
+    let net = net.map_err(|error| exact::scratch_failed(&scratch, &error))?;
+    print::net(&net, &mut meter);
+    let history = comparison.list_revisions(&mut meter)?;
+    comparison.suggest_restores(history, &net, &mut meter);
+    print::end(&mut meter);
+    Ok(Outcome::Done)
+}
+
+/// The result of reading the deltas between the two states.
+#[derive(Default)]
+struct History {
+    deletions: Deletions,
+    gaps: Vec<RangeInclusive<i64>>,
+}
+
+impl<'a> Comparison<'a> {
+    fn locate(arguments: &'a Diff, listed: &'a [Listed], now: SystemTime) -> Result<Self, Failure> {
+        let locate = |option, point: Option<Point>| {
+            let which = point.map(|point| point.selection(now)).unwrap_or_default();
+            exact::locate(listed, &which, now).map_err(|failure| for_option(option, failure))
+        };
+        let until = locate("--until", arguments.until)?;
+        let since = locate("--since", arguments.since.or_else(|| default_start(listed, &until)))?;
+        if (since.epoch, since.revision) > (until.epoch, until.revision) {
+            let (since, until) = (since.describe(), until.describe());
+            let text = format!(
+                "--since selects {since}, which is later than {until} of --until. Swap them."
+            );
+            return Err(Failure::new(USAGE, text));
+        }
+        let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
+        Ok(Self { arguments, listed, prefix, since, until, now })
+    }
+
+    /// The default end is the last reachable state, which is not the last recorded one if a delta is missing.
+    fn warn_of_unreachable_changes(&self, meter: &mut Meter) {
+        let ends = self.listed.iter().flat_map(|it| &it.deltas).map(|(id, _)| id.end);
+        let last = ends.filter(|end| end.epoch == self.until.epoch).map(|end| end.revision).max();
+        if let Some(last) =
+            last.filter(|last| self.arguments.until.is_none() && *last > self.until.revision)
+        {
+            meter.note(&format!(
+                "warning: changes up to revision {last} are recorded but not compared, because the delta after revision {} is missing. Run `etcd-manager backup create` to include the current state.",
+                self.until.revision
+            ));
+        }
+    }
+
+    fn list_revisions(&self, meter: &mut Meter) -> Result<History, Failure> {
+        let mut history = History::default();
+        if self.since.epoch != self.until.epoch {
+            meter.note("Revisions are not listed: the cluster was recovered or restored between the two points.");
+            return Ok(history);
+        }
+        let (after, until) = (self.since.revision, self.until.revision);
+        let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
+        let (mut recent, mut omitted, mut table) = (VecDeque::new(), 0, print::Timeline::default());
+        if !self.arguments.all {
+            meter.step("Reading revisions".to_owned());
+        }
+        let read = backup::activity(&exact::stores(self.listed), window, &mut |entry| {
+            match &entry {
+                Activity::Revision(revision) => history.deletions.observe(revision),
+                Activity::Gap { first, last, .. } => history.gaps.push(*first..=*last),
+            }
+            if self.arguments.all {
+                return table.entry(&entry, meter);
+            }
+            recent.push_back(entry);
+            // Gaps are always shown.
+            let is_revision = |entry: &Activity| matches!(entry, Activity::Revision(_));
+            if recent.len() > RECENT_REVISIONS + history.gaps.len() {
+                recent.iter().position(is_revision).and_then(|oldest| recent.remove(oldest));
+                omitted += 1;
+                meter.update(|| format!("{omitted} revisions"));
+            }
+        });
+        read.map_err(|error| Failure::failed(format!("cannot list the deltas: {error}")))?;
+        recent.iter().for_each(|entry| table.entry(entry, meter));
+        print::omitted(omitted, meter);
+        Ok(history)
+    }
+
+    fn suggest_restores(&self, history: History, net: &NetChange, meter: &mut Meter) {
+        let largest = history.deletions.largest();
+        for (rank, deletion) in largest.iter().enumerate() {
+            let before = deletion.first_revision - 1;
+            let command = self.is_restorable(before, &history.gaps).then(|| {
+                self.restore_command(&deletion.keys.prefix, &["--revision", &before.to_string()])
+            });
+            print::deletion(rank, deletion, command.as_deref(), meter);
+        }
+        // Deletions in a gap, or scattered ones, are only visible in the net change.
+        if net.deleted.count > largest.iter().map(|it| it.keys.count).sum::<u64>() {
+            let (revision, backup) = (self.since.revision, self.since.routes[0].manifest.id);
+            let point = if revision == backup.revision {
+                Some(("--id", backup.to_string()))
+            } else {
+                self.is_restorable(revision, &[]).then(|| ("--revision", revision.to_string()))
+            };
+            if let Some((option, value)) = point {
+                print::undo_all(
+                    &net.deleted,
+                    &self.restore_command(&net.deleted.prefix, &[option, &value]),
+                    meter,
+                );
+            }
+        }
+    }
+
+    /// Whether `restore --revision` selects this revision, from a backup that no gap separates from it.
+    fn is_restorable(&self, revision: i64, gaps: &[RangeInclusive<i64>]) -> bool {
+        let which = Which { revision: Some(revision), ..Which::default() };
+        exact::locate(self.listed, &which, self.now).is_ok_and(|state| {
+            let is_crossed = |start: i64| {
+                gaps.iter()
+                    .any(|gap| *gap.end() > start && *gap.start() <= revision && start < revision)
+            };
+            state.epoch == self.since.epoch
+                && state.routes.iter().any(|route| !is_crossed(route.manifest.id.revision))
+        })
+    }
+
+    fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {
+        let prefix = escape(prefix);
+        let separator = if prefix.starts_with('-') { '=' } else { ' ' };
+        let place = self.arguments.place.arguments();
+        let words = point.iter().copied().chain(place.iter().map(String::as_str)).map(shell_word);
+        format!(
+            "etcd-manager restore --prefix{separator}{} {}",
+            shell_word(&prefix),
+            words.collect::<Vec<_>>().join(" ")
+        )
+    }
+}
+
+fn default_start(listed: &[Listed], until: &State<'_>) -> Option<Point> {
+    let backups = listed.iter().flat_map(|it| &it.backups).filter_map(|it| Some(it.whole()?.id));
+    let earlier: Vec<BackupId> =
+        backups.filter(|id| id.epoch == until.epoch && id.revision <= until.revision).collect();
+    let is_old = |id: &&BackupId| Some(base::unix_ms(id.taken() + DEFAULT_PERIOD)) <= until.at_ms;
+    earlier.iter().filter(is_old).max().or_else(|| earlier.iter().min()).copied().map(Point::Backup)
+}
+
+/// Selection errors suggest options of `restore`. Here, one option takes all of their values.
+fn for_option(option: &str, mut failure: Failure) -> Failure {
+    let text = failure.text.replace("--id", option).replace("--revision", option);
+    failure.text = format!("{option}: {text}");
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_is_a_revision_a_backup_an_age_or_a_time() {
+        let point = |text| Point::parse(text).ok();
+        assert_eq!(point("20261223"), Some(Point::Revision(20_261_223)));
+        assert_eq!(point("30m"), Some(Point::Age(Duration::from_secs(1800))));
+        assert!(matches!(point("20261223T035400Z-e1-r31"), Some(Point::Backup(_))));
+        assert!(matches!(point("2026-12-23 03:15"), Some(Point::Time(_))));
+        assert_eq!(point("yesterday"), None);
+    }
+}
