@@ -1,7 +1,6 @@
 //! The reference versions of etcd, which `scripts/oracle` puts into `.cache/oracle`.
 //!
-//! The Go modules in the subdirectories pin 3.5 and later. To move to another patch release, run
-//! `go get -tool go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@VERSION && go mod tidy` in one of them.
+//! The Go modules in the subdirectories pin 3.5 and later; docs/testing.md shows how to update them.
 
 mod skip;
 
