@@ -6,6 +6,7 @@ mod copy;
 mod deltas;
 mod places;
 mod remote;
+mod reverify;
 mod sources;
 mod take;
 mod upload;
@@ -66,6 +67,8 @@ struct Schedule {
     after_gap: Option<Instant>,
     /// Since when they have one.
     gap: Option<Instant>,
+    /// Backups that an earlier build marked as damaged without evidence.
+    reverify: reverify::Queue,
 }
 
 impl Schedule {
@@ -125,6 +128,7 @@ impl Schedule {
         let cluster = &places.cluster;
         let record = cluster.control.state().backup.clone().unwrap_or_default();
         self.bring_in_order(places, &record).await;
+        self.reverify.step(places, &record).await;
         let progress = ProgressSender::to_log();
         if cluster.leader_term().is_none() {
             // Others need none: their deltas have no gap.

@@ -84,4 +84,10 @@ impl Verified {
     pub const fn damaged(at_ms: u64, fault: String) -> Self {
         Self { schema: SCHEMA, at_ms, fault: Some(fault) }
     }
+
+    /// Whether an earlier build recorded that its test member did not start. That is no evidence of
+    /// damage: it happened to every backup of etcd 3.6 and later.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.starts_with("the copy does not serve: "))
+    }
 }

@@ -216,8 +216,25 @@ impl Store {
             }
         }
         let verified = self.read::<Verified>(id, VERIFIED)?.and_then(Result::ok);
+        let verified = verified.filter(|verified| !verified.is_inconclusive());
         let fault = verified.as_ref().and_then(|verified| verified.fault.clone());
         Ok(Some(Backup { id, manifest, verified: verified.filter(|_| fault.is_none()), fault }))
+    }
+
+    /// The backups that an earlier build marked as damaged without evidence. They are listed as not
+    /// verified, and should be verified again.
+    ///
+    /// # Errors
+    /// As [`Store::list`].
+    pub fn inconclusive(&self) -> io::Result<Vec<BackupId>> {
+        let mut found = Vec::new();
+        for id in self.list_ids()? {
+            if matches!(self.read::<Verified>(id, VERIFIED)?, Some(Ok(it)) if it.is_inconclusive())
+            {
+                found.push(id);
+            }
+        }
+        Ok(found)
     }
 
     /// A document, or what is wrong with it. An object store that fails is an error: nothing is judged by that.

@@ -3,6 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Starts the reason of a failure that is no evidence of damage. The prefix is part of the stored
+/// format: unlike a new kind of entry, agents of every build accept it during an upgrade.
+const COULD_NOT_VERIFY: &str = "could not verify backup ";
+
 /// What became of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "backup", rename_all = "kebab-case")]
@@ -59,6 +63,20 @@ pub struct BackupFailure {
     pub at_ms: u64,
 }
 
+impl BackupFailure {
+    /// The reason to record when the verification of a backup cannot run.
+    #[must_use]
+    pub fn could_not_verify(id: &str, cause: &str) -> String {
+        format!("{COULD_NOT_VERIFY}{id}: {cause}")
+    }
+
+    /// Whether a reason was made by [`BackupFailure::could_not_verify`].
+    #[must_use]
+    pub fn is_inconclusive(reason: &str) -> bool {
+        reason.starts_with(COULD_NOT_VERIFY)
+    }
+}
+
 impl BackupRecord {
     pub(crate) fn apply(&mut self, at_ms: u64, entry: &BackupEntry) {
         match entry {
@@ -85,6 +103,9 @@ impl BackupEntry {
         let (what, outcome) = match self {
             Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),
             Self::Verified { id } => (format!("backup {id} is verified"), "done"),
+            Self::Failed { id: Some(id), reason } if BackupFailure::is_inconclusive(reason) => {
+                (format!("backup {id} could not be verified"), "failed")
+            }
             Self::Failed { id: Some(id), .. } => {
                 (format!("backup {id} does not restore"), "failed")
             }

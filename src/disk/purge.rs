@@ -3,11 +3,10 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    os::unix::fs::MetadataExt,
     path::Path,
 };
 
-use crate::{Disk, DiskLock, RealDisk};
+use crate::{Disk, DiskLock, RealDisk, mounts::mount_points};
 
 /// What an archive is called while it is deleted: a part of it may be gone.
 pub const PURGING: &str = ".purging";
@@ -31,9 +30,14 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
     }
-    let device = fs::symlink_metadata(archive_root)?.dev();
+    // Device numbers cannot tell: they differ within one overlayfs, and a bind mount has the same.
+    let real = folder.canonicalize()?;
+    if let Some(mount) = mount_points()?.into_iter().find(|mount| mount.starts_with(&real)) {
+        let text = format!("something is mounted on {}", mount.display());
+        return Err(io::Error::new(ErrorKind::CrossesDevices, text));
+    }
     let mut locks = Vec::new();
-    hold(&folder, device, DEPTH_MAX, &mut locks)?;
+    hold(&folder, DEPTH_MAX, &mut locks)?;
     let doomed = if name.ends_with(PURGING) {
         folder
     } else {
@@ -63,22 +67,13 @@ pub fn folder_bytes(folder: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn hold(
-    folder: &Path,
-    device: u64,
-    depth: usize,
-    locks: &mut Vec<Box<dyn DiskLock>>,
-) -> io::Result<()> {
+fn hold(folder: &Path, depth: usize, locks: &mut Vec<Box<dyn DiskLock>>) -> io::Result<()> {
     let depth = depth.checked_sub(1).ok_or(ErrorKind::InvalidInput)?;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let (path, attributes) = (entry.path(), entry.metadata()?);
-        if attributes.dev() != device {
-            let text = format!("something is mounted on {}", path.display());
-            return Err(io::Error::new(ErrorKind::CrossesDevices, text));
-        }
         if attributes.is_dir() {
-            hold(&path, device, depth, locks)?;
+            hold(&path, depth, locks)?;
         } else if attributes.is_file() && takes_a_lock(&path) {
             let held = |error: io::Error| match error.kind() {
                 ErrorKind::WouldBlock => {

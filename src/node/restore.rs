@@ -12,6 +12,7 @@ mod owner;
 mod source;
 #[cfg(test)]
 mod tests;
+mod version;
 
 use std::{
     path::{Path, PathBuf},
@@ -201,6 +202,7 @@ impl Work<'_> {
         source.import(self.disk, (store, options.clone()))?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
+        version::forget_newer(&backend)?;
         state::renew(&backend, bump)?;
         let mut machine = Machine::open(
             backend.clone(),

@@ -5,15 +5,13 @@ use std::{io, sync::Arc, time::Duration};
 use backup::{BackupId, History, Manifest, Store, Verified, chain_bytes, has_room};
 use base::Revision;
 use client::KvHash;
-use control::BackupEntry;
+use control::{BackupEntry, BackupFailure};
 use host::Restored;
 use tokio::time::Instant;
 
 use super::{PACE, note, note_failure, places::Places, remote};
 use crate::{cluster::Cluster, progress::ProgressSender};
 
-/// What the system says of a full disk.
-const NO_SPACE: &str = "No space left on device";
 /// Longest wait for the deltas up to a backup that was just taken.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
 
@@ -104,12 +102,28 @@ pub(super) async fn verify(
         return Err(reason);
     }
     if served.is_none() || !faults.is_empty() {
-        let why = if faults.is_empty() { "this host has none" } else { &faults.join("; ") };
-        return Err(format!("backup {id} is not verified: {why}"));
+        let why =
+            if faults.is_empty() { "this host has no copy of it" } else { &faults.join("; ") };
+        return Err(note_inconclusive(cluster, id, why).await);
     }
     note_verified(cluster, id).await?;
     verify_deltas(&places, id, progress).await?;
     Ok(format!("backup {id} is verified: a member that was made of it serves what the cluster had"))
+}
+
+/// Returns the error of a verification that could not run. For the latest backup it is also recorded
+/// as a failure, unless that backup was verified before.
+async fn note_inconclusive(cluster: &Cluster, id: BackupId, cause: &str) -> String {
+    let name = id.to_string();
+    let cause = format!("{cause}. Fix the cause, then run `etcd-manager backup verify {id}`");
+    let reason = BackupFailure::could_not_verify(&name, &cause);
+    let record = cluster.control.state().backup.clone().unwrap_or_default();
+    let is_latest = record.taken.is_some_and(|(taken, _)| taken.id == name);
+    let is_verified = record.verified.is_some_and(|(verified, _)| verified == name);
+    if is_latest && !is_verified {
+        note_failure(cluster, Some(id), reason.clone()).await;
+    }
+    reason
 }
 
 /// Puts on record that a backup is verified. An earlier one does not take the place of a later one, except to clear the
@@ -274,13 +288,8 @@ async fn restored(
     let asked = (Revision::from(revision), compacted);
     let restored = host::try_backup(&places.cluster.host, (file, folder), asked).await;
     places.clear_temporary().await.map_err(Fault::OfHost)?;
-    restored.map_err(|error| match error.kind() {
-        // Else it is what our own programs say of what they found in it.
-        io::ErrorKind::Other if !error.to_string().contains(NO_SPACE) => {
-            Fault::OfBackup(error.to_string())
-        }
-        _ => Fault::OfHost(error.to_string()),
-    })
+    // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
+    restored.map_err(|error| Fault::OfHost(error.to_string()))
 }
 
 /// What a member that was made of it has otherwise than the manifest says. `is_same`: it was made of that very snapshot, and so has as

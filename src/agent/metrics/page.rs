@@ -233,8 +233,13 @@ fn backups(page: &mut Page, report: &StatusReport) {
     page.gauge("backup_bytes", "What the last backup takes.", backup.bytes.unwrap_or(0));
     page.gauge(
         "backup_failed",
-        "Whether the last backup failed, or does not restore.",
+        "Whether the last backup failed, does not restore, or could not be verified.",
         u8::from(backup.failure.is_some()),
+    );
+    page.gauge(
+        "backup_unverifiable",
+        "Whether the verification of the last backup could not run.",
+        u8::from(backup.failure.as_deref().is_some_and(control::BackupFailure::is_inconclusive)),
     );
     if backup.uploads.is_empty() {
         return;

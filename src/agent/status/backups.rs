@@ -53,6 +53,7 @@ pub(crate) fn backup_warnings(
             format!("the last backup is {}, and the next was due at {due}", taken.id)
         })
     });
+    let unverified = unverified(record, now).filter(|_| spec.verify);
     let behind = deltas.until_ms.map(|at_ms| UNIX_EPOCH + Duration::from_millis(at_ms));
     let every = spec.deltas.unwrap_or_default();
     let behind = behind.filter(|until| now > *until + every + DELTA_GRACE).map(|until| {
@@ -60,7 +61,25 @@ pub(crate) fn backup_warnings(
         let why = deltas.trouble.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         format!("what was written since {until} is not recorded{why}")
     });
-    record.failure.as_ref().map(told).into_iter().chain(late).chain(behind).collect()
+    record
+        .failure
+        .as_ref()
+        .map(told)
+        .into_iter()
+        .chain(late)
+        .chain(unverified)
+        .chain(behind)
+        .collect()
+}
+
+/// Warns of a verification that has neither succeeded nor failed in time.
+fn unverified(record: &BackupRecord, now: SystemTime) -> Option<String> {
+    let (taken, at_ms) = record.taken.as_ref()?;
+    let is_decided = record.verified.as_ref().is_some_and(|(id, _)| *id == taken.id)
+        || record.failure.as_ref().is_some_and(|failure| failure.id.is_some());
+    (!is_decided && base::unix_ms(now) > at_ms + base::millis(GRACE)).then(|| {
+        format!("backup {} is not verified yet: run `etcd-manager backup verify`", taken.id)
+    })
 }
 
 fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadReport> {
@@ -176,6 +195,10 @@ mod tests {
         let mut deltas = DeltaState::default();
         let mut record = BackupRecord { taken: Some((taken, 0)), ..BackupRecord::default() };
         let at = |minutes: u64| UNIX_EPOCH + Duration::from_secs(minutes * 60);
+        assert_eq!(backup_warnings(&record, (&spec, &deltas), at(9)), [""; 0]);
+        let unverified = backup_warnings(&record, (&spec, &deltas), at(11)).concat();
+        assert!(unverified.starts_with("backup a is not verified yet"), "{unverified}");
+        record.verified = Some(("a".into(), 0));
         assert_eq!(backup_warnings(&record, (&spec, &deltas), at(65)), [""; 0]);
         let late = backup_warnings(&record, (&spec, &deltas), at(130));
         assert_eq!(late, ["the last backup is a, and the next was due at 1970-01-01T01:00:00Z"]);

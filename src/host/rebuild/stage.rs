@@ -149,7 +149,10 @@ fn clear(staged: &DataPlace) -> io::Result<()> {
 /// # Errors
 /// `AlreadyExists` if it holds anything else; else the system's.
 pub fn clear_member(folder: &Path) -> io::Result<()> {
-    clear_one(folder, &|name| OWN.contains(&name))
+    // Nothing is deleted through a link, but the configured parent directory may be one.
+    let parent = folder.parent().and_then(|parent| parent.canonicalize().ok());
+    let real = parent.zip(folder.file_name()).map(|(parent, name)| parent.join(name));
+    clear_one(real.as_deref().unwrap_or(folder), &|name| OWN.contains(&name))
 }
 
 fn clear_one(folder: &Path, is_own: &dyn Fn(&str) -> bool) -> io::Result<()> {

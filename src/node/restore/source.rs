@@ -8,7 +8,7 @@ use std::{
 use backend::Options;
 use disk::Disk;
 
-use super::{RestoreError, file};
+use super::{RestoreError, file, version};
 use crate::{image, server::import_snapshot_db, startup::Layout};
 
 /// What the keys come from.
@@ -32,6 +32,10 @@ impl Source {
         disk: &Arc<dyn Disk>,
         skip_hash_check: bool,
     ) -> Result<Checked<'_>, RestoreError> {
+        match self {
+            Self::Backup(path) => version::check(&**disk, path)?,
+            Self::Member(layout) => version::check(&**disk, &layout.guard)?,
+        }
         match self {
             Self::Backup(path) => {
                 file::verify(&**disk, path, skip_hash_check)?;

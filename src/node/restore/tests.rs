@@ -106,3 +106,34 @@ async fn a_restore_cut_off_at_any_step_leaves_a_whole_member_or_nothing_that_sta
         assert!(in_the_way > 20, "{in_the_way} of {steps}");
     }
 }
+
+/// Replaces the backup by a minimal one that records these cluster and storage versions.
+fn host_with_version(version: &str) -> SimDisk {
+    let (disk, path) = (host(), Path::new("/backups/one"));
+    disk.remove_file(path).unwrap();
+    let mut writer = bolt::Writer::create(&disk, path).unwrap();
+    writer.bucket(b"cluster").unwrap();
+    writer.put(b"clusterVersion", version.as_bytes()).unwrap();
+    writer.bucket(b"key").unwrap();
+    writer.bucket(b"meta").unwrap();
+    writer.put(b"storageVersion", version.as_bytes()).unwrap();
+    writer.finish().unwrap();
+    let body = disk::read(&disk, path).unwrap();
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &body);
+    write(&disk, "/backups/one", &[&body, digest.as_ref()].concat());
+    disk
+}
+
+#[tokio::test]
+async fn newer_version_rows_are_dropped_and_an_unknown_schema_is_refused() {
+    for (version, rows_kept) in [("3.5.0", 2), ("3.6.0", 0), ("3.7.0", 0)] {
+        let disk = host_with_version(version);
+        restore_on(&disk, &[]).unwrap();
+        let rows = started(&disk, &[]).await.unwrap();
+        assert_eq!(rows.iter().filter(|row| row.2 == version.as_bytes()).count(), rows_kept);
+    }
+    let disk = host_with_version("3.8.0");
+    let refused = restore_on(&disk, &[]).unwrap_err().to_string();
+    assert!(refused.contains("storage version 3.8"), "{refused}");
+    assert!(!disk.exists(Path::new("/data")).unwrap());
+}
