@@ -5,10 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use cronexpr::{FallbackTimezoneOption, ParseOptions};
-use jiff::Timestamp;
-
-use crate::store_url::StoreUrl;
+use crate::{schedule::next_time, store_url::StoreUrl};
 
 /// `[backup]`
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,46 +106,6 @@ impl BackupTimes {
             Self::Cron { expression, hash } => next_time(expression, *hash, last).unwrap_or(last),
         }
     }
-}
-
-/// What cron's short words stand for.
-const SHORT: [(&str, &str); 7] = [
-    ("@hourly", "0 * * * *"),
-    ("@daily", "0 0 * * *"),
-    ("@midnight", "0 0 * * *"),
-    ("@weekly", "0 0 * * 0"),
-    ("@monthly", "0 0 1 * *"),
-    ("@yearly", "0 0 1 1 *"),
-    ("@annually", "0 0 1 1 *"),
-];
-
-/// A cron expression with its five fields in the place of a short word.
-pub(crate) fn spelled_out(expression: &str) -> String {
-    let (first, rest) = expression.split_once(' ').unwrap_or((expression, ""));
-    let found = SHORT.iter().find(|(short, _)| *short == first);
-    let spelled = found.map(|(_, fields)| format!("{fields} {rest}").trim_end().to_owned());
-    spelled.unwrap_or_else(|| expression.to_owned())
-}
-
-/// The next time that a cron expression names.
-///
-/// # Errors
-/// It is none, or names no time.
-pub(crate) fn next_time(
-    expression: &str,
-    hash: u64,
-    last: SystemTime,
-) -> Result<SystemTime, String> {
-    let mut options = ParseOptions::default();
-    options.fallback_timezone_option = FallbackTimezoneOption::UTC;
-    options.hashed_value = Some(hash);
-    let crontab =
-        cronexpr::parse_crontab_with(expression, options).map_err(|error| error.to_string())?;
-    let last = Timestamp::try_from(last).map_err(|error| error.to_string())?;
-    let next = crontab
-        .find_next(last)
-        .map_err(|error| format!("it names no time that ever comes: {error}"))?;
-    Ok(next.timestamp().into())
 }
 
 /// Which backups stay.

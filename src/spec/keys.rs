@@ -345,7 +345,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Backup, "every", Kind::Duration, "`\"1h\"`",
         "From one backup to the next."),
     key(Table::Backup, "schedule", Kind::Text, "none",
-        "In the place of `every`: when a backup is taken, as a cron expression with a time zone, such as `\"30 2 * * * Europe/Berlin\"`; without a zone it is UTC. `H` is a value of the cluster's own: clusters with `\"H 2 * * *\"` spread over the hour. Cron's short words, such as `\"@daily\"`, are read too."),
+        "In the place of `every`: when a backup is taken, as a cron expression with a time zone, such as `\"30 2 * * * Europe/Berlin\"`; without a zone it is UTC. `H` is a value of the cluster's own: clusters with `\"H 2 * * *\"` spread over the hour. Cron's short words, such as `\"@daily\"`, are read too. When daylight saving time starts or ends, a skipped time is due at the change and a repeated time is due once; a schedule whose hour field starts with `*` follows the clock."),
     key(Table::Backup, "jitter", Kind::Duration, "none",
         "Each backup begins up to so much later, each time by another while, so that those of many clusters do not begin at once."),
     key(Table::Backup, "deltas", Kind::Switch, "`true`",

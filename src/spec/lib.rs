@@ -20,6 +20,7 @@ mod load;
 mod nodes;
 mod places;
 mod raw;
+mod schedule;
 mod secrets;
 mod sections;
 mod store_url;

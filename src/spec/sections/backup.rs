@@ -6,13 +6,12 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use jiff::tz::TimeZoneDatabase;
-
 use crate::{
-    backup::{BackupSpec, BackupTimes, Jitter, Retention, next_time, spelled_out},
+    backup::{BackupSpec, BackupTimes, Jitter, Retention},
     diagnostic::{Code, Report},
     places::{path, resolve},
     raw::{Section, Spot},
+    schedule::{next_time, spelled_out},
     secrets::AGE_KEY,
     store_url::StoreUrl,
 };
@@ -165,16 +164,8 @@ fn times(section: &Section, hash: u64, report: &mut Report<'_>) -> BackupTimes {
         let reason = "`every` and `schedule` both say when a backup is taken";
         report.error(Code::OutOfRange, span, reason, "keep one of them");
     }
-    // Names of zones as this build has them: what one host takes must be good for all.
     let expression = spelled_out(given.value);
-    let zone = expression.split_whitespace().nth(5);
-    let known = zone.is_none_or(|zone| TimeZoneDatabase::bundled().get(zone).is_ok());
-    let judged = if known {
-        next_time(&expression, hash, UNIX_EPOCH)
-    } else {
-        Err(format!("there is no time zone {:?}", zone.unwrap_or_default()))
-    };
-    if let Err(reason) = judged {
+    if let Err(reason) = next_time(&expression, hash, UNIX_EPOCH) {
         let reason = format!("{:?} is no schedule: {reason}", given.value);
         let remedy =
             "write it as cron does, with a time zone, such as \"30 2 * * * Europe/Berlin\"";
