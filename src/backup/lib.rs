@@ -23,6 +23,7 @@ mod store;
 mod upload;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window, activity, write_time};
+pub use bolt::Packing;
 pub use chain::chain_bytes;
 pub use compose::History;
 pub use delta::{Delta, DeltaId, Position, Recording};
@@ -34,6 +35,9 @@ pub use replay::{KeyQuery, ReplayError, SortedKeys};
 pub use retention::{Candidate, Judged, Verdict, judge};
 pub use room::{has_room, no_room, room};
 pub use scratch::{Scratch, Spool, SpoolReader};
-pub use snapshot::{SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_snapshot};
+pub use snapshot::{
+    SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
+    seal_database,
+};
 pub use store::{Backup, StateAt, Store, stores_at, stores_in};
 pub use upload::{Step, Uploaded, Uploader};

@@ -48,6 +48,50 @@ pub fn read_snapshot(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotFacts,
     Ok((read_database(disk, path)?, content))
 }
 
+/// Reads an operator's snapshot or copy of `member/snap/db`. The latter has no checksum, and is
+/// accepted only with `skip_hash_check`.
+///
+/// # Errors
+/// `InvalidData` with the cause and the next step; else the system's.
+pub fn read_saved_file(
+    disk: &dyn Disk,
+    path: &Path,
+    skip_hash_check: bool,
+) -> io::Result<SnapshotFacts> {
+    let file = disk.open(path, Open::Read)?;
+    let has_digest = file.len()? % SECTOR_BYTES == DIGEST_BYTES;
+    if has_digest && !skip_hash_check {
+        digest(&*file)?;
+    }
+    let facts = read_database(disk, path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => damaged(format!(
+            "it is cut short, or no snapshot ({error}). Name a file of `etcdctl snapshot save`, or a whole data directory"
+        )),
+        _ => error,
+    })?;
+    let buckets = bolt::Reader::open(disk, path).and_then(|it| it.buckets()).map_err(told)?;
+    if !buckets.iter().any(|name| name == b"key") {
+        return Err(damaged("it is a bbolt database, but has no keys of etcd's API v3"));
+    }
+    if has_digest || skip_hash_check {
+        return Ok(facts);
+    }
+    Err(damaged(
+        "the database has no checksum, like a copy of member/snap/db. Name the whole data directory, whose log has the last writes, or add --skip-hash-check",
+    ))
+}
+
+/// Ends a database with its correct checksum, in place of any that it has.
+///
+/// # Errors
+/// The system's.
+pub fn seal_database(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let file = disk.open(path, Open::Write)?;
+    let bytes = file.len()?;
+    file.set_len(bytes - bytes % SECTOR_BYTES)?;
+    append_digest(disk, path)
+}
+
 /// A folder that `etcdctl backup` has made, or the data dir of a stopped member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedFolder {

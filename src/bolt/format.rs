@@ -22,7 +22,7 @@ pub(crate) const FLAG_FREELIST: u16 = 0x10;
 /// Marks a leaf element whose value is a bucket.
 pub(crate) const ELEMENT_BUCKET: u32 = 1;
 
-const MAGIC: u32 = 0xED0C_DAED;
+pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// A meta: 56 bytes and their checksum.
 pub(crate) const META_BYTES: usize = 64;

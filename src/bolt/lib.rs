@@ -3,11 +3,13 @@
 
 mod error;
 mod format;
+mod packed;
 mod reader;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use error::BoltError;
+pub use packed::{ExtractError, Packing};
 pub use reader::{Reader, Visit, VisitAll};
 pub use writer::{Layout, Sink, Writer};

@@ -165,6 +165,12 @@ fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
         Ok(file) if file.is_dir() => Err(io::Error::other(
             "that is a folder: etcd-manager restore --from-snapshot takes what `etcdctl backup` has made",
         )),
+        Ok(file) => match backup::Packing::of(&disk::RealDisk, &file) {
+            Ok(Some(packing)) => Err(io::Error::other(format!(
+                "this is a {packing} file: unpack it, or use `etcd-manager restore --from-snapshot`"
+            ))),
+            _ => Ok(file),
+        },
         whole => whole,
     };
     let told = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
@@ -189,6 +195,7 @@ async fn from_backup(
         from_snapshot: None,
         prefix: None,
         overwrite: false,
+        skip_hash_check: false,
         no_backup: true,
         again: true,
         dry_run: arguments.dry_run,

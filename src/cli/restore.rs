@@ -53,6 +53,9 @@ pub(crate) struct Restore {
     /// With --prefix: also replace keys that have changed since
     #[arg(long, requires = "prefix", conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
     pub(crate) overwrite: bool,
+    /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
+    #[arg(long, requires = "from_snapshot")]
+    pub(crate) skip_hash_check: bool,
     /// Do not take a backup of what is there now first
     #[arg(long)]
     pub(crate) no_backup: bool,
@@ -100,7 +103,7 @@ async fn restore_cluster(
     let is_new = form::is_new((&spec, &reach), environment).await?;
     let listed = backups(arguments, is_new, (environment, screen)).await?;
     let source = if let Some(file) = &arguments.from_snapshot {
-        Source::saved(&*environment.disk, file)?
+        Source::saved(file, arguments.skip_hash_check, &spec, environment)?
     } else {
         let now = environment.clock.wall();
         Source::Backup(choose(&listed, (&arguments.which, true), now)?)

@@ -12,6 +12,7 @@ mod owner;
 mod source;
 #[cfg(test)]
 mod tests;
+mod unpacked;
 mod version;
 
 use std::{
@@ -31,7 +32,7 @@ use wire::{
 };
 
 pub use self::source::Source;
-use self::{owner::Owner, source::Checked};
+use self::{owner::Owner, source::Checked, unpacked::Unpacked};
 use crate::{
     config::Config,
     image::ImageError,
@@ -109,9 +110,11 @@ pub fn restore(
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
     let is_inside = layout.wal.starts_with(&layout.member);
     is_free(&**disk, &layout, is_inside)?;
-    let source = source.check(disk, terms.skip_hash_check)?;
     let owner =
         Owner::find(&**disk, &layout).map_err(disk_error("look at the owner of", &layout.data))?;
+    let unpacked = Unpacked::of(&**disk, source, &layout.data)?;
+    let source = unpacked.as_ref().map_or(source, Unpacked::source);
+    let source = source.check(disk, terms.skip_hash_check)?;
 
     let unfinished = unfinished(&layout);
     for folder in [&unfinished.member, &unfinished.snap, &unfinished.kv] {
@@ -122,6 +125,8 @@ pub fn restore(
     let work = Work { disk, new: &new, at: &unfinished, config };
     let (snapshot, revision) = work.fill_store(&source, terms.bump)?;
     work.make_log(&snapshot)?;
+    drop(source);
+    drop(unpacked);
 
     let made: &[&Path] =
         if is_inside { &[&unfinished.member] } else { &[&unfinished.member, &unfinished.wal] };

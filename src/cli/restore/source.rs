@@ -6,7 +6,8 @@ use std::{
 };
 
 use backup::{
-    History, SavedFolder, SnapshotFacts, copy_as_snapshot, has_room, look_into, read_snapshot,
+    History, Packing, SavedFolder, SnapshotFacts, copy_as_snapshot, has_room, look_into,
+    read_saved_file, room, seal_database,
 };
 use disk::{Disk, Open};
 use spec::{Binary, ClusterSpec};
@@ -21,14 +22,27 @@ use crate::{
 
 /// What upstream's tools have saved, or the state of a backup or of a moment since.
 pub(super) enum Source<'a> {
-    File { file: PathBuf, facts: SnapshotFacts, bytes: u64 },
+    File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
     Folder { folder: PathBuf, saved: SavedFolder, bytes: u64 },
     Backup(Chosen<'a>),
 }
 
+/// How a file differs from the plain snapshot that the agent needs.
+#[derive(Clone, Copy)]
+pub(super) struct Form {
+    packing: Option<Packing>,
+    skip_hash_check: bool,
+}
+
 impl Source<'_> {
     /// A file or folder that is read through.
-    pub(super) fn saved(disk: &dyn Disk, path: &Path) -> Result<Self, Failure> {
+    pub(super) fn saved(
+        path: &Path,
+        skip_hash_check: bool,
+        spec: &ClusterSpec,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let disk = &*environment.disk;
         let told = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
         let path = fs::canonicalize(path).map_err(told)?;
         if path.is_dir() {
@@ -36,8 +50,20 @@ impl Source<'_> {
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             return Ok(Self::Folder { folder: path, saved, bytes });
         }
-        let (facts, content) = read_snapshot(disk, &path).map_err(told)?;
-        Ok(Self::File { file: path, facts, bytes: content.bytes })
+        let read = |file: &Path| -> io::Result<_> {
+            Ok((read_saved_file(disk, file, skip_hash_check)?, disk.open(file, Open::Read)?.len()?))
+        };
+        let packing = Packing::of(disk, &path).map_err(told)?;
+        let (facts, bytes) = if let Some(packing) = packing {
+            // Unpacked again after the confirmation, so that no refusal leaves the keys lying about.
+            let plain = in_scratch((spec, 0), environment, |to| extract(disk, packing, &path, to))?;
+            let found = read(&plain);
+            disk.remove_file(&plain)?;
+            found.map_err(told)?
+        } else {
+            read(&path).map_err(told)?
+        };
+        Ok(Self::File { file: path, facts, bytes, form: Form { packing, skip_hash_check } })
     }
 
     /// As a file that the agent can read.
@@ -47,9 +73,17 @@ impl Source<'_> {
         (spec, environment): (&ClusterSpec, &Environment),
     ) -> Result<Readable, Failure> {
         let made = match self {
-            Self::File { file, .. } => {
+            Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. } => {
                 return Ok(Readable { file: file.clone(), is_made: false });
             }
+            Self::File { file, bytes, form, .. } => in_scratch((spec, *bytes), environment, |to| {
+                let disk = &*environment.disk;
+                match form.packing {
+                    Some(packing) => extract(disk, packing, file, to)?,
+                    None => disk::copy(disk, file, to)?,
+                }
+                if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
+            }),
             Self::Folder { folder, saved, bytes } => {
                 in_scratch((spec, 3 * bytes), environment, |file| {
                     if saved.has_log {
@@ -69,6 +103,12 @@ impl Source<'_> {
             Self::Backup(chosen) => chosen.bytes,
         }
     }
+}
+
+fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<(), Failure> {
+    let free = room(disk, to.parent().unwrap_or(to))?;
+    let extracted = packing.extract(disk, from, to, free);
+    extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
 /// The database and all that the log has since, by the node's own tool.

@@ -19,7 +19,7 @@ Usage:
   etcd-node restore [flags] SOURCE
     Make the data dir of one member of a new cluster from SOURCE. Run it once for each member, with the same
     SOURCE, --initial-cluster and --initial-cluster-token. SOURCE is one of:
-      a backup, as `etcdctl snapshot save` writes it, of any etcd 3
+      a backup, as `etcdctl snapshot save` writes it, of etcd 3.3 to 3.7; also in gzip, zstd, zip or tar form
       the data dir of a stopped member, of ours or of any etcd 3; its log counts to the last entry, and it stays as it is
       a folder that `etcdctl backup` has made, if the keys of v3 are in it
 

@@ -26,8 +26,12 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         return is_database(disk, path);
     }
     if bytes % SECTOR_BYTES != HASH_BYTES {
-        let text = "snapshot missing hash but --skip-hash-check=false: the file is cut short, or was copied out of a data dir";
-        return Err(RestoreError::Backup(text.to_owned()));
+        let cause = match is_database(disk, path) {
+            Ok(()) => "if the file was copied out of a data dir, add --skip-hash-check".to_owned(),
+            Err(error) => format!("the file is cut short, or no snapshot ({error})"),
+        };
+        let text = format!("snapshot missing hash but --skip-hash-check=false: {cause}");
+        return Err(RestoreError::Backup(text));
     }
     let mut hash = digest::Context::new(&digest::SHA256);
     let mut chunk = vec![0; CHUNK_BYTES];

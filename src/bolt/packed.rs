@@ -1,0 +1,333 @@
+//! Finds the database in a compressed file or an archive. Formats are recognised by content, never
+//! by name, and may be nested, as in a `.tar.gz`.
+
+use std::{
+    fmt,
+    io::{self, BufReader, Read, Seek, SeekFrom},
+    path::Path,
+};
+
+use disk::{Disk, DiskFile, Open};
+
+use crate::format::{HEADER_BYTES, MAGIC};
+
+/// Enough to recognise every format; tar's mark is the furthest in.
+const HEAD_BYTES: u64 = 512;
+const NESTING_MAX: usize = 4;
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// A format that a database can be packed in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Packing {
+    /// gzip
+    Gzip,
+    /// Zstandard
+    Zstd,
+    /// A zip archive.
+    Zip,
+    /// A tar archive.
+    Tar,
+    /// Recognised, but not read here; holds the name of the program that unpacks it.
+    Other(&'static str),
+}
+
+/// Why no database was extracted.
+#[derive(Debug, thiserror::Error)]
+pub enum ExtractError {
+    /// The format needs another program.
+    #[error("the content is in {0} format: unpack it with `{0} -d`, then name the result")]
+    Unsupported(&'static str),
+    /// The file holds something else.
+    #[error("the {0} file holds no etcd snapshot: name a file of `etcdctl snapshot save`")]
+    NoDatabase(Packing),
+    /// The choice is the operator's.
+    #[error(
+        "the archive holds several snapshots, such as {0:?} and {1:?}: extract one and name it"
+    )]
+    Several(String, String),
+    /// The database alone would lack the last writes.
+    #[error(
+        "the archive holds a data directory with its log ({0:?}): extract it and name the directory"
+    )]
+    DataDirectory(String),
+    /// The database is larger than the limit.
+    #[error(
+        "the unpacked snapshot does not fit into the {0} bytes that are free: free some disk space"
+    )]
+    TooLarge(u64),
+    /// The file is damaged, encrypted or unreadable, or the result cannot be written.
+    #[error("cannot unpack the {0} file: {1}")]
+    Unpack(Packing, io::Error),
+}
+
+impl Packing {
+    /// The outermost format of a file; none for a plain database or unknown content.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn of(disk: &dyn Disk, path: &Path) -> io::Result<Option<Self>> {
+        Ok(Self::detect(&head(&mut FileReader::open(disk, path)?)?))
+    }
+
+    fn detect(head: &[u8]) -> Option<Self> {
+        Some(match head {
+            _ if is_database(head) => return None,
+            [0x1f, 0x8b, ..] => Self::Gzip,
+            // The second form is a skippable frame, with which pzstd starts.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
+            [b'P', b'K', 3, 4, ..] => Self::Zip,
+            _ if head.get(257..262) == Some(b"ustar") => Self::Tar,
+            [0xfd, b'7', b'z', b'X', b'Z', ..] => Self::Other("xz"),
+            [b'B', b'Z', b'h', ..] => Self::Other("bzip2"),
+            [0x04, 0x22, 0x4d, 0x18, ..] => Self::Other("lz4"),
+            _ if head.starts_with(b"age-encryption.org/") => Self::Other("age"),
+            _ => return None,
+        })
+    }
+
+    /// Writes the one database in `from` to the new file `to`, if it has at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// See [`ExtractError`]. No file is left at `to`.
+    pub fn extract(
+        self,
+        disk: &dyn Disk,
+        from: &Path,
+        to: &Path,
+        bytes_max: u64,
+    ) -> Result<(), ExtractError> {
+        let failed = |error| ExtractError::Unpack(self, error);
+        let mut input = FileReader::open(disk, from).map_err(failed)?;
+        let output = disk.open(to, Open::CreateNew).map_err(failed)?;
+        let mut search = Search { outer: self, output, bytes_max, found: None, unsupported: None };
+        let searched = match self {
+            Self::Zip => search.zip(input),
+            _ => search.stream(&mut input, "", NESTING_MAX),
+        };
+        let extracted = searched.and_then(|()| match (&search.found, search.unsupported) {
+            (Some(_), _) => search.output.sync().map_err(failed),
+            (None, Some(program)) => Err(ExtractError::Unsupported(program)),
+            (None, None) => Err(ExtractError::NoDatabase(self)),
+        });
+        drop(search);
+        extracted.inspect_err(|_| disk.remove_file(to).unwrap_or_default())
+    }
+}
+
+impl fmt::Display for Packing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Gzip => "gzip",
+            Self::Zstd => "zstd",
+            Self::Zip => "zip",
+            Self::Tar => "tar",
+            Self::Other(name) => name,
+        })
+    }
+}
+
+/// A walk through all entries of a packed file.
+struct Search {
+    outer: Packing,
+    output: Box<dyn DiskFile>,
+    bytes_max: u64,
+    /// The name of the entry that was written.
+    found: Option<String>,
+    /// The program for an entry that could not be looked into.
+    unsupported: Option<&'static str>,
+}
+
+impl Search {
+    /// The sizes of a zip's entries may be in its index alone, so it is read only as the outermost format.
+    fn zip(&mut self, input: FileReader) -> Result<(), ExtractError> {
+        let failed =
+            |error: zip::result::ZipError| ExtractError::Unpack(Packing::Zip, error.into());
+        let mut archive = zip::ZipArchive::new(BufReader::new(input)).map_err(failed)?;
+        for index in 0..archive.len() {
+            let mut entry = archive.by_index(index).map_err(failed)?;
+            let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
+            self.stream(&mut entry, &name, NESTING_MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a stream to its end, where gzip, zstd and zip compare their checksums.
+    fn stream(
+        &mut self,
+        input: &mut dyn Read,
+        name: &str,
+        depth: usize,
+    ) -> Result<(), ExtractError> {
+        let outer = self.outer;
+        let failed = |error| ExtractError::Unpack(outer, error);
+        if Path::new(name).extension().is_some_and(|extension| extension == "wal") {
+            return Err(ExtractError::DataDirectory(name.to_owned()));
+        }
+        let head = head(input).map_err(failed)?;
+        let mut input = head.as_slice().chain(input);
+        match Packing::detect(&head).filter(|_| depth > 0) {
+            Some(Packing::Gzip) => {
+                self.stream(&mut flate2::read::MultiGzDecoder::new(&mut input), name, depth - 1)?;
+            }
+            Some(Packing::Zstd) => {
+                self.stream(&mut zstd::Decoder::new(&mut input).map_err(failed)?, name, depth - 1)?;
+            }
+            Some(Packing::Tar) => {
+                for entry in tar::Archive::new(&mut input).entries().map_err(failed)? {
+                    let mut entry = entry.map_err(failed)?;
+                    let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+                    self.stream(&mut entry, &name, depth - 1)?;
+                }
+            }
+            Some(Packing::Other(program)) => self.unsupported = Some(program),
+            None if is_database(&head) => self.write(&mut input, name)?,
+            Some(Packing::Zip) | None => {}
+        }
+        io::copy(&mut input, &mut io::sink()).map(drop).map_err(failed)
+    }
+
+    fn write(&mut self, input: &mut dyn Read, name: &str) -> Result<(), ExtractError> {
+        if let Some(first) = self.found.replace(name.to_owned()) {
+            return Err(ExtractError::Several(first, name.to_owned()));
+        }
+        let failed = |error| ExtractError::Unpack(self.outer, error);
+        let (mut chunk, mut written) = (Vec::with_capacity(CHUNK_BYTES), 0);
+        loop {
+            chunk.clear();
+            let count =
+                input.take(CHUNK_BYTES as u64).read_to_end(&mut chunk).map_err(failed)? as u64;
+            if count == 0 {
+                return Ok(());
+            }
+            if written + count > self.bytes_max {
+                return Err(ExtractError::TooLarge(self.bytes_max));
+            }
+            self.output.write_at(&chunk, written).map_err(failed)?;
+            written += count;
+        }
+    }
+}
+
+fn head(input: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    input.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+fn is_database(head: &[u8]) -> bool {
+    head.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC.to_le_bytes()))
+}
+
+/// A [`DiskFile`] with a position.
+struct FileReader {
+    file: Box<dyn DiskFile>,
+    position: u64,
+}
+
+impl FileReader {
+    fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        Ok(Self { file: disk.open(path, Open::Read)?, position: 0 })
+    }
+}
+
+impl Read for FileReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(buffer, self.position).inspect(|count| self.position += *count as u64)
+    }
+}
+
+impl Seek for FileReader {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::End(offset) => self.file.len()?.checked_add_signed(offset),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use disk::sim::SimDisk;
+
+    use super::*;
+
+    const SNAPSHOT: &[u8] = include_bytes!("testdata/etcd-3.5.1.snapshot");
+
+    fn gzip(content: &[u8]) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(content).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn tar(entries: &[(&str, &[u8])]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for (name, content) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            archive.append_data(&mut header, name, *content).unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    /// Written as a stream, like the archives of k3s: the sizes follow the entries.
+    fn zip(entries: &[(&str, &[u8])]) -> Vec<u8> {
+        let mut archive = zip::ZipWriter::new_stream(Vec::new());
+        for (name, content) in entries {
+            archive.start_file(*name, zip::write::SimpleFileOptions::default()).unwrap();
+            archive.write_all(content).unwrap();
+        }
+        archive.finish().unwrap().into_inner()
+    }
+
+    fn extracted(packed: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> {
+        let (disk, from, to) = (SimDisk::new(), Path::new("/from"), Path::new("/to"));
+        disk::replace(&disk, from, packed).unwrap();
+        let packing = Packing::of(&disk, from).unwrap().expect("a known format");
+        let extracted = packing.extract(&disk, from, to, bytes_max);
+        assert_eq!(disk.exists(to).unwrap(), extracted.is_ok());
+        extracted.map(|()| disk::read(&disk, to).unwrap()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_snapshot_is_found_in_every_format_and_among_other_files() {
+        let entries = [("README", &b"notes"[..]), ("backup/etcd", SNAPSHOT), ("empty", b"")];
+        let (front, back) = SNAPSHOT.split_at(100);
+        let all = [
+            gzip(SNAPSHOT),
+            [gzip(front), gzip(back)].concat(),
+            zstd::encode_all(SNAPSHOT, 1).unwrap(),
+            zip(&entries),
+            tar(&entries),
+            gzip(&tar(&entries)),
+            zip(&[("etcd.db.gz", &gzip(SNAPSHOT))]),
+        ];
+        for (number, packed) in all.iter().enumerate() {
+            assert!(extracted(packed, u64::MAX).unwrap() == SNAPSHOT, "format {number}");
+        }
+        assert_eq!(Packing::detect(SNAPSHOT), None);
+    }
+
+    #[test]
+    fn a_file_without_exactly_one_intact_snapshot_is_refused_with_the_reason() {
+        let packed = gzip(&tar(&[("a", SNAPSHOT)]));
+        let mut wrong_checksum = packed.clone();
+        wrong_checksum[packed.len() - 6] ^= 1;
+        for (packed, reason) in [
+            (packed[..packed.len() / 2].to_vec(), "cannot unpack the gzip file"),
+            (wrong_checksum, "cannot unpack the gzip file"),
+            (gzip(b"text"), "holds no etcd snapshot"),
+            (zip(&[("a", SNAPSHOT), ("b", SNAPSHOT)]), "\"a\" and \"b\""),
+            (tar(&[("member/snap/db", SNAPSHOT), ("member/wal/0.wal", b"")]), "data directory"),
+            (b"\xfd7zXZ\0".to_vec(), "`xz -d`"),
+        ] {
+            let error = extracted(&packed, u64::MAX).unwrap_err();
+            assert!(error.contains(reason), "{reason}: {error}");
+        }
+        assert!(extracted(&packed, 1000).unwrap_err().contains("does not fit"));
+    }
+}
