@@ -111,7 +111,7 @@ impl Agent for Service {
                 _ => Status::failed_precondition(text),
             })?;
         let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-        backups.map_err(Status::failed_precondition)?;
+        let backup_notes = backups.map_err(Status::failed_precondition)?;
         let version = moved_nodes::check(cluster, &loaded).await;
         let version = version.map_err(Status::failed_precondition)?;
         let known = cluster.control.all_understand(version).await;
@@ -142,7 +142,7 @@ impl Agent for Service {
             text = format!("{}\n{text}", current::NO_QUORUM);
         }
         Ok(Response::new(PlanResponse {
-            text,
+            text: text + &backup_notes,
             json: plan::render::json(&plan),
             steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
             refused: plan.notes_of(NoteKind::Refused),

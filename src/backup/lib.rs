@@ -39,5 +39,5 @@ pub use snapshot::{
     SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
     seal_database,
 };
-pub use store::{Backup, StateAt, Store, stores_at, stores_in};
+pub use store::{Backup, StateAt, Store, Survey, stores_at, stores_in};
 pub use upload::{Step, Uploaded, Uploader};

@@ -5,10 +5,12 @@
 
 mod deltas;
 mod files;
+mod survey;
 
 pub use deltas::StateAt;
 pub(crate) use deltas::{deltas_in, set_aside_in};
 pub(crate) use files::{NOT_READ_BACK, if_found};
+pub use survey::Survey;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -90,15 +92,16 @@ pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
 }
 
 /// The same in an object store. Of the prefixes below only those are taken that are named as a cluster's; they are not looked into.
+/// Also returns a warning about keys that were skipped.
 ///
 /// # Errors
 /// The store's.
-pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<Vec<Store>> {
+pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, Option<String>)> {
     let listing = to.list()?;
     let itself = listing.objects.keys().any(|name| id_of(name).is_some()).then(|| to.clone());
     let below = listing.folders.iter().filter(|name| cluster_of(name).is_some());
     let all = itself.into_iter().chain(below.map(|name| to.join(name)));
-    Ok(all.map(|bucket| Store::in_bucket(disk.clone(), bucket)).collect())
+    Ok((all.map(|bucket| Store::in_bucket(disk.clone(), bucket)).collect(), listing.warning()))
 }
 
 impl Store {
@@ -167,13 +170,12 @@ impl Store {
         Ok(files)
     }
 
-    /// All backups, the one with the latest state first.
+    /// All backups that can be read, the one with the latest state first. [`Store::survey`] also names the others.
     ///
     /// # Errors
     /// The folder cannot be read. What is wrong with a backup is told with it.
     pub fn list(&self) -> io::Result<Vec<Backup>> {
-        let names = self.names()?;
-        ids(&names).into_iter().rev().filter_map(|id| self.backup(id, &names).transpose()).collect()
+        Ok(self.survey()?.backups)
     }
 
     /// The names of all backups, the one with the latest state last.
@@ -268,7 +270,7 @@ impl Store {
 
     /// Takes back what came of making a member of a backup.
     pub(crate) fn forget_verified(&self, id: BackupId) -> io::Result<()> {
-        self.remove_file(&format!("{id}{VERIFIED}"))
+        self.invalidate_file(&format!("{id}{VERIFIED}"))
     }
 
     /// Packs a snapshot file into the folder, reads it back, and writes its manifest, which `draft` is but for what is stored.

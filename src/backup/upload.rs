@@ -13,6 +13,7 @@ use std::{
     path::PathBuf,
 };
 
+use bucket::Refusal;
 use spec::BackupSpec;
 
 use self::transfer::Transfer;
@@ -56,6 +57,10 @@ pub struct Uploader {
     has_changed: bool,
     /// Why it is not pruned. That holds up no upload, and is tried again after the next listing.
     unpruned: Option<String>,
+    /// How the store has refused the last deletion. If it is denied, pruning is left to lifecycle rules.
+    deletion_refusal: Option<Refusal>,
+    /// A warning about objects that the last listing has skipped.
+    skipped: Option<String>,
 }
 
 /// What a step has done.
@@ -78,8 +83,10 @@ pub struct Uploaded {
     pub reach: Option<BackupId>,
     /// How far the backup is that is on its way.
     pub progress: Option<String>,
-    /// That old ones are not deleted, or that the key of one is missing.
+    /// That old ones are not deleted, that the key of one is missing, or that objects are skipped.
     pub warning: Option<String>,
+    /// Whether pruning is left to the store's lifecycle rules.
+    pub is_deletion_denied: bool,
 }
 
 /// A folder with the names of its files.
@@ -105,6 +112,8 @@ impl Uploader {
             read_failures: 0,
             has_changed: true,
             unpruned: None,
+            deletion_refusal: None,
+            skipped: None,
         }
     }
 
@@ -117,15 +126,21 @@ impl Uploader {
     #[must_use]
     pub fn uploaded(&self) -> Uploaded {
         let (last, deltas) = (self.whole().next_back(), self.delta_ids());
-        let unpruned =
-            self.unpruned.as_ref().map(|why| format!("old backups are not deleted: {why}"));
+        let unpruned = self.unpruned.as_ref().filter(|_| !self.is_deletion_denied());
+        let unpruned = unpruned.map(|why| format!("old backups are not deleted: {why}"));
         let kept = self.backups.values().rev().filter_map(Backup::whole);
         Uploaded {
             backup: last.map(|it| it.id),
             verified: self.whole().rfind(|it| it.verified.is_some()).map(|it| it.id),
             reach: last.map(|it| it.reach(&deltas)),
             progress: self.transfer.as_ref().map(Transfer::progress),
-            warning: self.store.keyring().missing_key(kept).or(unpruned),
+            warning: self
+                .store
+                .keyring()
+                .missing_key(kept)
+                .or(unpruned)
+                .or_else(|| self.skipped.clone()),
+            is_deletion_denied: self.is_deletion_denied(),
         }
     }
 
@@ -139,7 +154,9 @@ impl Uploader {
 
     fn try_step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
         if !self.is_listed {
-            self.backups = self.store.list()?.into_iter().map(|it| (it.id, it)).collect();
+            let survey = self.store.survey()?;
+            self.backups = survey.backups.into_iter().map(|it| (it.id, it)).collect();
+            self.skipped = survey.warnings.into_iter().next();
             self.deltas = self.store.deltas()?.into_iter().collect();
             self.unreadable.clear();
             (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
@@ -154,7 +171,11 @@ impl Uploader {
         // Not before a backup has its deltas: it may stay for their sake alone.
         if self.has_changed && self.unpruned.is_none() && self.transfer.is_none() && !step.has_more
         {
-            self.unpruned = self.prune(now_s).err().map(|error| error.to_string());
+            let error = self.prune(now_s).err();
+            if let Some(error) = &error {
+                self.deletion_refusal = Refusal::of(error);
+            }
+            self.unpruned = error.map(|error| error.to_string());
             step.has_more = self.has_changed;
         }
         if let Some((folder, manifest)) = next {
@@ -171,6 +192,10 @@ impl Uploader {
             step = Step { bytes: step.bytes + sent?, has_more: true };
         }
         Ok(step)
+    }
+
+    fn is_deletion_denied(&self) -> bool {
+        self.deletion_refusal == Some(Refusal::Denied)
     }
 
     fn whole(&self) -> impl DoubleEndedIterator<Item = &Backup> {
@@ -202,7 +227,13 @@ impl Uploader {
                 continue;
             }
             // The listing may have been stale.
-            match self.store.find(id)?.filter(|it| it.whole().is_some()) {
+            let found = match self.store.find(id) {
+                Err(error) if Refusal::of(&error) == Some(Refusal::Archived) => continue,
+                // Sending it again either replaces the object or reports the missing permission.
+                Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => None,
+                found => found?,
+            };
+            match found.filter(|it| it.whole().is_some()) {
                 Some(there) => self.backups.insert(id, there),
                 None => return Ok(copy),
             };
@@ -265,7 +296,10 @@ impl Uploader {
     fn withdraw_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<()> {
         for wrong in folders.iter().flat_map(|(_, files)| set_aside_in(files)) {
             if !self.withdrawn.contains(&wrong) {
-                self.remove_deltas(|id| id.overlaps(&wrong))?;
+                for id in self.delta_ids().into_iter().filter(|id| id.overlaps(&wrong)) {
+                    self.store.invalidate_file(&id.to_string())?;
+                    self.deltas.remove(&id);
+                }
                 self.withdrawn.insert(wrong);
             }
         }
@@ -276,6 +310,7 @@ impl Uploader {
         for id in self.delta_ids().into_iter().filter(goes) {
             self.store.remove_delta(id)?;
             self.deltas.remove(&id);
+            self.deletion_refusal = None;
         }
         Ok(())
     }
@@ -320,6 +355,7 @@ impl Uploader {
                 self.store.remove(candidate.id)?;
                 self.backups.remove(&candidate.id);
                 self.pruned.insert(candidate.id);
+                self.deletion_refusal = None;
             }
         }
         if self.backups.len() < backups.len() {
@@ -330,8 +366,14 @@ impl Uploader {
         self.remove_deltas(|id| gone.contains(id))?;
         self.pruned_deltas = self.pruned_deltas.max(gone.last().map(|id| id.end));
         self.has_changed = judged.deltas.len() > gone.len();
-        // As in a folder, they stay as they are if one cannot be read.
-        self.store.merge_among(&mut self.deltas, "").unwrap_or_default();
-        Ok(())
+        // Without deletion a merged delta would only be one more copy.
+        if self.is_deletion_denied() {
+            return Ok(());
+        }
+        match self.store.merge_among(&mut self.deltas, "") {
+            Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => Err(error),
+            // As in a folder, they stay as they are if one cannot be read.
+            _ => Ok(()),
+        }
     }
 }

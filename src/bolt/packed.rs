@@ -284,6 +284,7 @@ mod tests {
         archive.finish().unwrap().into_inner()
     }
 
+    #[expect(clippy::unwrap_in_result, reason = "the result is that of the extraction alone")]
     fn extracted(packed: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> {
         let (disk, from, to) = (SimDisk::new(), Path::new("/from"), Path::new("/to"));
         disk::replace(&disk, from, packed).unwrap();

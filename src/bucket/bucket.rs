@@ -86,25 +86,6 @@ impl Bucket {
         let rest = 0..self.objects.size(&key)?;
         Ok(Download { objects: self.objects.clone(), key, rest, part: Bytes::new() })
     }
-
-    /// Tries the rights to list, put, get and delete, with a small object.
-    ///
-    /// # Errors
-    /// The first that is missing.
-    pub fn probe(&self) -> Result<(), String> {
-        let cannot = |what| move |error| format!("cannot {what} objects: {error}");
-        let key = self.key(&format!("probe-{}", uuid::Uuid::new_v4()));
-        let content = Bytes::from(key.clone());
-        self.list().map_err(cannot("list"))?;
-        self.objects.put(&key, content.clone()).map_err(cannot("put"))?;
-        // Backups are read by ranges, which not every server answers as it should.
-        let read = self.objects.get(&key, Some(1..content.len() as u64));
-        let deleted = self.objects.delete(&key);
-        if read.map_err(cannot("get"))? != content.slice(1..) {
-            return Err("what was put is not what is read back".to_owned());
-        }
-        deleted.map_err(cannot("delete"))
-    }
 }
 
 struct Download {

@@ -1,28 +1,35 @@
 //! [`Objects`] by the clients of `object_store`, on a thread of their own.
 
 mod clients;
+mod listing;
 
 use std::{
     error::Error,
     io::{self, ErrorKind},
     ops::Range,
-    sync::{Arc, LazyLock, mpsc},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
 use object_store::{
     GetOptions, ObjectStore, ObjectStoreExt as _,
+    azure::AzureConfigKey,
     list::{PaginatedListOptions, PaginatedListStore},
     multipart::{MultipartStore, PartId},
     path::Path,
 };
-use spec::StoreUrl;
+use spec::{StoreService, StoreUrl};
 use tokio::runtime::{Builder, Runtime};
 
+use self::listing::RemovedKeys;
 use crate::{
-    credentials::Credentials,
-    objects::{Listing, Objects, StoreError},
+    credentials::{Credentials, Setting},
+    objects::{Listing, Objects, Refusal, StoreError},
 };
 
 /// The longest that a call may take, besides a second for each so many bytes.
@@ -42,12 +49,20 @@ trait Client: ObjectStore + MultipartStore + PaginatedListStore {}
 
 impl<T: ObjectStore + MultipartStore + PaginatedListStore> Client for T {}
 
-struct Cloud(Arc<dyn Client>);
+struct Cloud {
+    url: StoreUrl,
+    credentials: Credentials,
+    client: Arc<dyn Client>,
+    /// Replaces `client` once the bucket has asked for checksums, as one with Object Lock does. They
+    /// are not sent from the start, because some S3-compatible stores reject them.
+    with_checksums: OnceLock<Arc<dyn Client>>,
+    is_versioned: AtomicBool,
+}
 
 impl std::fmt::Debug for Cloud {
     /// A client's own would show its credentials.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.0)
+        write!(f, "{}", self.client)
     }
 }
 
@@ -55,13 +70,30 @@ pub(crate) fn connect(
     url: &StoreUrl,
     credentials: &Credentials,
 ) -> Result<Arc<dyn Objects>, String> {
-    Ok(Arc::new(Cloud(clients::build(url, credentials)?)))
+    Ok(Arc::new(Cloud {
+        url: url.clone(),
+        credentials: credentials.clone(),
+        client: clients::build(url, credentials)?,
+        with_checksums: OnceLock::new(),
+        is_versioned: AtomicBool::new(false),
+    }))
 }
 
 impl Cloud {
     /// What a call for one object takes with it to the other thread.
     fn at(&self, key: &str) -> io::Result<(Arc<dyn Client>, Path)> {
-        Ok((self.0.clone(), Path::parse(key).map_err(|error| told(&error.into()))?))
+        let client = self.with_checksums.get().unwrap_or(&self.client);
+        Ok((client.clone(), Path::parse(key).map_err(|error| told(&error.into()))?))
+    }
+
+    /// A client that sends checksums, if their absence may be the cause of this error.
+    fn checksum_client(&self, error: &io::Error) -> Option<Arc<dyn Client>> {
+        let may_help = self.url.service == StoreService::S3
+            && self.with_checksums.get().is_none()
+            && Refusal::of(error) == Some(Refusal::InvalidRequest);
+        let mut credentials = may_help.then(|| self.credentials.clone())?;
+        credentials.settings.insert(0, Setting::new("aws_checksum_algorithm", "sha256"));
+        clients::build(&self.url, &credentials).ok()
     }
 }
 
@@ -71,15 +103,18 @@ impl Objects for Cloud {
         // The marker of a folder, which consoles make, is the prefix itself.
         let name = |path: &Path| Some(path.as_ref().strip_prefix(prefix)?.to_owned());
         loop {
-            let (client, prefix) = (self.0.clone(), prefix.to_owned());
-            let options = PaginatedListOptions {
+            let (client, prefix) = (self.client.clone(), prefix.to_owned());
+            let mut options = PaginatedListOptions {
                 delimiter: Some("/".into()),
                 page_token,
                 ..Default::default()
             };
+            let removed = RemovedKeys::default();
+            options.extensions.insert(removed.clone());
             let page = run(ANSWER_MAX, async move {
                 client.list_paginated(Some(&*prefix).filter(|it| !it.is_empty()), options).await
             })?;
+            listing.unusable.append(&mut removed.0.lock());
             let objects = page.result.objects.iter();
             listing.objects.extend(objects.filter_map(|it| Some((name(&it.location)?, it.size))));
             listing.folders.extend(page.result.common_prefixes.iter().filter_map(name));
@@ -110,10 +145,26 @@ impl Objects for Cloud {
 
     fn put(&self, key: &str, content: Bytes) -> io::Result<()> {
         let ((client, path), limit) = (self.at(key)?, time_for(content.len() as u64));
-        run(limit, async move { client.put(&path, content.into()).await.map(drop) })
+        let put = |client: Arc<dyn Client>| {
+            let (path, content) = (path.clone(), content.clone());
+            run(limit, async move { client.put(&path, content.into()).await })
+        };
+        let written = put(client).or_else(|error| {
+            let client = self.checksum_client(&error).ok_or(error)?;
+            put(client.clone()).inspect(|_| drop(self.with_checksums.set(client)))
+        })?;
+        // Google reports a generation whether or not it keeps old ones.
+        let has_version = written.version.is_some_and(|version| version != "null");
+        self.is_versioned
+            .store(has_version && self.url.service != StoreService::Google, Ordering::Relaxed);
+        Ok(())
     }
 
     fn delete(&self, key: &str) -> io::Result<()> {
+        // Azure deletes in batches, whose answers do not reliably name a missing permission.
+        if signature_forbids_deletion(&self.credentials.settings) {
+            return Err(Refusal::Denied.io("the shared access signature has no delete permission"));
+        }
         let (client, path) = self.at(key)?;
         run(ANSWER_MAX, async move { client.delete(&path).await })
     }
@@ -131,8 +182,14 @@ impl Objects for Cloud {
         content: Bytes,
     ) -> io::Result<String> {
         let ((client, path), upload) = (self.at(key)?, upload.to_owned());
-        run(time_for(content.len() as u64), async move {
+        let sent = run(time_for(content.len() as u64), async move {
             Ok(client.put_part(&path, &upload, index, content.into()).await?.content_id)
+        });
+        sent.map_err(|error| {
+            let Some(client) = self.checksum_client(&error) else { return error };
+            drop(self.with_checksums.set(client));
+            // An upload declares its checksum when it begins, so the caller has to begin another.
+            StoreError::io(ErrorKind::NotFound, format!("{error}; uploading again with checksums"))
         })
     }
 
@@ -147,6 +204,24 @@ impl Objects for Cloud {
         let ((client, path), upload) = (self.at(key)?, upload.to_owned());
         run(ANSWER_MAX, async move { client.abort_multipart(&path, &upload).await })
     }
+
+    fn is_versioned(&self) -> bool {
+        self.is_versioned.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether the only credential is an Azure shared access signature whose permissions lack `d`.
+fn signature_forbids_deletion(settings: &[Setting]) -> bool {
+    let value = |wanted: AzureConfigKey| {
+        let found =
+            settings.iter().rfind(|it| it.name.parse::<AzureConfigKey>().ok() == Some(wanted));
+        found.map(|it| it.value.as_str())
+    };
+    let others = [AzureConfigKey::AccessKey, AzureConfigKey::ClientId, AzureConfigKey::Token];
+    let mut fields = value(AzureConfigKey::SasKey).unwrap_or_default().split(['?', '&']);
+    let permissions = fields.find_map(|field| field.strip_prefix("sp="));
+    permissions.is_some_and(|it| !it.contains('d'))
+        && others.into_iter().all(|it| value(it).is_none())
 }
 
 fn time_for(bytes: u64) -> Duration {
@@ -176,11 +251,35 @@ fn run<T: Send + 'static>(
 }
 
 fn told(error: &object_store::Error) -> io::Error {
-    let kind = match error {
-        object_store::Error::NotFound { .. } => ErrorKind::NotFound,
-        _ => ErrorKind::Other,
-    };
-    StoreError::io(kind, reason(error))
+    let reason = reason(error);
+    if matches!(error, object_store::Error::NotFound { .. }) {
+        return StoreError::io(ErrorKind::NotFound, reason);
+    }
+    // A deletion in one of Azure's batches has only a status; 409 is that of an immutable blob.
+    if ["(code: 403)", "(code: 409)"].iter().any(|status| error.to_string().ends_with(status)) {
+        return Refusal::Denied.io(reason);
+    }
+    match refusal(reason.split(':').next().unwrap_or_default()) {
+        Some(Refusal::Archived) => Refusal::Archived
+            .io(format!("{reason}; restore the object from its archive tier first")),
+        Some(refusal) => refusal.io(reason),
+        None => StoreError::io(ErrorKind::Other, reason),
+    }
+}
+
+/// Classifies an error code of S3, Google or Azure. Wrong or expired credentials are no refusal.
+fn refusal(code: &str) -> Option<Refusal> {
+    match code {
+        "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => Some(Refusal::Archived),
+        "AccessDenied"
+        | "AuthorizationPermissionMismatch"
+        | "BlobImmutableDueToLegalHold"
+        | "BlobImmutableDueToPolicy"
+        | "RetentionPolicyNotMet" => Some(Refusal::Denied),
+        _ if code.starts_with("KMS.") && code != "KMS.ThrottlingException" => Some(Refusal::Denied),
+        "InvalidRequest" | "MissingContentMD5" => Some(Refusal::InvalidRequest),
+        _ => None,
+    }
 }
 
 /// The root cause alone. The errors above it have the URL, which may be signed, and times that make each text a new one.

@@ -2,9 +2,20 @@
 //!
 //! The endpoint is here and not in the spec, so that who may change the spec cannot have a host send its credentials elsewhere.
 
-use std::{collections::BTreeMap, ffi::OsString, fmt, path::Path};
+mod file;
+mod names;
+mod profile;
+#[cfg(test)]
+mod tests;
 
-use disk::{Disk, Open};
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use disk::Disk;
 use spec::{StoreService, StoreUrl};
 
 const PREFIXES: [(StoreService, &str); 3] = [
@@ -12,24 +23,37 @@ const PREFIXES: [(StoreService, &str); 3] = [
     (StoreService::Google, "google_"),
     (StoreService::Azure, "azure_"),
 ];
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The variables of the environment that are about object stores.
 #[derive(Clone, Default)]
-pub struct Variables(BTreeMap<String, String>);
+pub struct Variables {
+    /// By their names in lower case.
+    values: BTreeMap<String, String>,
+    /// Where the AWS tools keep their files.
+    home: Option<PathBuf>,
+}
+
+impl Variables {
+    fn settings(&self) -> Vec<Setting> {
+        self.values.iter().map(|(name, value)| Setting::new(name, value)).collect()
+    }
+}
 
 impl FromIterator<(OsString, OsString)> for Variables {
     fn from_iter<T: IntoIterator<Item = (OsString, OsString)>>(all: T) -> Self {
         let texts = all.into_iter().filter_map(|(name, value)| {
             Some((name.to_str()?.to_ascii_lowercase(), value.into_string().ok()?))
         });
-        Self(texts.filter(|(name, _)| service_of(name).is_some()).collect())
+        let mut values: BTreeMap<_, _> = texts.collect();
+        let home = values.remove("home").map(PathBuf::from);
+        values.retain(|name, _| service_of(name).is_some());
+        Self { values, home }
     }
 }
 
 impl fmt::Debug for Variables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
+        f.debug_list().entries(self.values.keys()).finish()
     }
 }
 
@@ -49,6 +73,21 @@ pub(crate) struct Setting {
     pub(crate) value: String,
     /// None in the environment.
     pub(crate) line: Option<usize>,
+    /// The file of the AWS tools that has the line, if the origin only names that file.
+    pub(crate) file: Option<PathBuf>,
+}
+
+impl Setting {
+    pub(crate) fn new(name: &str, value: &str) -> Self {
+        Self { name: name.to_owned(), value: value.to_owned(), line: None, file: None }
+    }
+
+    /// Its file and line, for an error message; none in the environment.
+    pub(crate) fn location(&self, origin: &str) -> Option<String> {
+        let file =
+            self.file.as_ref().map_or_else(|| origin.to_owned(), |it| it.display().to_string());
+        Some(format!("{file}: line {}", self.line?))
+    }
 }
 
 impl fmt::Debug for Credentials {
@@ -58,10 +97,10 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// From the file alone, if there is one; else from the environment.
+    /// From the file, if there is one; else from the environment. Either may select an AWS profile.
     ///
     /// # Errors
-    /// The file cannot be read, or has a line that is no setting.
+    /// The file cannot be read, has a line that is no setting, or lacks the profile.
     pub fn load(
         url: &StoreUrl,
         (disk, file): (&dyn Disk, Option<&Path>),
@@ -69,102 +108,24 @@ impl Credentials {
     ) -> Result<Self, String> {
         let origin =
             file.map_or_else(|| "the environment".to_owned(), |it| it.display().to_string());
-        let mut settings = if let Some(file) = file {
-            let parsed = read(disk, file).and_then(|text| parse(&text, url));
-            parsed.map_err(|why| format!("credentials file {origin}: {why}"))?
-        } else {
-            let all = variables.0.clone().into_iter();
-            all.map(|(name, value)| Setting { name, value, line: None }).collect()
-        };
+        let sections = file.map(|file| file::read(disk, file, url)).transpose();
+        let sections = sections.map_err(|why| format!("credentials file {origin}: {why}"))?;
+        let mut settings = profile::select(disk, url, sections, variables)
+            .map_err(|why| format!("{origin}: {why}"))?;
         settings.retain(|it| {
             !it.value.is_empty() && service_of(&it.name).is_none_or(|of| of == url.service)
         });
-        Ok(Self { origin, settings })
+        if let Some(setting) = settings.iter().find(|it| names::is_unsupported(&it.name)) {
+            return Err(format!(
+                "{} sets `{}`, which is not supported. Write the keys to a file with `aws configure export-credentials --format env`, and add AWS_REGION and any AWS_ENDPOINT_URL",
+                setting.location(&origin).unwrap_or_default(),
+                setting.name
+            ));
+        }
+        Ok(Self { origin, settings: names::translate(settings, url.service) })
     }
 }
 
 fn service_of(name: &str) -> Option<StoreService> {
     PREFIXES.iter().find(|(_, prefix)| name.starts_with(prefix)).map(|(service, _)| *service)
-}
-
-fn read(disk: &dyn Disk, file: &Path) -> Result<String, String> {
-    let bytes = disk.open(file, Open::Read).and_then(|file| file.len());
-    if bytes.map_err(|error| error.to_string())? > FILE_BYTES_MAX {
-        return Err("it is larger than 1 MiB".to_owned());
-    }
-    let content = disk::read(disk, file).map_err(|error| error.to_string())?;
-    String::from_utf8(content).map_err(|_not_text| "it is not UTF-8: save it so".to_owned())
-}
-
-/// Lines of `NAME=VALUE`. The section with the longest URL that contains the store counts alone; without one, what stands at the top and
-/// under `[default]`.
-fn parse(text: &str, url: &StoreUrl) -> Result<Vec<Setting>, String> {
-    let text = text.trim_start_matches('\u{feff}');
-    if text.trim_start().starts_with('{') {
-        let (name, value) = ("google_service_account_key".to_owned(), text.to_owned());
-        return Ok(vec![Setting { name, value, line: None }]);
-    }
-    // By how closely a section names the store; none for that of another.
-    let (mut sections, mut rank) = (BTreeMap::<usize, Vec<Setting>>::new(), Some(0));
-    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
-        if text.is_empty() || text.starts_with(['#', ';']) {
-            continue;
-        }
-        if let Some(header) = text.strip_prefix('[').and_then(|it| it.split_once(']')) {
-            let header = unquoted(header.0);
-            rank = if StoreUrl::is_meant(header) {
-                let named: StoreUrl =
-                    header.parse().map_err(|why| format!("line {line}: {why}"))?;
-                named.contains(url).then_some(1 + named.prefix.len())
-            } else {
-                (header == "default").then_some(0)
-            };
-            continue;
-        }
-        let pair = text.strip_prefix("export ").unwrap_or(text).split_once('=');
-        let (name, value) = pair.ok_or_else(|| format!("line {line} is not NAME=VALUE"))?;
-        let (name, value) = (name.trim().to_ascii_lowercase(), unquoted(value).to_owned());
-        if let Some(rank) = rank {
-            sections.entry(rank).or_default().push(Setting { name, value, line: Some(line) });
-        }
-    }
-    Ok(sections.into_values().next_back().unwrap_or_default())
-}
-
-/// Without its quotes, and without a comment behind it.
-fn unquoted(value: &str) -> &str {
-    let value = value.trim();
-    let quoted = ['"', '\''].into_iter().find_map(|it| value.strip_prefix(it)?.split_once(it));
-    quoted.or_else(|| value.split_once(" #")).map_or(value, |(value, _)| value.trim_end())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn pairs(text: &str, url: &str) -> Result<Vec<String>, String> {
-        let settings = parse(text, &url.parse()?)?;
-        Ok(settings.iter().map(|it| format!("{}={}", it.name, it.value)).collect())
-    }
-
-    #[test]
-    fn files_of_shells_of_systemd_and_of_the_aws_tools_are_read() {
-        for text in [
-            "AWS_SECRET_ACCESS_KEY=a/b#=",
-            "\u{feff}# ours\r\nexport AWS_SECRET_ACCESS_KEY=\"a/b#=\" # new\r\n",
-            "[other]\nregion = x\n[default]\n aws_secret_access_key = a/b#=  # new\n",
-        ] {
-            assert_eq!(pairs(text, "s3://b").unwrap(), ["aws_secret_access_key=a/b#="], "{text}");
-        }
-        assert_eq!(pairs("{}", "gs://b").unwrap(), ["google_service_account_key={}"]);
-        assert_eq!(pairs("\nsecret", "s3://b").unwrap_err(), "line 2 is not NAME=VALUE");
-    }
-
-    #[test]
-    fn a_store_with_a_section_gets_nothing_of_any_other() {
-        let text = "a=1\n[s3://b/x]\nb=2\n[s3://b]\nc=3\n";
-        for (url, expected) in [("s3://c", "a=1"), ("s3://b/x/y", "b=2"), ("s3://b/z", "c=3")] {
-            assert_eq!(pairs(text, url).unwrap(), [expected]);
-        }
-    }
 }

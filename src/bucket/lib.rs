@@ -5,7 +5,9 @@ mod bucket;
 mod cloud;
 mod credentials;
 mod objects;
+mod probe;
 
 pub use bucket::{Bucket, PART_BYTES};
 pub use credentials::{Credentials, Variables};
-pub use objects::{Listing, Objects, StoreError};
+pub use objects::{Listing, Objects, Refusal, StoreError};
+pub use probe::{Caveat, ProbeError};

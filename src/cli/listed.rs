@@ -75,7 +75,7 @@ pub(crate) async fn listed(
         let wanted = spec::load(&place.spec.file).ok().and_then(|loaded| loaded.spec.backup);
         let reader = Reader::new(place, wanted.as_ref(), environment);
         return match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
-            Some(Ok(url)) => reader.object_store(&url),
+            Some(Ok(url)) => reader.object_store(&url, screen),
             Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
             None => reader.folder(from),
         };
@@ -92,9 +92,8 @@ pub(crate) async fn listed(
     }
     let (mut all, mut last) = (Vec::new(), None);
     let folders = folders.into_iter().map(|to| (reader.folder(to), None));
-    for found in
-        folders.chain(wanted.stores.iter().map(|url| (reader.object_store(url), Some(url))))
-    {
+    let stores = wanted.stores.iter().map(|url| (reader.object_store(url, screen), Some(url)));
+    for found in folders.chain(stores).collect::<Vec<_>>() {
         match found {
             (Ok(found), Some(url)) if found.is_empty() => {
                 screen.error(&format!("{url} has no backup of cluster {:?}", spec.name));
@@ -189,29 +188,44 @@ impl<'a> Reader<'a> {
     }
 
     fn folder(&self, to: &Path) -> Result<Vec<Listed>, Failure> {
-        let found = backup::stores_in(&self.environment.disk, to).and_then(|all| self.list(all));
+        let found = backup::stores_in(&self.environment.disk, to)
+            .and_then(|all| self.list(all, &mut Vec::new()));
         found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
     }
 
-    fn object_store(&self, url: &StoreUrl) -> Result<Vec<Listed>, Failure> {
+    fn object_store(&self, url: &StoreUrl, screen: &mut Screen) -> Result<Vec<Listed>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let told = |why: String| Failure::failed(format!("{url}: {why}"));
         let credentials = Credentials::load(url, (&**disk, self.credentials_file), variables);
         let bucket = credentials.and_then(|it| Bucket::open(url, &it)).map_err(told)?;
-        let found = backup::stores_at(disk, &bucket).and_then(|all| self.list(all));
+        let mut warnings = Vec::new();
+        let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
+            warnings.extend(skipped);
+            self.list(all, &mut warnings)
+        });
+        warnings.dedup();
+        warnings.iter().for_each(|warning| screen.error(&format!("warning: {url}: {warning}")));
         let mut found = found.map_err(|error| told(error.to_string()))?;
         found.retain(|it| !it.backups.is_empty());
         Ok(found)
     }
 
-    fn list(&self, stores: Vec<Store>) -> io::Result<Vec<Listed>> {
+    fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Listed>> {
         let wanted =
             stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
+        let mut has_unreadable = false;
         let listed = wanted.map(|store| {
-            let (backups, deltas) = (store.list()?, store.deltas()?);
+            let (survey, deltas) = (store.survey()?, store.deltas()?);
+            warnings.extend(survey.warnings);
+            let backups = survey.backups;
+            has_unreadable |= survey.has_unreadable;
             Ok(Listed { store: store.with_keyring(self.keyring.clone()), backups, deltas })
         });
-        listed.collect()
+        let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
+        if has_unreadable && listed.iter().all(|it| it.backups.is_empty()) {
+            return Err(io::Error::other("none of its backups can be read"));
+        }
+        Ok(listed)
     }
 }
 

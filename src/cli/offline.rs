@@ -32,11 +32,14 @@ pub(crate) fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool,
     Ok(state.nodes.keys().all(|name| !state.is_wanted(name) && is_down(name)))
 }
 
-/// What apply would do, starting the agent first.
-pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Result<Plan, Failure> {
+/// What apply would do, starting the agent first, and notes on new object stores.
+pub(crate) async fn plan(
+    spec: &ClusterSpec,
+    environment: &Environment,
+) -> Result<(Plan, String), Failure> {
     let state_dir = &spec.agent.state_dir;
     let state = state(&environment.disk, state_dir)?;
-    check_backups(spec, &state, environment)
+    let notes = check_backups(spec, &state, environment)
         .map_err(|why| Failure::new(REFUSED, format!("[backup]: {why}")))?;
     // As the agent finds it: links followed.
     let whole = state_dir.canonicalize().or_else(|_| std::path::absolute(state_dir));
@@ -51,7 +54,7 @@ pub(crate) async fn plan(spec: &ClusterSpec, environment: &Environment) -> Resul
     // Of a spec in a file nobody has begun anything.
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();
-    Ok(plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history))
+    Ok((plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history), notes))
 }
 
 /// Loads the key file and probes the new object stores, if `[backup]` changes.
@@ -59,20 +62,26 @@ fn check_backups(
     spec: &ClusterSpec,
     state: &ControlState,
     environment: &Environment,
-) -> Result<(), String> {
+) -> Result<String, String> {
     let now = state
         .spec
         .as_ref()
         .and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok()?.spec.backup);
-    let Some(wanted) = spec.backup.as_ref().filter(|_| spec.backup != now) else { return Ok(()) };
+    let Some(wanted) = spec.backup.as_ref().filter(|_| spec.backup != now) else {
+        return Ok(String::new());
+    };
     let disk = &*environment.disk;
     if let Some(file) = &wanted.key_file {
         let keyring = Keyring::load(disk, file, &wanted.recipients)?;
         keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
     }
-    wanted.new_stores(now.as_ref()).into_iter().try_for_each(|url| {
+    let notes = wanted.new_stores(now.as_ref()).into_iter().map(|url| {
         Credentials::load(url, (disk, wanted.credentials_file.as_deref()), &environment.variables)
-            .and_then(|credentials| Bucket::open(url, &credentials)?.probe())
+            .and_then(|credentials| {
+                Bucket::open(url, &credentials)?.probe().map_err(|it| it.to_string())
+            })
+            .map(|caveats| caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
             .map_err(|why| format!("{url}: {why}"))
-    })
+    });
+    notes.collect()
 }

@@ -290,9 +290,9 @@ pub(crate) async fn plan_of(
         let plan = agent.plan(request).await?.into_inner();
         return Ok(Shown { text: plan.text, json: plan.json, refused: !plan.refused.is_empty() });
     }
-    let plan = offline::plan(&loaded.spec, environment).await?;
+    let (plan, backup_notes) = offline::plan(&loaded.spec, environment).await?;
     Ok(Shown {
-        text: render::text(&plan),
+        text: render::text(&plan) + &backup_notes,
         json: render::json(&plan),
         refused: plan.has(NoteKind::Refused),
     })

@@ -54,6 +54,9 @@ pub struct UploadReport {
     pub failure: Option<String>,
     /// What somebody should see to, though uploads go on.
     pub warning: Option<String>,
+    /// Whether the store denies deletion, so that pruning is left to its lifecycle rules.
+    #[serde(default)]
+    pub deletion_denied: bool,
 }
 
 /// One node.

@@ -5,6 +5,7 @@ mod encrypted;
 mod load;
 mod new;
 mod object_stores;
+mod real_stores;
 mod snapshot_files;
 mod verification;
 

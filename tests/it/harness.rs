@@ -19,6 +19,7 @@ pub(crate) mod release;
 pub(crate) mod s3;
 pub(crate) mod skip;
 pub(crate) mod soak;
+pub(crate) mod store_servers;
 pub(crate) mod wait;
 
 /// A line in the test's output.

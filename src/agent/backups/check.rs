@@ -12,7 +12,7 @@ use super::{
 use crate::cluster::Cluster;
 
 /// Asked only of what changes: a folder or a store that fails later must keep nobody from mending the cluster. `is_operator`: for a
-/// reader no secret is read, and nothing is put into a store.
+/// reader no secret is read, and nothing is put into a store. Returns notes for the plan, one on each line.
 ///
 /// # Errors
 /// Why not.
@@ -20,19 +20,19 @@ pub(crate) async fn check(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
     is_operator: bool,
-) -> Result<(), String> {
+) -> Result<String, String> {
     let now = cluster.spec().ok().flatten().and_then(|now| now.backup.clone());
     let Some(wanted) = spec.backup.as_ref().filter(|wanted| Some(*wanted) != now.as_ref()) else {
-        return Ok(());
+        return Ok(String::new());
     };
     let checked = async {
         let folders = wanted.to.iter().chain(&wanted.scratch);
         try_join_all(folders.map(|folder| is_usable(cluster, folder, None))).await?;
-        if is_operator {
-            check_keys(cluster, wanted).await?;
-            check_stores(cluster, wanted, now.as_ref()).await?;
+        if !is_operator {
+            return Ok(String::new());
         }
-        Ok(())
+        check_keys(cluster, wanted).await?;
+        check_stores(cluster, wanted, now.as_ref()).await
     };
     checked.await.map_err(|why: String| format!("[backup]: {why}"))
 }
@@ -41,12 +41,13 @@ async fn check_stores(
     cluster: &Cluster,
     wanted: &BackupSpec,
     now: Option<&BackupSpec>,
-) -> Result<(), String> {
+) -> Result<String, String> {
     let probes = wanted.new_stores(now).into_iter().map(|url| async move {
         let probed = async { remote::probe(remote::open(cluster, wanted, url).await?.0).await };
-        probed.await.map_err(|why| format!("{url}: {why}"))
+        let caveats = probed.await.map_err(|why| format!("{url}: {why}"))?;
+        Ok::<_, String>(caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
     });
-    try_join_all(probes).await.map(drop)
+    Ok(try_join_all(probes).await?.concat())
 }
 
 /// Another key file must open all that the present one does: whoever replaces a file soon deletes it.

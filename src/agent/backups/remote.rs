@@ -1,7 +1,7 @@
 //! The object stores of the spec, as this host reaches them.
 
 use backup::{Manifest, Store};
-use bucket::{Bucket, Credentials};
+use bucket::{Bucket, Caveat, Credentials};
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 
@@ -34,8 +34,8 @@ pub(super) async fn open(
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await
 }
 
-pub(super) async fn probe(bucket: Bucket) -> Result<(), String> {
-    blocking(move || bucket.probe()).await
+pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, String> {
+    blocking(move || bucket.probe().map_err(|error| error.to_string())).await
 }
 
 /// This cluster's backups there.

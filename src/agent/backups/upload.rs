@@ -141,6 +141,7 @@ impl Task {
                 progress: has.progress,
                 failure: step.err().map(|error| error.to_string()),
                 warning: has.warning,
+                deletion_denied: has.is_deletion_denied,
                 ..UploadReport::default()
             });
         }

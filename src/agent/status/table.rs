@@ -180,6 +180,7 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
         let has = has.as_deref().unwrap_or("no backup is known to be there");
         line.push_str(&format!("\n{}: {has}", store.url));
         line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
+        line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));
     }
     Some(line)
 }

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bucket::Refusal;
 use bytes::Bytes;
 use disk::Open;
 
@@ -71,6 +72,16 @@ impl Store {
             return Err(io::Error::other(format!("{name}: {NOT_READ_BACK}")));
         }
         Ok(())
+    }
+
+    /// Removes a file whose content must not be used. Where deletion is denied, it is emptied instead.
+    pub(crate) fn invalidate_file(&self, name: &str) -> io::Result<()> {
+        match self.remove_file(name) {
+            Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => {
+                self.replace_file(name, Vec::new())
+            }
+            removed => removed,
+        }
     }
 
     /// One that is gone is as good: several hosts may share the store.

@@ -28,6 +28,10 @@ struct State {
     /// All calls from this one on fail.
     down_at: Option<usize>,
     denied: &'static str,
+    /// How the denied call is refused; none for an ordinary failure.
+    refusal: Option<Refusal>,
+    /// Objects whose keys contain this are in an archive tier.
+    archived: Option<String>,
     flips: bool,
 }
 
@@ -37,6 +41,9 @@ struct Memory(Mutex<State>);
 impl Memory {
     fn call(&self, name: &'static str) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.0.lock();
+        if let Some(refusal) = state.refusal.filter(|_| state.denied == name) {
+            return Err(refusal.io("refused"));
+        }
         if state.denied == name || state.down_at.is_some_and(|at| state.calls.len() >= at) {
             return Err(StoreError::io(ErrorKind::Other, "refused"));
         }
@@ -55,7 +62,7 @@ impl Objects for Memory {
         let all = state.stale.as_ref().unwrap_or(&state.objects).iter();
         let below =
             all.filter_map(|(key, it)| Some((key.strip_prefix(prefix)?.into(), it.len() as u64)));
-        Ok(Listing { objects: below.collect(), folders: Vec::new() })
+        Ok(Listing { objects: below.collect(), ..Listing::default() })
     }
 
     fn size(&self, key: &str) -> io::Result<u64> {
@@ -63,6 +70,9 @@ impl Objects for Memory {
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        if self.0.lock().archived.as_ref().is_some_and(|part| key.contains(part)) {
+            return Err(Refusal::Archived.io("archived"));
+        }
         let object = self.call("get")?.objects.get(key).ok_or_else(none)?.clone();
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         let at = |at| usize::try_from(at).unwrap_or(usize::MAX).min(object.len());
@@ -71,7 +81,9 @@ impl Objects for Memory {
 
     fn put(&self, key: &str, content: Bytes) -> io::Result<()> {
         let (mut state, mut content) = (self.call("put")?, content.to_vec());
-        content[9] ^= u8::from(state.flips);
+        if state.flips {
+            content[9] ^= 1;
+        }
         state.objects.insert(key.to_owned(), content.into());
         Ok(())
     }
@@ -318,7 +330,54 @@ fn an_empty_or_rotten_folder_takes_nothing_from_the_store() {
 }
 
 #[test]
-fn without_the_right_to_delete_uploads_go_on() {
+fn where_deletion_is_denied_pruning_is_left_to_the_store_and_wrong_deltas_are_emptied() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.state().denied = "delete";
+    host.state().refusal = Some(Refusal::Denied);
+    host.upload(&mut uploader).unwrap();
+    let second = host.back_up(8);
+    host.folder.set_deltas_aside((host.first.id, second.id)).unwrap();
+    host.upload(&mut uploader).unwrap();
+    let wrong = host.remote().deltas().unwrap()[0].0;
+    assert_eq!(host.remote().read_delta(wrong).unwrap_err().kind(), ErrorKind::InvalidData);
+    let third = host.back_up(9);
+    host.folder.note_verified(third.id, &Verified::new(1)).unwrap();
+    host.upload(&mut uploader).unwrap();
+    host.assert_restores(&third);
+    let uploaded = uploader.uploaded();
+    assert_eq!((uploaded.is_deletion_denied, uploaded.warning), (true, None));
+
+    host.state().denied = "";
+    uploader.refresh();
+    host.upload(&mut uploader).unwrap();
+    assert!(!uploader.uploaded().is_deletion_denied);
+}
+
+#[test]
+fn an_archived_backup_is_skipped_with_a_warning_and_not_sent_again() {
+    let host = Host::new(12, 3);
+    host.upload(&mut host.uploader()).unwrap();
+    host.state().archived = Some(host.first.id.to_string());
+    let (second, mut uploader) = (host.back_up(8), host.uploader());
+    host.upload(&mut uploader).unwrap();
+    host.assert_restores(&second);
+    let warning = uploader.uploaded().warning.unwrap();
+    assert!(warning.contains(&format!("skipped backup {}", host.first.id)), "{warning}");
+}
+
+#[test]
+fn a_probe_fails_if_its_object_is_not_listed() {
+    let memory = Arc::new(Memory::default());
+    let bucket = Bucket::new("s3://b/etcd".parse().unwrap(), memory.clone());
+    assert_eq!(bucket.probe().unwrap(), []);
+    memory.0.lock().stale = Some(BTreeMap::new());
+    assert!(matches!(bucket.probe(), Err(bucket::ProbeError::NotListed)));
+    assert!(memory.0.lock().objects.is_empty());
+}
+
+#[test]
+fn uploads_go_on_while_deletions_fail() {
     let host = Host::new(12, 3);
     let mut uploader = host.uploader();
     host.state().denied = "delete";

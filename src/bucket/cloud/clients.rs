@@ -12,8 +12,9 @@ use object_store::{
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google},
 };
 use spec::{StoreService, StoreUrl};
+use url::Url;
 
-use super::{Client, reason};
+use super::{Client, listing::Connector, reason};
 use crate::credentials::{Credentials, Setting};
 
 /// Settings of our own, by how their names end.
@@ -61,12 +62,13 @@ pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn
             for (key, value) in settings(credentials, OF_S3)? {
                 builder = builder.with_config(key, value);
             }
-            Arc::new(
-                builder.with_bucket_name(&url.bucket).with_retry(retry).build().map_err(wrong)?,
-            )
+            let builder = address_bucket(builder, &url.bucket).with_http_connector(Connector);
+            Arc::new(builder.with_retry(retry).build().map_err(wrong)?)
         }
         StoreService::Google => {
-            let mut builder = GoogleCloudStorageBuilder::new().with_client_options(options);
+            let mut builder = GoogleCloudStorageBuilder::new()
+                .with_http_connector(Connector)
+                .with_client_options(options);
             for (key, value) in settings(credentials, OF_GOOGLE)? {
                 builder = builder.with_config(key, value);
             }
@@ -75,7 +77,9 @@ pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn
             )
         }
         StoreService::Azure => {
-            let mut builder = MicrosoftAzureBuilder::new().with_client_options(options);
+            let mut builder = MicrosoftAzureBuilder::new()
+                .with_http_connector(Connector)
+                .with_client_options(options);
             for (key, value) in settings(credentials, OF_AZURE)? {
                 builder = builder.with_config(key, value);
             }
@@ -90,19 +94,45 @@ pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn
     })
 }
 
+/// Makes every request name the bucket. In virtual-hosted style the library expects a custom endpoint
+/// to contain it already, while the AWS tools add it, or use path style for an IP address.
+fn address_bucket(builder: AmazonS3Builder, bucket: &str) -> AmazonS3Builder {
+    let builder = builder.with_bucket_name(bucket);
+    let style = builder.get_config_value(&S3::VirtualHostedStyleRequest).unwrap_or_default();
+    let is_virtual =
+        ["1", "true", "on", "yes", "y"].iter().any(|it| style.eq_ignore_ascii_case(it));
+    let endpoint =
+        [S3::S3Endpoint, S3::Endpoint].iter().find_map(|key| builder.get_config_value(key));
+    let Some(mut endpoint) = endpoint.filter(|_| is_virtual).and_then(|it| Url::parse(&it).ok())
+    else {
+        return builder;
+    };
+    let host = endpoint.domain().map(str::to_owned);
+    let names_bucket = |host: &String| format!("{host}.").starts_with(&format!("{bucket}."));
+    if host.as_ref().is_some_and(names_bucket) || endpoint.path().trim_matches('/') == bucket {
+        return builder;
+    }
+    match host.map(|host| endpoint.set_host(Some(&format!("{bucket}.{host}")))) {
+        Some(Ok(())) => {
+            builder.with_config(S3::S3Endpoint, endpoint.as_str().trim_end_matches('/'))
+        }
+        _ => builder.with_virtual_hosted_style_request(false),
+    }
+}
+
 /// The library's settings. An unknown name in a file is refused: a misspelled endpoint would send backups to another store.
 fn settings<'a, K: FromStr + PartialEq>(
     credentials: &'a Credentials,
     (sets, usual): Needs<'_, K>,
 ) -> Result<Vec<(K, &'a str)>, String> {
     let (origin, mut known, mut of_instance) = (&credentials.origin, Vec::new(), false);
-    for Setting { name, value, line } in &credentials.settings {
-        match (name.parse(), line) {
+    for setting @ Setting { name, value, .. } in &credentials.settings {
+        match (name.parse(), setting.location(origin)) {
             (Ok(key), _) => known.push((key, value.as_str())),
             _ if name.ends_with(INSTANCE) => of_instance = value.eq_ignore_ascii_case("true"),
-            (Err(_), Some(line)) if !name.ends_with(CA_BUNDLE) => {
+            (Err(_), Some(location)) if !name.ends_with(CA_BUNDLE) => {
                 return Err(format!(
-                    "{origin}: line {line} has an unknown name (docs/object-stores.md)"
+                    "{location} has an unknown name: correct or remove it (docs/object-stores.md)"
                 ));
             }
             (Err(_), _) => {}
@@ -150,12 +180,30 @@ mod tests {
     /// Nothing is sent.
     fn built(url: &str, lines: &[(&str, &str)]) -> Result<(), String> {
         let settings = (1..).zip(lines).map(|(line, (name, value))| Setting {
-            name: name.to_lowercase(),
-            value: (*value).to_owned(),
             line: Some(line),
+            ..Setting::new(&name.to_lowercase(), value)
         });
         let credentials = Credentials { origin: "f".to_owned(), settings: settings.collect() };
         build(&url.parse()?, &credentials).map(drop)
+    }
+
+    #[test]
+    fn virtual_hosted_requests_name_the_bucket_exactly_once() {
+        for (given, expected, is_virtual) in [
+            ("https://s3.example:9000/", "https://b.s3.example:9000", "true"),
+            ("https://b.s3.example", "https://b.s3.example", "true"),
+            ("https://bb.example", "https://b.bb.example", "true"),
+            ("https://s3.example/b", "https://s3.example/b", "true"),
+            ("http://127.0.0.1:9000", "http://127.0.0.1:9000", "false"),
+        ] {
+            let builder = AmazonS3Builder::new()
+                .with_config(S3::S3Endpoint, given)
+                .with_config(S3::VirtualHostedStyleRequest, "true");
+            let builder = address_bucket(builder, "b");
+            let values = [S3::S3Endpoint, S3::VirtualHostedStyleRequest]
+                .map(|key| builder.get_config_value(&key).unwrap());
+            assert_eq!(values, [expected, is_virtual]);
+        }
     }
 
     #[test]

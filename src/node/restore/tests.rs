@@ -119,6 +119,7 @@ fn host_with_version(version: &str) -> SimDisk {
     writer.put(b"storageVersion", version.as_bytes()).unwrap();
     writer.finish().unwrap();
     let body = disk::read(&disk, path).unwrap();
+    disk.remove_file(path).unwrap();
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &body);
     write(&disk, "/backups/one", &[&body, digest.as_ref()].concat());
     disk

@@ -27,7 +27,7 @@ fn table(s3: &S3, to: &str) -> String {
 }
 
 /// Waits until a store alone leads to a revision, from a backup that is verified.
-fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
+pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
     wait::until_blocking(2 * SOON, "the store has it", || {
         let said = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
         let all: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
@@ -39,7 +39,7 @@ fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
     })
 }
 
-fn status_has(managed: &Managed, pointer: &str, words: &str) -> Result<()> {
+pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Result<()> {
     wait::until_blocking(SOON, words, || {
         let told = managed.status()?.pointer(pointer).map(Value::to_string).unwrap_or_default();
         ensure!(told.contains(words), "{told}");
@@ -84,7 +84,7 @@ fn a_missing_right_is_named_before_the_spec_is_accepted() -> Result<()> {
     let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
     managed.ended(&["apply"], 0)?;
     managed.write_spec(&table(&s3, "\"s3://one\""))?;
-    for right in ["list", "put", "get", "delete"] {
+    for right in ["list", "put", "get"] {
         s3.fail(&format!("deny {right}"))?;
         let said = managed.ended(&["plan"], 5)?;
         ensure!(
@@ -92,6 +92,9 @@ fn a_missing_right_is_named_before_the_spec_is_accepted() -> Result<()> {
             "{said}"
         );
     }
+    s3.fail("deny delete")?;
+    let said = managed.ended(&["plan"], 0)?;
+    ensure!(said.contains("s3://one: deletion is denied, so pruning is left to"), "{said}");
     s3.fail("")?;
     for (secret, told) in [("guessed", "SignatureDoesNotMatch"), ("", "has no credentials")] {
         s3.write_credentials(secret)?;
@@ -131,7 +134,7 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
 
 /// Writes revisions 2 to 10, with more than one part of an upload holds.
 #[tokio::main(flavor = "current_thread")]
-async fn put_two_parts(managed: &Managed) -> Result<()> {
+pub(super) async fn put_two_parts(managed: &Managed) -> Result<()> {
     let (mut api, mut random) =
         (Api::with_timeout(&managed.urls()[0], SOON)?, StdRng::seed_from_u64(1));
     for key in 1..10 {
@@ -240,4 +243,27 @@ fn a_key_is_needed_until_the_store_is_pruned_of_its_backups() -> Result<()> {
     s3.fail("")?;
     managed.ended(&["backup", "prune"], 0)?;
     apply("new", 0).map(drop)
+}
+
+#[test]
+fn a_bucket_that_needs_checksums_and_holds_foreign_and_archived_objects_works() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    let url = "s3://one/shared";
+    managed.ended(&["apply"], 0)?;
+    put_two_parts(&managed)?;
+    s3.fail("checksum")?;
+    managed.write_spec(&table(&s3, &format!("'{url}'")))?;
+    managed.ended(&["apply"], 0)?;
+    reaches(&managed, url, 10)?;
+    let first = managed.status()?["backup"]["id"].as_str().context("a backup")?.to_owned();
+
+    s3.fail(&format!("archive {first}"))?;
+    let said = managed.ended(&["backup", "list", "--from", url], 1)?;
+    ensure!(said.contains("restore the object from its archive tier"), "{said}");
+    put(&managed, 0..1)?;
+    managed.ended(&["backup", "create"], 0)?;
+    status_has(&managed, "/warnings", &format!("skipped backup {first}"))?;
+    let said = managed.ended(&["backup", "export", "out.db", "--from", url], 0)?;
+    ensure!(said.contains("skipped the key") && said.contains(" and 1 more"), "{said}");
+    Ok(())
 }

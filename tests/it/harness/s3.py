@@ -85,6 +85,10 @@ def serve(request):
         return refusal(request, 503, "ServiceUnavailable")
     if fault(request) == f"deny {call}":
         return refusal(request, 403, "AccessDenied")
+    if fault(request) == "checksum" and request.method == "PUT" and "x-amz-checksum-sha256" not in request.headers:
+        return refusal(request, 400, "InvalidRequest")
+    if fault(request).startswith("archive ") and call == "get" and fault(request).split()[1] in request.path:
+        return refusal(request, 403, "InvalidObjectState")
     with turn, open(folder / "calls", "a") as calls:
         answer = Response.from_app(moto, request.environ, buffered=True)
         print(call, request.path, file=calls)
@@ -97,6 +101,8 @@ def serve(request):
 
 for bucket in ("one", "two"):
     assert moto.test_client().put(f"/{bucket}").status_code == 200
+for foreign in ("/snapshot.db", "a%09b"):
+    assert moto.test_client().put(f"/one/shared/{foreign}", data="x").status_code == 200
 write_keys()
 tls = (folder / "cert.pem", folder / "key.pem") if scheme == "https" else None
 server = make_server(address, port, serve, threaded=True, ssl_context=tls)

@@ -82,7 +82,8 @@ impl S3 {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
     }
 
-    /// What is wrong with bucket `one` from now on: `down`, `hang`, `hang CALL`, `deny CALL`, `flip`, or nothing.
+    /// What is wrong with bucket `one` from now on: `down`, `hang`, `hang CALL`, `deny CALL`, `flip`, `checksum` (as with
+    /// Object Lock), `archive PART_OF_KEY`, or nothing. Below `shared/` it has two keys that are no paths.
     pub(crate) fn fail(&self, how: &str) -> Result<()> {
         Ok(disk::replace(&RealDisk, &self.folder.path().join("fault"), how.as_bytes())?)
     }

@@ -1,0 +1,55 @@
+//! Lists the backups of a store, skipping objects that cannot be named or read.
+
+use std::io;
+
+use bucket::Refusal;
+
+use super::{Backup, Store, ids};
+
+/// The result of listing a store.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The readable backups, the latest state first.
+    pub backups: Vec<Backup>,
+    /// Whether the store refuses to give out the manifest of any other.
+    pub has_unreadable: bool,
+    /// One sentence for each kind of object that was skipped.
+    pub warnings: Vec<String>,
+}
+
+impl Store {
+    /// Lists the backups. One that is archived or denied is neither damaged nor restorable, and is skipped.
+    ///
+    /// # Errors
+    /// The directory cannot be read, or the object store fails.
+    pub fn survey(&self) -> io::Result<Survey> {
+        let (names, foreign) = match self.bucket().map(bucket::Bucket::list).transpose()? {
+            Some(listing) => {
+                let warning = listing.warning();
+                (listing.objects, warning)
+            }
+            None => (self.names()?, None),
+        };
+        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        for id in ids(&names).into_iter().rev() {
+            match self.backup(id, &names) {
+                Err(error)
+                    if matches!(Refusal::of(&error), Some(Refusal::Archived | Refusal::Denied)) =>
+                {
+                    unreadable.push((id, error));
+                }
+                found => backups.extend(found?),
+            }
+        }
+        let skipped = unreadable.first().map(|(id, error)| match unreadable.len() - 1 {
+            0 => format!("skipped backup {id}, which cannot be read: {error}"),
+            more => format!("skipped backup {id} and {more} older, which cannot be read: {error}"),
+        });
+        let has_unreadable = skipped.is_some();
+        Ok(Survey {
+            backups,
+            has_unreadable,
+            warnings: skipped.into_iter().chain(foreign).collect(),
+        })
+    }
+}

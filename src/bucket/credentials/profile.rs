@@ -1,0 +1,111 @@
+//! Selects the settings of an AWS profile, from the credentials file or the files of the AWS tools.
+
+use std::path::{Path, PathBuf};
+
+use disk::Disk;
+use spec::{StoreService, StoreUrl};
+
+use super::{
+    Setting, Variables,
+    file::{self, DEFAULT, FileError, Sections},
+};
+
+const PROFILE: [&str; 2] = ["aws_default_profile", "aws_profile"];
+/// The variables that name the files of the AWS tools, each with its default below the home directory.
+/// Settings of the second take precedence.
+const SHARED: [(&str, &str); 2] =
+    [("aws_config_file", ".aws/config"), ("aws_shared_credentials_file", ".aws/credentials")];
+/// With one of these the environment has credentials, and the AWS tools' files are not read.
+const COMPLETE: [&str; 5] = [
+    "aws_access_key_id",
+    "aws_container_credentials_full_uri",
+    "aws_container_credentials_relative_uri",
+    "aws_instance_credentials",
+    "aws_web_identity_token_file",
+];
+
+/// Why no profile was selected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProfileError {
+    #[error("{path}: {1}", path = .0.display())]
+    File(PathBuf, FileError),
+    #[error("there is no profile {0:?}: set AWS_PROFILE to one of: {1}")]
+    Unknown(String, String),
+    #[error(
+        "there is no profile {0:?}: name the file that has it in AWS_SHARED_CREDENTIALS_FILE, or remove AWS_PROFILE"
+    )]
+    NoProfiles(String),
+}
+
+/// Returns the settings for a store, those that take precedence last. `file` is none if they come
+/// from the environment.
+pub(super) fn select(
+    disk: &dyn Disk,
+    url: &StoreUrl,
+    file: Option<Sections>,
+    variables: &Variables,
+) -> Result<Vec<Setting>, ProfileError> {
+    let environment = variables.settings();
+    let is_file = file.is_some();
+    let Sections { top, of_store, mut profiles } =
+        file.unwrap_or_else(|| Sections { top: environment.clone(), ..Sections::default() });
+    let has_section = of_store.is_some();
+    let own = of_store.unwrap_or(top);
+    let has_credentials = COMPLETE.iter().any(|name| value(&own, name).is_some());
+    let is_s3 = url.service == StoreService::S3;
+    if !is_file && (has_credentials || !is_s3) {
+        return Ok(own);
+    }
+    let mut named = profile_name(&own).filter(|_| is_s3);
+    for (variable, default) in SHARED.into_iter().filter(|_| is_s3) {
+        let home = variables.home.as_ref().filter(|_| !is_file && named.is_some());
+        let default = home.map(|home| home.join(default));
+        let default = default.filter(|path| disk.exists(path).unwrap_or(true));
+        let Some(path) = value(&own, variable).map(PathBuf::from).or(default) else { continue };
+        for (name, settings) in shared(disk, &path, url)?.profiles {
+            profiles.entry(name).or_default().extend(settings);
+        }
+    }
+    let has_choice = is_s3 && profiles.keys().any(|name| name != DEFAULT);
+    if has_choice && !has_credentials && !has_section {
+        named = named.or_else(|| profile_name(&environment)).or(Some(DEFAULT));
+    }
+    // In a file, `[default]` continues the lines above it.
+    let with_default = |own: Vec<Setting>, default: Vec<Setting>| {
+        if is_file { [own, default].concat() } else { [default, own].concat() }
+    };
+    let Some(name) = named else {
+        let has_shared = SHARED.iter().any(|(variable, _)| value(&own, variable).is_some());
+        let default = profiles.remove(DEFAULT).filter(|_| !has_section || has_shared);
+        return Ok(with_default(own, default.unwrap_or_default()));
+    };
+    match profiles.remove(name) {
+        Some(profile) if name == DEFAULT => Ok(with_default(own, profile)),
+        Some(profile) => Ok([profile, own].concat()),
+        None if has_credentials => Ok(own),
+        None if profiles.is_empty() => Err(ProfileError::NoProfiles(name.to_owned())),
+        None => {
+            let known = profiles.into_keys().collect::<Vec<_>>().join(", ");
+            Err(ProfileError::Unknown(name.to_owned(), known))
+        }
+    }
+}
+
+/// Reads a file of the AWS tools, and notes its path in each setting for error messages.
+fn shared(disk: &dyn Disk, path: &Path, url: &StoreUrl) -> Result<Sections, ProfileError> {
+    let mut sections =
+        file::read(disk, path, url).map_err(|error| ProfileError::File(path.to_owned(), error))?;
+    for setting in sections.profiles.values_mut().flatten() {
+        setting.file = Some(path.to_owned());
+    }
+    Ok(sections)
+}
+
+fn profile_name(settings: &[Setting]) -> Option<&str> {
+    PROFILE.iter().rev().find_map(|name| value(settings, name))
+}
+
+fn value<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
+    let found = settings.iter().rfind(|it| it.name == name && !it.value.is_empty());
+    found.map(|it| it.value.as_str())
+}

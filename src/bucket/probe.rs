@@ -1,0 +1,102 @@
+//! Proves with a small object that a bucket can hold backups.
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+use spec::StoreUrl;
+
+use crate::{Bucket, Refusal};
+
+/// A listing may lag behind a write for a moment.
+const LISTINGS_MAX: usize = 3;
+
+/// A property of a usable bucket that the operator has to provide for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caveat {
+    /// The credentials or a retention policy forbid deletion.
+    DeletionDenied,
+    /// A deletion only hides an object.
+    Versioned,
+}
+
+impl Caveat {
+    /// A line for a plan.
+    #[must_use]
+    pub fn note(self, url: &StoreUrl) -> String {
+        format!("note: {url}: {self} (docs/object-stores.md)\n")
+    }
+}
+
+impl fmt::Display for Caveat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::DeletionDenied => {
+                "deletion is denied, so pruning is left to the bucket's lifecycle rules"
+            }
+            Self::Versioned => {
+                "the bucket is versioned, so pruned backups and deltas take space until a lifecycle rule expires noncurrent versions"
+            }
+        })
+    }
+}
+
+/// Why a bucket cannot hold backups.
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    /// A call failed.
+    #[error("cannot {0} objects: {1}")]
+    Call(&'static str, io::Error),
+    /// The content or the range is wrong.
+    #[error("an object was read back with other content: the store must support range requests")]
+    ReadBack,
+    /// Requests for objects and for the listing reach different places.
+    #[error(
+        "an object that was put does not appear in the bucket's listing: check that the endpoint names the service alone, without a bucket or path"
+    )]
+    NotListed,
+}
+
+impl Bucket {
+    /// Puts an object, finds it in a listing, reads it back and tries to delete it.
+    ///
+    /// # Errors
+    /// The first step that fails. A denied deletion is no error.
+    pub fn probe(&self) -> Result<Vec<Caveat>, ProbeError> {
+        let name = format!("probe-{}", uuid::Uuid::new_v4());
+        let (objects, key) = (self.objects(), self.key(&name));
+        let content = Bytes::from(key.clone());
+        // First, so that a wrong place is not written to if that can be seen.
+        self.list().map_err(cannot("list"))?;
+        objects.put(&key, content.clone()).map_err(cannot("put"))?;
+        let found = self.find_again(&name, &content);
+        let deleted = objects.delete(&key);
+        found?;
+        let mut caveats = Vec::new();
+        match deleted {
+            Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => {
+                caveats.push(Caveat::DeletionDenied);
+            }
+            deleted => deleted.map_err(cannot("delete"))?,
+        }
+        caveats.extend(objects.is_versioned().then_some(Caveat::Versioned));
+        Ok(caveats)
+    }
+
+    fn find_again(&self, name: &str, content: &Bytes) -> Result<(), ProbeError> {
+        // Backups are read by ranges, which not every server answers as it should.
+        let read = self.objects().get(&self.key(name), Some(1..content.len() as u64));
+        if read.map_err(cannot("get"))? != content.slice(1..) {
+            return Err(ProbeError::ReadBack);
+        }
+        for _ in 0..LISTINGS_MAX {
+            if self.list().map_err(cannot("list"))?.objects.contains_key(name) {
+                return Ok(());
+            }
+        }
+        Err(ProbeError::NotListed)
+    }
+}
+
+fn cannot(call: &'static str) -> impl Fn(io::Error) -> ProbeError {
+    move |error| ProbeError::Call(call, error)
+}
