@@ -98,10 +98,7 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
     }
     let status = managed.status()?;
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);
-    assert_eq!(
-        status["warnings"].as_array().map(Vec::len),
-        Some(usize::from(kind == Kind::Real35))
-    );
+    assert_eq!(status["warnings"], serde_json::json!([]));
     Ok(())
 }
 
