@@ -25,7 +25,9 @@ use tonic::Status;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    backups::{places::Places, take::Taken, upload::await_uploads, verify::Copies},
+    backups::{
+        deltas::Triggers, places::Places, take::Taken, upload::await_uploads, verify::Copies,
+    },
     cluster::Cluster,
     hosts,
     progress::{ProgressSender, ProgressStream, in_task},
@@ -33,7 +35,7 @@ use crate::{
 
 pub(crate) use check::check;
 pub(crate) use copy::chunks;
-pub(crate) use deltas::{record_deltas, record_now};
+pub(crate) use deltas::{auth_state, record_deltas, record_now};
 pub(crate) use upload::upload;
 
 /// Between two looks at what is due.
@@ -43,10 +45,6 @@ const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
 /// By so much the clocks of two hosts may differ: more is a clock that was put back.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
-/// Deltas go on a moment after a backup; without any for so long they have a gap.
-const GAP_MIN: Duration = Duration::from_secs(10);
-/// A host that does not lead takes one for itself after so long: those that are taken anyway end its gap too.
-const GAP_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long a backup of what is there now is waited for before something else begins.
 const FIRST_MAX: Duration = Duration::from_secs(30 * 60);
 
@@ -63,10 +61,8 @@ struct Schedule {
     has_other_keys: bool,
     /// When they could not be brought in order.
     troubled: Option<Instant>,
-    /// When one was taken last because deltas had a gap.
-    after_gap: Option<Instant>,
-    /// Since when they have one.
-    gap: Option<Instant>,
+    /// Backups that the deltas need outside the schedule.
+    triggers: Triggers,
     /// Backups that an earlier build marked as damaged without evidence.
     reverify: reverify::Queue,
 }
@@ -103,22 +99,6 @@ impl Schedule {
         cluster.leader_term().is_some() && self.is_due(&record, (lineage.epoch.get(), wanted), now)
     }
 
-    /// Whether deltas have needed a backup to go on from for so long. Not for each gap at once: a snapshot costs some work.
-    fn ends_gap(&mut self, cluster: &Cluster, after: Duration) -> bool {
-        if cluster.backups.deltas.lock().wants_backup.is_none() {
-            self.gap = None;
-            return false;
-        }
-        let since = *self.gap.get_or_insert_with(Instant::now);
-        let is_waiting = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < RETRY_MAX);
-        let is_failed = self.failed.is_some_and(|(at, pause)| at.elapsed() < pause);
-        if is_failed || is_waiting(self.after_gap) || since.elapsed() < after {
-            return false;
-        }
-        self.after_gap = Some(Instant::now());
-        true
-    }
-
     fn has_failed(&mut self, now: Instant) {
         let pause = self.failed.map_or(RETRY_MIN, |(_, pause)| pause * 2);
         self.failed = Some((now, pause.min(RETRY_MAX)));
@@ -128,11 +108,11 @@ impl Schedule {
         let cluster = &places.cluster;
         let record = cluster.control.state().backup.clone().unwrap_or_default();
         self.bring_in_order(places, &record).await;
+        self.triggers.review(places, &record).await;
         self.reverify.step(places, &record).await;
         let progress = ProgressSender::to_log();
         if cluster.leader_term().is_none() {
-            // Others need none: their deltas have no gap.
-            if self.ends_gap(cluster, GAP_MAX)
+            if self.triggers.fires(places, &record).await
                 && let Err(reason) = take::take(cluster, false, &progress).await
             {
                 tracing::warn!("backups: {reason}");
@@ -148,8 +128,9 @@ impl Schedule {
             return;
         }
         let now = (Instant::now(), cluster.host.settings.clock.wall());
+        let backs_off = self.failed.is_some_and(|(at, pause)| at.elapsed() < pause);
         if self.is_due(&record, (places.epoch, &places.spec), now)
-            || self.ends_gap(cluster, GAP_MIN)
+            || !backs_off && self.triggers.fires(places, &record).await
         {
             let taken = take::take(cluster, false, &progress).await;
             self.has_other_keys &= taken.is_err();

@@ -21,7 +21,7 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use crate::{clocks::Clocks, group::AgentGroup};
+use crate::{clocks::Clocks, delta_state::DeltaState, group::AgentGroup};
 
 /// By how much the reconcile loop may miss the time it gave itself.
 const GRACE: Duration = Duration::from_secs(60);
@@ -51,6 +51,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// The wall time in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        base::unix_ms(self.host.settings.clock.wall())
+    }
+
     pub(crate) fn new(
         settings: HostSettings,
         control: Control,
@@ -193,19 +198,6 @@ pub(crate) struct Space {
     pub(crate) trouble: Mutex<Option<String>>,
     /// Why a disk of this host has no ballast.
     pub(crate) unballasted: Mutex<Option<String>>,
-}
-
-/// How far this host has recorded what is written.
-#[derive(Debug, Default)]
-pub(crate) struct DeltaState {
-    /// All that was written before this time, in milliseconds since 1970, is in its folders.
-    pub(crate) until_ms: Option<u64>,
-    /// The revision that was recorded last.
-    pub(crate) revision: i64,
-    /// Why a backup is needed before deltas go on or are worth anything.
-    pub(crate) wants_backup: Option<String>,
-    /// What is in the way.
-    pub(crate) trouble: Option<String>,
 }
 
 /// When the reconcile loop is to begin its next round at the latest: one that hangs is told from one that waits.

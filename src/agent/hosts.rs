@@ -74,7 +74,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.takes_backup = cluster.backups.turn.try_lock().is_err();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
-    facts.trouble.extend(cluster.backups.deltas.lock().trouble.clone());
+    facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
     facts.trouble.extend(cluster.space.unballasted.lock().clone());
     facts
@@ -358,6 +358,7 @@ mod tests {
             members: scene.observation.members.clone(),
             reports: Vec::new(),
             takes_backup: false,
+            recorder_warnings: Vec::new(),
             trouble: Vec::new(),
             certificate: None,
         }

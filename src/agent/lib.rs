@@ -10,6 +10,7 @@ mod clocks;
 mod cluster;
 pub mod connection;
 mod current;
+mod delta_state;
 mod equal_specs;
 mod error;
 mod execute;

@@ -95,7 +95,13 @@ pub(crate) async fn evidence(
     let leadership = cluster.control.leadership();
     let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));
     let verdict = view.verdict.to_owned();
+    let auth = match request.restores {
+        true => backups::auth_state(cluster, &observation).await,
+        false => None,
+    };
     Ok(EvidenceResponse {
+        auth_enabled: auth.map(|auth| auth.enabled),
+        auth_revision: auth.and_then(|auth| auth.revision),
         text: view.text(),
         json,
         verdict,

@@ -20,6 +20,7 @@ use wire::{
 use crate::{
     chain::chain,
     delta::{Delta, DeltaId, Position, revision_of, row_of, see},
+    leases::UNKNOWN_TTL,
     manifest::Manifest,
     snapshot::{COMPACTION, append_digest, damaged, told},
     store::Store,
@@ -235,7 +236,9 @@ impl Changes {
     fn rows(&self, bucket: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match bucket {
             b"lease" => {
-                let leases = self.leased.values();
+                // The later entry wins, so a TTL that any delta knows replaces an unknown one.
+                let unknown = self.leased.values().filter(|it| it.ttl == UNKNOWN_TTL);
+                let leases = unknown.chain(self.leased.values().filter(|it| it.ttl != UNKNOWN_TTL));
                 leases.map(|it| (it.id.to_be_bytes().to_vec(), it.encode_to_vec())).collect()
             }
             b"meta" if self.newest.is_some() => {

@@ -206,6 +206,11 @@ fn end(after: Position, parts: &[Part]) -> Position {
     end
 }
 
+/// Approximate memory use of an event. For small events the struct is much larger than the content.
+fn memory_of(event: &Event) -> usize {
+    size_of::<Event>() + event.encoded_len()
+}
+
 /// What watchers were told since the last delta: each begins with the revision that the one before has ended with.
 #[derive(Debug)]
 pub struct Recording {
@@ -220,6 +225,8 @@ pub struct Recording {
     /// Where the watch begins, and what it has told of that revision: it must be the same.
     begun: Position,
     told: Option<Position>,
+    /// Whether the checksum in `after` is known. If not, it is taken from the watch.
+    is_anchored: bool,
 }
 
 impl Recording {
@@ -227,7 +234,22 @@ impl Recording {
     #[must_use]
     pub fn new(after: Position, looked_ms: u64) -> Self {
         let (parts, whole) = (Vec::new(), after.revision);
-        Self { after, whole, parts, bytes: 0, looked_ms, begun: after, told: None }
+        Self {
+            after,
+            whole,
+            parts,
+            bytes: 0,
+            looked_ms,
+            begun: after,
+            told: None,
+            is_anchored: true,
+        }
+    }
+
+    /// Starts after a revision that no backup or delta holds yet. The deltas become usable with the next backup.
+    #[must_use]
+    pub fn unanchored(revision: i64, looked_ms: u64) -> Self {
+        Self { is_anchored: false, ..Self::new(Position { revision, puts: 0 }, looked_ms) }
     }
 
     /// Up to here everything was told.
@@ -269,6 +291,9 @@ impl Recording {
                 }
                 continue;
             }
+            if let Some(told) = self.told.filter(|_| !self.is_anchored) {
+                (self.after, self.begun, self.is_anchored) = (told, told, true);
+            }
             if let Some(told) = self.told.take().filter(|told| *told != self.begun) {
                 let revision = told.revision;
                 return Err(format!(
@@ -279,7 +304,7 @@ impl Recording {
             if revision != last && revision != last + 1 {
                 return Err(format!("after revision {last} comes {revision}"));
             }
-            self.bytes += event.encoded_len();
+            self.bytes += memory_of(&event);
             self.put(event, revision == last, at_ms);
         }
         self.whole = if more { self.whole.max(self.last() - 1) } else { self.last() };
@@ -320,12 +345,40 @@ impl Recording {
     pub fn take(&mut self) -> Option<Delta> {
         let rest = self.split_off();
         let parts = std::mem::replace(&mut self.parts, rest);
-        self.bytes = self.parts.iter().map(Message::encoded_len).sum();
+        self.bytes = self.parts.iter().flat_map(|part| &part.events).map(memory_of).sum();
         if parts.is_empty() {
             return None;
         }
         let delta = Delta { after: self.after, parts };
         self.after = delta.end();
         Some(delta)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(mod_revision: i64) -> Event {
+        let kv = KeyValue { key: "key".into(), mod_revision, ..KeyValue::default() };
+        Event { kv: Some(kv), ..Event::default() }
+    }
+
+    #[test]
+    fn an_unanchored_recording_takes_its_checksum_from_the_watch() {
+        let mut expected = Position { revision: 7, puts: 0 };
+        see(&mut expected, &put(7));
+        let mut recording = Recording::unanchored(7, 0);
+        // The first watch breaks before anything new arrives.
+        for events in [vec![put(7)], vec![put(7), put(8)]] {
+            assert_eq!(recording.resume(), 7);
+            recording.add(events, false, 1).unwrap();
+        }
+        let delta = recording.take().unwrap();
+        assert_eq!((delta.after, delta.end().revision), (expected, 8));
+
+        // From then on, a different history is detected.
+        assert_eq!(recording.resume(), 8);
+        assert!(recording.add(vec![put(9)], false, 2).is_err());
     }
 }

@@ -37,6 +37,9 @@ pub struct SnapshotFacts {
     /// Revision of users and roles; deltas do not tell of them.
     #[serde(default)]
     pub auth_revision: u64,
+    /// Whether authentication is enabled; `None` in manifests of builds that did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth_enabled: Option<bool>,
 }
 
 /// Reads a whole snapshot file: it is what its sender made, and its pages and rows are sound.
@@ -139,7 +142,7 @@ pub fn copy_as_snapshot(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<(
 
 fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
     let reader = bolt::Reader::open(disk, path).map_err(told)?;
-    let mut facts = SnapshotFacts::default();
+    let mut facts = SnapshotFacts { auth_enabled: Some(false), ..SnapshotFacts::default() };
     let mut last = Position { revision: 1, puts: 0 };
     let mut is_senseless = false;
     let see = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
@@ -174,6 +177,8 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
         .scan(b"auth", &mut |key, value| {
             if key == b"authRevision" {
                 facts.auth_revision = value.try_into().map_or(0, u64::from_be_bytes);
+            } else if key == b"authEnabled" {
+                facts.auth_enabled = Some(value == [1]);
             }
             see(key, value)
         })

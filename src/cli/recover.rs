@@ -198,6 +198,7 @@ async fn from_backup(
         skip_hash_check: false,
         no_backup: true,
         again: true,
+        allow_weaker_auth: accepts,
         dry_run: arguments.dry_run,
         confirm: accepts.then(|| cluster.to_owned()),
         timeout: arguments.timeout,

@@ -3,6 +3,7 @@
 mod form;
 mod prefix;
 mod source;
+mod warnings;
 
 use std::{
     path::{Path, PathBuf},
@@ -21,7 +22,10 @@ use wire::agentpb::{
     progress::Outcome as Verdict,
 };
 
-use self::source::{Readable, Source};
+use self::{
+    source::{Readable, Source},
+    warnings::{Access, confirm_weaker_auth, report_unknown_ttls, weaker_auth},
+};
 use crate::{
     chosen::{Chosen, Which, choose},
     connect,
@@ -62,6 +66,9 @@ pub(crate) struct Restore {
     /// Restore it although the last restore was of the very same state
     #[arg(long)]
     pub(crate) again: bool,
+    /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
+    #[arg(long)]
+    pub(crate) allow_weaker_auth: bool,
     /// Show what would be restored and what is in the way, and change nothing
     #[arg(long, conflicts_with = "confirm")]
     pub(crate) dry_run: bool,
@@ -111,7 +118,8 @@ async fn restore_cluster(
     let Some(mut agent) = form::find_agent((&spec, &reach), arguments.dry_run, environment).await?
     else {
         let lines = announcement(&source, (&spec, true, true), environment);
-        lines.iter().for_each(|line| screen.error(line));
+        let auth = weaker_auth(&source, None, &listed);
+        lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
     };
     let lineage = connect::lineage(&mut agent).await?.filter(|_| !is_new);
@@ -127,17 +135,17 @@ async fn restore_cluster(
     for line in announcement(&source, (&spec, is_new, arguments.no_backup), environment) {
         screen.error(&line);
     }
-    if is_new {
-        form::is_possible(&spec)?;
-        if is_needed(&mut agent).await {
-            return Err(Failure::new(REFUSED, UNDER_WAY));
-        }
+    let current_auth = if is_new {
+        may_form(&mut agent, &spec).await?;
+        None
     } else {
         let found = may_begin(&mut agent, source.bytes()).await?;
         if found.serves && is_latest && matches!(source, Source::Backup(_)) {
             return Err(Failure::new(USAGE, HAS_LATEST));
         }
-    }
+        Access::of_cluster(&found, lineage.as_ref())
+    };
+    confirm_weaker_auth(weaker_auth(&source, current_auth, &listed), arguments, screen)?;
     if arguments.dry_run {
         screen.error("nothing is in the way; without --dry-run it is restored");
         return Ok(Outcome::Done);
@@ -145,6 +153,7 @@ async fn restore_cluster(
     screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore")?;
     // What finds no room is told before anything begins.
     let file = source.as_file(&listed, (&spec, environment))?;
+    report_unknown_ttls(&*environment.disk, &file.file, screen);
     // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
     let mut interrupts = signal(SignalKind::interrupt())?;
     if is_new {
@@ -375,6 +384,12 @@ fn what_and_since(chosen: &Chosen<'_>, now: SystemTime) -> (Vec<String>, String)
         since.push_str(&format!(" of {}", humantime::format_rfc3339_seconds(state.taken())));
     }
     (lines, since)
+}
+
+/// Checks that a new cluster can be formed for the restore.
+async fn may_form(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> Result<(), Failure> {
+    form::is_possible(spec)?;
+    if is_needed(agent).await { Err(Failure::new(REFUSED, UNDER_WAY)) } else { Ok(()) }
 }
 
 /// Has the agent look whether anything is in the way.

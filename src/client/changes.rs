@@ -3,15 +3,28 @@
 use base::Revision;
 use tonic::{Code, Status, Streaming};
 use wire::etcdserverpb::{
-    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse, watch_request::RequestUnion,
+    AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 
 use crate::{
+    auth::{REFUSES, WANTS_NONE},
     connection::{Client, Connection},
     error::ClientError,
     health::HEALTH_KEY,
 };
+
+/// The largest watch response that is accepted. A larger one ends the watch with [`Code::OutOfRange`].
+pub const WATCH_RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+/// The state of a cluster's access control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuthState {
+    /// Whether authentication is enabled.
+    pub enabled: bool,
+    /// Grows with every change to users and roles and with `auth disable`, but not with `auth enable`. `None` if unknown.
+    pub revision: Option<u64>,
+}
 
 /// A watch of all keys. Dropping it resets the stream, which cancels the watcher on the member.
 #[derive(Debug)]
@@ -28,8 +41,10 @@ impl Watch {
 }
 
 impl Client {
-    /// Watches all keys from a revision on, that revision included; large answers come in fragments. Whoever has no right to it
-    /// is told so by the first answer: call [`Client::revision`] before, which logs in.
+    /// Watches all keys from a revision on, that revision included. The first response reports a missing permission. A watch
+    /// cannot log in, so call [`Client::revision`] first.
+    ///
+    /// Responses are not fragmented, because etcd needs time quadratic in the number of events to split one.
     ///
     /// # Errors
     /// Any.
@@ -39,7 +54,6 @@ impl Client {
             key: all(),
             range_end: all(),
             start_revision: from.get(),
-            fragment: true,
             ..WatchCreateRequest::default()
         };
         let call = |to: Connection| {
@@ -47,7 +61,8 @@ impl Client {
                 WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
             // The request stream must end. While it is open, hyper keeps the HTTP/2 stream alive even after the response is
             // dropped, and the member keeps the watcher. etcd continues to send events on a half-closed stream.
-            async move { to.watches().watch(tokio_stream::once(request)).await }
+            let mut watches = to.watches().max_decoding_message_size(WATCH_RESPONSE_BYTES_MAX);
+            async move { watches.watch(tokio_stream::once(request)).await }
         };
         Ok(Watch(self.call("watch", call).await?.0))
     }
@@ -70,7 +85,7 @@ impl Client {
         Ok(self.call("lease leases", call).await?.0.leases.into_iter().map(|it| it.id).collect())
     }
 
-    /// For how many seconds a lease was granted; none if it is over.
+    /// The granted TTL of a lease in seconds, or `None` if the lease no longer exists.
     ///
     /// # Errors
     /// Any.
@@ -78,22 +93,53 @@ impl Client {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let call = |to: Connection| async move { to.leases().lease_time_to_live(request).await };
         match self.call("lease time to live", call).await {
-            Ok((answer, _)) => Ok((answer.ttl >= 0).then_some(answer.granted_ttl)),
+            Ok((answer, _)) => Ok((answer.granted_ttl > 0).then_some(answer.granted_ttl)),
             Err(ClientError::Refused { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// The revision of users and roles; none where members do not tell it, as those of 3.4.
+    /// The state of access control, or `None` if the member has no `AuthStatus` call (etcd 3.4). If the member rejects this
+    /// client's user, authentication is enabled and the revision is unknown.
     ///
     /// # Errors
-    /// Any.
-    pub async fn auth_revision(&self) -> Result<Option<u64>, ClientError> {
+    /// Any other.
+    pub async fn auth_state(&self) -> Result<Option<AuthState>, ClientError> {
         let call =
             |to: Connection| async move { to.roles().auth_status(AuthStatusRequest {}).await };
         match self.call("auth status", call).await {
-            Ok((answer, _)) => Ok(Some(answer.auth_revision)),
+            Ok((status, _)) => Ok(Some(AuthState {
+                enabled: status.enabled,
+                revision: Some(status.auth_revision),
+            })),
             Err(ClientError::Refused { code: Code::Unimplemented, .. }) => Ok(None),
+            Err(
+                ClientError::NoUser
+                | ClientError::WrongUser { .. }
+                | ClientError::Password { .. }
+                | ClientError::Refused { code: Code::PermissionDenied, .. },
+            ) => Ok(Some(AuthState { enabled: true, revision: None })),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether authentication is enabled, for members without `AuthStatus`. This is a login with an empty name, which no user can
+    /// have. A member with authentication enabled logs the attempt.
+    ///
+    /// # Errors
+    /// Any.
+    pub async fn is_auth_enabled(&self) -> Result<bool, ClientError> {
+        let call = |to: Connection| async move {
+            to.users().authenticate(AuthenticateRequest::default()).await
+        };
+        match self.call("authenticate", call).await {
+            Ok(_) => Ok(true),
+            Err(ClientError::Refused { message, .. }) if message.contains(WANTS_NONE) => Ok(false),
+            Err(ClientError::Refused { message, .. })
+                if REFUSES.iter().any(|refusal| message.contains(refusal)) =>
+            {
+                Ok(true)
+            }
             Err(error) => Err(error),
         }
     }

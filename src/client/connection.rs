@@ -258,8 +258,7 @@ impl Connection {
     }
 
     pub(crate) fn watches(self) -> WatchClient<Calls> {
-        let client = WatchClient::with_interceptor(self.channel, self.bearer);
-        client.max_decoding_message_size(usize::MAX)
+        WatchClient::with_interceptor(self.channel, self.bearer)
     }
 
     pub(crate) fn roles(self) -> AuthClient<Calls> {

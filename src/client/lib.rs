@@ -16,7 +16,7 @@ mod space;
 
 pub use auth::Credential;
 pub use bulk::Rejection;
-pub use changes::Watch;
+pub use changes::{AuthState, WATCH_RESPONSE_BYTES_MAX, Watch};
 pub use connection::{Client, ClientOptions};
 pub use dial::{on_socket, tls};
 pub use error::{Advice, ClientError};

@@ -48,6 +48,7 @@ pub use found::{FoundMember, find_members};
 pub use hooks::{HOOK_PATH, hook_of, run_hook};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
 pub use local::{is_local, remote_hosts};
+pub use measures::auth_revision_metric;
 pub use member_client::{cluster_client, voter_launches};
 pub use observe::{
     Look, history, history_for, member_in_data_dir, observe_host, observe_left_behind,

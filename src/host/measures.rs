@@ -120,8 +120,23 @@ fn whole(page: &str, name: &str) -> Option<u64> {
     format!("{found:.0}").parse().ok()
 }
 
+/// Reads the revision of users and roles from the metrics of a node on any host. etcd 3.4 has no API call for it.
+///
+/// # Errors
+/// The metrics cannot be read, or lack the revision (before etcd 3.4.8).
+pub async fn auth_revision_metric(launch: &Launch) -> io::Result<u64> {
+    let url = member_client::advertised_url(launch).ok_or(io::ErrorKind::Unsupported)?;
+    let page = tokio::time::timeout(ANSWER_MAX, page_at(&url, launch)).await??;
+    whole(&page, "etcd_debugging_auth_revision ").ok_or_else(|| {
+        io::Error::other(format!("{url}/metrics lacks etcd_debugging_auth_revision"))
+    })
+}
+
 async fn page(launch: &Launch) -> io::Result<String> {
-    let url = client_url(launch).ok_or(io::ErrorKind::Unsupported)?;
+    page_at(&client_url(launch).ok_or(io::ErrorKind::Unsupported)?, launch).await
+}
+
+async fn page_at(url: &str, launch: &Launch) -> io::Result<String> {
     let uri: Uri = format!("{url}/metrics").parse().map_err(io::Error::other)?;
     let (Some(host), Some(authority)) = (uri.host(), uri.authority()) else {
         return Err(io::ErrorKind::InvalidInput.into());

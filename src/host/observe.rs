@@ -279,6 +279,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         reports: Vec::new(),
         takes_backup: false,
         uploads: Vec::new(),
+        recorder_warnings: Vec::new(),
         trouble: Vec::new(),
         certificate: None,
     }

@@ -29,6 +29,9 @@ pub struct HostFacts {
     /// The object stores that the agent uploads to, or cannot use.
     #[serde(default)]
     pub uploads: Vec<UploadReport>,
+    /// Warnings about the agent's delta recorder.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recorder_warnings: Vec<String>,
     /// What is wrong with the agent itself.
     #[serde(default)]
     pub trouble: Vec<String>,

@@ -1,5 +1,8 @@
 //! What is written between two backups: any revision and any second can be had again, and a disaster costs next to nothing.
 
+mod auth;
+mod continuity;
+mod leases;
 mod watchers;
 
 use std::{
@@ -35,12 +38,45 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// One that records every second, and takes no backup by itself after the first.
 fn managed(kind: Kind, count: usize) -> Result<Managed> {
+    managed_with(kind, count, "delta-every = \"1s\"")
+}
+
+/// A running cluster whose spec continues with `rest` after the directories of `[backup]`.
+fn managed_with(kind: Kind, count: usize, rest: &str) -> Result<Managed> {
     let binary = oracle::server(kind)?;
     let binary = binary.display();
-    let backup = "[backup]\nto = [\"one\", \"two\"]\ndelta-every = \"1s\"\n";
+    let backup = format!("[backup]\nto = [\"one\", \"two\"]\n{rest}\n");
     let managed = Managed::new(count, &format!("[defaults]\nbinary = \"{binary}\"\n{backup}"))?;
     managed.ended(&["apply"], 0)?;
     Ok(managed)
+}
+
+/// Kills the agent and leaves the nodes running. `apply` starts it again.
+fn kill_agent(managed: &Managed) -> Result<()> {
+    let agents = || {
+        let all = managed.processes()?.into_iter();
+        anyhow::Ok(all.filter(|(_, line)| line.contains(" agent ")).collect::<Vec<_>>())
+    };
+    kill_all(&agents()?);
+    wait::until_blocking(SOON, "the agent has exited", || {
+        ensure!(agents()?.is_empty());
+        Ok(())
+    })
+}
+
+/// Waits for a warning of `status` that contains this text.
+fn await_warning(managed: &Managed, text: &str) -> Result<()> {
+    wait::until_blocking(SOON, "status has the warning", || {
+        let warnings = managed.status()?["warnings"].to_string();
+        ensure!(warnings.contains(text), "{text:?} is not in {warnings}");
+        Ok(())
+    })
+}
+
+/// The backups in the first directory, the latest first.
+fn backups(managed: &Managed) -> Result<Vec<Value>> {
+    let arguments = ["backup", "list", "--from", "one", "--output", "json"];
+    Ok(serde_json::from_str(&managed.ended(&arguments, 0)?)?)
 }
 
 fn now_ms() -> u64 {
@@ -220,9 +256,7 @@ async fn a_gap_is_ended_by_another_backup() -> Result<()> {
     await_recorded(&managed)?;
     write(&mut api, &mut random, 20).await?;
     await_recorded(&managed)?;
-    let agents: Vec<_> =
-        managed.processes()?.into_iter().filter(|(_, line)| line.contains(" agent ")).collect();
-    kill_all(&agents);
+    kill_agent(&managed)?;
     let lost = write(&mut api, &mut random, 20).await?;
     let revision = *lost.last().context("a revision")?;
     api.kv.compact(CompactionRequest { revision, physical: true }).await?;
@@ -238,6 +272,9 @@ async fn a_gap_is_ended_by_another_backup() -> Result<()> {
         listed[0]["revision"] == revision && listed[0]["reaches_revision"] == last,
         "{listed:#?}"
     );
+    await_warning(&managed, "was compacted before it was recorded")?;
+    let events = managed.ended(&["events"], 0)?;
+    ensure!(events.matches("have a gap after revision").count() == 1, "{events}");
     // In the place of one in the gap comes the last before it.
     let named = lost[5].to_string();
     let said = managed.ended(&["backup", "export", "other.db", "--revision", &named], 0)?;

@@ -7,13 +7,10 @@ use control::{BackupFailure, BackupRecord};
 use host::UploadReport;
 use spec::BackupSpec;
 
-use crate::{cluster::DeltaState, hosts::HostAnswer, status::BackupReport};
+use crate::{hosts::HostAnswer, status::BackupReport};
 
 /// A backup that takes long, or that is tried again, is not late yet.
 const GRACE: Duration = Duration::from_secs(10 * 60);
-
-/// A node that is started again is no reason to worry.
-const DELTA_GRACE: Duration = Duration::from_secs(30);
 
 /// By so much an object store may be behind the folders.
 const UPLOAD_GRACE: Duration = Duration::from_secs(5 * 60);
@@ -43,7 +40,7 @@ pub(crate) fn backup_report(
 /// What keeps backups from being what they are for.
 pub(crate) fn backup_warnings(
     record: &BackupRecord,
-    (spec, deltas): (&BackupSpec, &DeltaState),
+    spec: &BackupSpec,
     now: SystemTime,
 ) -> Vec<String> {
     let late = record.taken.as_ref().and_then(|(taken, at_ms)| {
@@ -54,22 +51,7 @@ pub(crate) fn backup_warnings(
         })
     });
     let unverified = unverified(record, now).filter(|_| spec.verify);
-    let behind = deltas.until_ms.map(|at_ms| UNIX_EPOCH + Duration::from_millis(at_ms));
-    let every = spec.deltas.unwrap_or_default();
-    let behind = behind.filter(|until| now > *until + every + DELTA_GRACE).map(|until| {
-        let until = humantime::format_rfc3339_seconds(until);
-        let why = deltas.trouble.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        format!("what was written since {until} is not recorded{why}")
-    });
-    record
-        .failure
-        .as_ref()
-        .map(told)
-        .into_iter()
-        .chain(late)
-        .chain(unverified)
-        .chain(behind)
-        .collect()
+    record.failure.as_ref().map(told).into_iter().chain(late).chain(unverified).collect()
 }
 
 /// Warns of a verification that has neither succeeded nor failed in time.
@@ -80,6 +62,17 @@ fn unverified(record: &BackupRecord, now: SystemTime) -> Option<String> {
     (!is_decided && base::unix_ms(now) > at_ms + base::millis(GRACE)).then(|| {
         format!("backup {} is not verified yet: run `etcd-manager backup verify`", taken.id)
     })
+}
+
+/// The warnings of every host's delta recorder.
+pub(crate) fn recorder_warnings(answers: &[HostAnswer]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for HostAnswer { host, facts, .. } in answers {
+        let prefix = if host.is_empty() { String::new() } else { format!("host {host}: ") };
+        let own = facts.iter().flat_map(|facts| &facts.recorder_warnings);
+        warnings.extend(own.map(|warning| format!("{prefix}{warning}")));
+    }
+    warnings
 }
 
 fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadReport> {
@@ -192,26 +185,17 @@ mod tests {
     fn a_backup_that_is_overdue_or_failed_is_a_warning() {
         let spec = every("1h");
         let taken = TakenBackup { id: "a".into(), host: String::new(), revision: 1, bytes: 2 };
-        let mut deltas = DeltaState::default();
         let mut record = BackupRecord { taken: Some((taken, 0)), ..BackupRecord::default() };
         let at = |minutes: u64| UNIX_EPOCH + Duration::from_secs(minutes * 60);
-        assert_eq!(backup_warnings(&record, (&spec, &deltas), at(9)), [""; 0]);
-        let unverified = backup_warnings(&record, (&spec, &deltas), at(11)).concat();
+        assert_eq!(backup_warnings(&record, &spec, at(9)), [""; 0]);
+        let unverified = backup_warnings(&record, &spec, at(11)).concat();
         assert!(unverified.starts_with("backup a is not verified yet"), "{unverified}");
         record.verified = Some(("a".into(), 0));
-        assert_eq!(backup_warnings(&record, (&spec, &deltas), at(65)), [""; 0]);
-        let late = backup_warnings(&record, (&spec, &deltas), at(130));
+        assert_eq!(backup_warnings(&record, &spec, at(65)), [""; 0]);
+        let late = backup_warnings(&record, &spec, at(130));
         assert_eq!(late, ["the last backup is a, and the next was due at 1970-01-01T01:00:00Z"]);
         let reason = "no room".to_owned();
         record.failure = Some(BackupFailure { id: None, reason, at_ms: 1 });
-        assert_eq!(backup_warnings(&record, (&spec, &deltas), at(1)), ["a backup failed: no room"]);
-        (record.failure, deltas.until_ms) = (None, Some(60_000));
-        deltas.trouble = Some("no rights".to_owned());
-        assert_eq!(backup_warnings(&record, (&spec, &deltas), at(1)), [""; 0]);
-        let behind = backup_warnings(&record, (&spec, &deltas), at(2));
-        assert_eq!(
-            behind,
-            ["what was written since 1970-01-01T00:01:00Z is not recorded: no rights"]
-        );
+        assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: no room"]);
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     status::{
         AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport,
-        backups::{backup_report, backup_warnings, upload_warnings, uploads},
+        backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings, uploads},
         space::space_warnings,
         warnings,
     },
@@ -94,11 +94,12 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     if let Some(wanted) = &spec.backup {
         let record = state.backup.clone().unwrap_or_default();
-        let deltas = cluster.backups.deltas.lock();
-        let told = backup_report(&record, deltas.until_ms, uploads(wanted, &answers));
+        let recorded_ms = cluster.backups.deltas.lock().until_ms;
+        let told = backup_report(&record, recorded_ms, uploads(wanted, &answers));
         report.warnings.extend(upload_warnings((&told, wanted), &answers, now_ms));
         report.backup = Some(told);
-        report.warnings.extend(backup_warnings(&record, (wanted, &deltas), when.1));
+        report.warnings.extend(backup_warnings(&record, wanted, when.1));
+        report.warnings.extend(recorder_warnings(&answers));
     }
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));

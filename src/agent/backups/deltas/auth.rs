@@ -1,0 +1,143 @@
+//! Observes the cluster's access control. Watches do not report changes to users, roles or the authentication switch, so these are
+//! polled, and captured by a backup.
+
+use std::time::Duration;
+
+use backup::SnapshotFacts;
+use client::{AuthState, Client, ClientError};
+use plan::Observation;
+use spec::Launch;
+use tokio::time::sleep;
+
+use super::endpoints::{Endpoints, client_of};
+use crate::{backups::PACE, cluster::Cluster, delta_state::Failure};
+
+/// The longest interval between polls. Each poll is an entry in etcd's raft log.
+const POLL: Duration = Duration::from_secs(5);
+const NO_REVISION: &str = "the manager's user may not read the auth revision";
+
+/// The result of one poll.
+struct Observed {
+    state: AuthState,
+    /// Why the revision is unknown.
+    limitation: Option<String>,
+}
+
+/// The cluster's access control now or, if no member answers, when it was last observed.
+pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> Option<AuthState> {
+    let last = cluster.backups.deltas.lock().auth;
+    for launch in host::voter_launches(observation, "") {
+        if let Ok(client) = client_of(cluster, &launch)
+            && let Ok(observed) = observe(&client, &launch, last).await
+        {
+            return Some(observed.state);
+        }
+    }
+    last
+}
+
+/// Polls while deltas are wanted, for the agent's life.
+pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
+    let (mut member, mut failures) = (None::<(Launch, Client)>, 0);
+    loop {
+        let (activity, last) = {
+            let state = cluster.backups.deltas.lock();
+            (state.activity, state.auth)
+        };
+        let all = endpoints.all();
+        let Some(activity) = activity.filter(|_| !all.is_empty()) else {
+            member = None;
+            sleep(PACE).await;
+            continue;
+        };
+        let launch = &all[failures % all.len()].launch;
+        let client = match member.take() {
+            Some((known, client)) if known == *launch => Ok(client),
+            _ => client_of(cluster, launch),
+        };
+        let observed = match &client {
+            Ok(client) => observe(client, launch, last).await.map_err(|error| error.to_string()),
+            Err(reason) => Err(reason.clone()),
+        };
+        let pause = if observed.is_ok() {
+            member = client.ok().map(|client| (launch.clone(), client));
+            POLL.min(activity.every).max(PACE)
+        } else {
+            failures += 1;
+            PACE
+        };
+        publish(cluster, observed);
+        sleep(pause).await;
+    }
+}
+
+fn publish(cluster: &Cluster, observed: Result<Observed, String>) {
+    let mut state = cluster.backups.deltas.lock();
+    let reason = match observed {
+        Ok(observed) => {
+            state.auth = Some(observed.state);
+            // Users and roles have no effect until authentication is enabled, which triggers a backup.
+            observed.limitation.filter(|_| observed.state.enabled)
+        }
+        Err(reason) => Some(reason),
+    };
+    let since_ms = state.auth_failure.as_ref().map_or_else(|| cluster.now_ms(), |it| it.since_ms);
+    state.auth_failure = reason.map(|reason| Failure { since_ms, reason });
+}
+
+async fn observe(
+    client: &Client,
+    launch: &Launch,
+    last: Option<AuthState>,
+) -> Result<Observed, ClientError> {
+    if let Some(state) = client.auth_state().await? {
+        let limitation = state.revision.is_none().then(|| NO_REVISION.to_owned());
+        return Ok(Observed { state, limitation });
+    }
+    let metric = host::auth_revision_metric(launch).await;
+    let revision = metric.as_ref().ok().copied();
+    // Disabling authentication raises the revision. This saves the probe, which etcd logs while authentication is enabled.
+    let is_still_enabled =
+        revision.is_some() && last == Some(AuthState { enabled: true, revision });
+    let enabled = is_still_enabled || client.is_auth_enabled().await?;
+    let limitation = metric.err().map(|error| format!("cannot read the auth revision: {error}"));
+    Ok(Observed { state: AuthState { enabled, revision }, limitation })
+}
+
+/// Whether a backup holds the observed access control, or a later one.
+pub(super) fn is_captured(observed: AuthState, backup: &SnapshotFacts) -> bool {
+    match observed.revision {
+        Some(revision) if revision != backup.auth_revision => revision < backup.auth_revision,
+        // Within one revision, authentication can only go from disabled to enabled.
+        Some(_) => !observed.enabled || backup.auth_enabled == Some(true),
+        None => observed.enabled == (backup.auth_enabled == Some(true)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_must_have_both_the_revision_and_the_switch() {
+        // Observed switch and revision, the switch in a backup of auth revision 5, and the result.
+        let cases = [
+            (false, Some(5), Some(false), true),
+            (true, Some(5), Some(true), true),
+            (true, Some(5), Some(false), false),
+            (true, Some(6), Some(true), false),
+            (false, Some(6), Some(true), false),
+            (false, Some(5), Some(true), true),
+            (true, Some(4), Some(false), true),
+            (true, Some(5), None, false),
+            (false, Some(5), None, true),
+            (true, None, Some(false), false),
+            (false, None, Some(true), false),
+            (true, None, Some(true), true),
+        ];
+        for case @ (enabled, revision, auth_enabled, expected) in cases {
+            let backup = SnapshotFacts { auth_revision: 5, auth_enabled, ..Default::default() };
+            assert_eq!(is_captured(AuthState { enabled, revision }, &backup), expected, "{case:?}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The deltas in this host's backup directories: where they end, how far they lead, and how one is added to all directories.
+
+use std::io;
+
+use backup::{BackupId, Delta, Manifest, Position, Store, has_room};
+use futures::future::join_all;
+
+use crate::backups::places::Places;
+
+/// The latest backup of a directory, and the deltas after it.
+pub(super) struct Coverage {
+    pub(super) backup: Manifest,
+    /// The state that the backup and an unbroken chain of deltas lead to.
+    pub(super) reach: BackupId,
+    /// The latest state in any file. If it is later than `reach`, the deltas have a gap.
+    pub(super) end: BackupId,
+}
+
+/// The coverage of the directory that reaches furthest; `None` if no backup can be read.
+pub(super) async fn coverage(places: &Places) -> Option<Coverage> {
+    let listings = places.stores.iter().map(|store| {
+        let listed = store.clone();
+        places.work(store.folder(), move || {
+            let deltas: Vec<_> = listed.deltas()?.into_iter().map(|(id, _)| id).collect();
+            Ok(listed.list()?.into_iter().find_map(|backup| {
+                let reach = backup.reach(&deltas);
+                let end = deltas.last().map_or(reach, |last| last.end.max(reach));
+                Some(Coverage { backup: backup.manifest.ok()?, reach, end })
+            }))
+        })
+    });
+    let found = join_all(listings).await.into_iter().flatten().flatten();
+    found.max_by_key(|it| (it.reach.epoch, it.reach.revision, it.backup.id))
+}
+
+/// Adds a delta to every directory, and returns one message for each that fails. Such a directory is filled from another one later.
+pub(super) async fn add_to_all(places: &Places, delta: &Delta, epoch: u64) -> Vec<String> {
+    let added = places.stores.iter().map(|store| async move {
+        let added = add(places, store, delta, epoch).await;
+        added.err().map(|why| format!("{}: {why}", store.folder().display()))
+    });
+    join_all(added).await.into_iter().flatten().collect()
+}
+
+/// Where what was recorded ends, in the folder that has the most.
+pub(super) async fn ends(places: &Places) -> Result<Vec<(BackupId, Position)>, String> {
+    let looks = places.stores.iter().map(|store| {
+        let looked = store.clone();
+        places.work(store.folder(), move || looked.ends())
+    });
+    let (known, faults): (Vec<_>, Vec<_>) =
+        join_all(looks).await.into_iter().partition(Result::is_ok);
+    let furthest = known.into_iter().flatten().max_by_key(|ends| ends.last().map(|(id, _)| *id));
+    furthest
+        .ok_or_else(|| faults.into_iter().filter_map(Result::err).collect::<Vec<_>>().join("; "))
+}
+
+/// Gives each folder what others have beyond it: it may have been away.
+pub(super) async fn even_out(places: &Places, epoch: u64) {
+    for store in &places.stores {
+        let (cleared, host) = (store.clone(), places.host.clone());
+        let cleared = places.work(store.folder(), move || cleared.clear_deltas(&host)).await;
+        if let Err(why) = cleared.and(fill(places, store, (epoch, i64::MAX)).await) {
+            tracing::info!("{} lacks deltas: {why}", store.folder().display());
+        }
+    }
+}
+
+/// Copies what other folders have and this one lacks. One of them that hangs holds up itself alone.
+async fn fill(places: &Places, store: &Store, until: (u64, i64)) -> Result<(), String> {
+    for other in places.stores.iter().filter(|it| it.folder() != store.folder()) {
+        let (from, to, host) = (other.clone(), store.clone(), places.host.clone());
+        let filled = places.work(other.folder(), move || to.fill_from(&from, until, &host));
+        filled.await?;
+    }
+    Ok(())
+}
+
+/// Adds a delta to a folder, after those that it lacks.
+async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Result<(), String> {
+    let (looked, before) = (store.clone(), (epoch, delta.after.revision));
+    if places.work(store.folder(), move || looked.lacks_deltas(before)).await? {
+        fill(places, store, before).await?;
+    }
+    let (to, new, host, disk) = (store.clone(), delta.clone(), places.host.clone(), places.disk());
+    // The next backup must find room, too: without it no delta may go.
+    let record = places.cluster.control.state().backup.clone().and_then(|record| record.taken);
+    let next = record.map_or(0, |(last, _)| last.bytes);
+    let work = move || {
+        if !disk.exists(to.folder())? {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "it has no backup"));
+        }
+        has_room(&*disk, to.folder(), new.bytes() + next)?;
+        to.add_delta(new, epoch, &host)?;
+        if let Err(error) = to.merge_deltas(&host) {
+            tracing::debug!("{}: deltas stay as they are: {error}", to.folder().display());
+        }
+        Ok(())
+    };
+    places.work(store.folder(), work).await
+}
+
+/// The last state that is in a delta of this host.
+pub(in crate::backups) async fn last_recorded(places: &Places) -> Option<BackupId> {
+    let mut last = None;
+    for store in &places.stores {
+        let looked = store.clone();
+        let deltas = places.work(store.folder(), move || looked.deltas()).await;
+        last = last.max(deltas.ok().and_then(|deltas| Some(deltas.last()?.0.end)));
+    }
+    last
+}

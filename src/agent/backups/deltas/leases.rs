@@ -1,0 +1,107 @@
+//! The granted TTLs of the leases in one delta. Watch events carry only lease IDs, so each TTL is looked up as soon as its first event
+//! arrives. Nothing is cached from one delta to the next: a client may grant the same ID again with another TTL.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use backup::{Delta, UNKNOWN_TTL};
+use client::Client;
+use futures::future::join_all;
+use wire::{leasepb::Lease, mvccpb::Event};
+
+/// The number of concurrent lookups.
+const BATCH: usize = 64;
+/// The deadline of a lookup. It is short because a follower forwards the call to a leader that may be gone.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct LeaseTable {
+    ttls: BTreeMap<i64, i64>,
+    /// Leases that have not been looked up successfully.
+    pending: BTreeSet<i64>,
+}
+
+/// The result of a successful lookup.
+pub(super) struct Answer {
+    id: i64,
+    /// `None` if the lease no longer exists.
+    ttl: Option<i64>,
+}
+
+impl LeaseTable {
+    /// Notes the leases of these events. Returns whether any is new.
+    pub(super) fn note(&mut self, events: &[Event]) -> bool {
+        let before = self.pending.len();
+        self.pending.extend(leases_of(events).filter(|id| !self.ttls.contains_key(id)));
+        self.pending.len() > before
+    }
+
+    /// The leases to look up next.
+    pub(super) fn next_batch(&self) -> Vec<i64> {
+        self.pending.iter().copied().take(BATCH).collect()
+    }
+
+    pub(super) fn resolve(&mut self, answers: &[Answer]) {
+        for Answer { id, ttl } in answers {
+            if self.pending.remove(id) {
+                self.ttls.insert(*id, ttl.unwrap_or(UNKNOWN_TTL));
+            }
+        }
+    }
+
+    /// Adds to each part of the delta the leases that its keys are attached to.
+    pub(super) fn attach(&self, delta: &mut Delta) {
+        for part in &mut delta.parts {
+            let ids: BTreeSet<i64> = leases_of(&part.events).collect();
+            let lease = |id| {
+                let ttl = self.ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL);
+                Lease { id, ttl, remaining_ttl: 0 }
+            };
+            part.leases = ids.into_iter().map(lease).collect();
+        }
+    }
+}
+
+/// Looks up leases concurrently. A lookup that fails has no answer.
+pub(super) async fn look_up(client: Option<Client>, ids: &[i64]) -> Vec<Answer> {
+    let Some(client) = client.map(|it| it.with_request_timeout(ANSWER_MAX)) else {
+        return Vec::new();
+    };
+    let results = join_all(ids.iter().map(|id| client.lease_ttl(*id))).await;
+    let answers = ids.iter().zip(results);
+    answers.filter_map(|(id, ttl)| Some(Answer { id: *id, ttl: ttl.ok()? })).collect()
+}
+
+fn leases_of(events: &[Event]) -> impl Iterator<Item = i64> {
+    events.iter().filter_map(|event| Some(event.kv.as_ref()?.lease)).filter(|id| *id != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::Position;
+    use wire::{backuppb::Part, mvccpb::KeyValue};
+
+    use super::*;
+
+    #[test]
+    fn a_lease_that_is_gone_or_was_not_looked_up_gets_the_longest_ttl() {
+        let put = |lease| Event {
+            kv: Some(KeyValue { lease, ..KeyValue::default() }),
+            ..Event::default()
+        };
+        let events = Vec::from([0, 1, 1, 2, 3].map(put));
+        let mut table = LeaseTable::default();
+        assert!(table.note(&events));
+        table.resolve(&[Answer { id: 1, ttl: Some(3600) }, Answer { id: 2, ttl: None }]);
+        assert!(!table.note(&events));
+        assert_eq!(table.next_batch(), [3]);
+
+        let parts = vec![Part { events, ..Part::default() }];
+        let mut delta = Delta { after: Position { revision: 1, puts: 0 }, parts };
+        table.attach(&mut delta);
+        let ttls: Vec<_> = delta.parts[0].leases.iter().map(|it| (it.id, it.ttl)).collect();
+        assert_eq!(ttls, [(1, 3600), (2, UNKNOWN_TTL), (3, UNKNOWN_TTL)]);
+    }
+}

@@ -1,0 +1,188 @@
+//! One unbroken run of deltas. The watch, the lease lookups and the writes to the backup directories run concurrently, so a slow disk
+//! does not make the watch fall behind until the buffer is full.
+
+use std::{convert::Infallible, time::Duration};
+
+use backup::{Delta, Recording};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    directories,
+    endpoints::Endpoints,
+    leases::{LeaseTable, look_up},
+    watcher::{Break, Watcher},
+};
+use crate::backups::{PACE, places::Places};
+
+/// A delta is stored with unknown TTLs after no lookup has succeeded for this long. An election takes less.
+const LEASES_MAX: Duration = Duration::from_secs(4);
+/// The pause after a failed lookup.
+const LEASES_RETRY: Duration = Duration::from_millis(100);
+/// The pause after a delta could not be stored in any directory.
+const STORE_RETRY: Duration = Duration::from_secs(3);
+/// The interval at which failed directories and the key file are checked again.
+const RECHECK: Duration = Duration::from_secs(5);
+
+pub(super) struct Recorder<'a> {
+    places: &'a Places,
+    epoch: u64,
+    every: Duration,
+    watcher: Watcher<'a>,
+    /// Cancelled when nothing more will be received.
+    stopped: CancellationToken,
+}
+
+impl<'a> Recorder<'a> {
+    pub(super) fn new(
+        places: &'a Places,
+        endpoints: &'a Endpoints,
+        epoch: u64,
+        recording: Recording,
+    ) -> Self {
+        let every = places.spec.deltas.unwrap_or(PACE);
+        let watcher = Watcher::new(&places.cluster, endpoints, every, recording);
+        Self { places, epoch, every, watcher, stopped: CancellationToken::new() }
+    }
+
+    /// The last revision received.
+    pub(super) fn revision(&self) -> i64 {
+        self.watcher.revision()
+    }
+
+    /// Records until a revision cannot be had, or the settings change (`None`). Everything received is stored before it returns.
+    ///
+    /// # Errors
+    /// No directory took the last delta.
+    pub(super) async fn run(&self) -> Result<Option<Break>, String> {
+        let receive = async {
+            let cause = tokio::select! {
+                cause = Box::pin(self.watcher.follow()) => Some(cause),
+                () = self.until_outdated() => None,
+            };
+            self.stopped.cancel();
+            cause
+        };
+        tokio::select! {
+            (cause, stored) = futures::future::join(receive, self.store()) => stored.map(|()| cause),
+            never = self.look_up_leases() => match never {},
+        }
+    }
+
+    /// Returns when the spec, the lineage, the keys or the set of usable directories has changed.
+    async fn until_outdated(&self) {
+        let (places, mut checked) = (self.places, Instant::now());
+        while !is_outdated(places) {
+            let has_failed = places.cluster.backups.deltas.lock().partial_failure.is_some();
+            let may_change =
+                has_failed || !places.faults.is_empty() || places.spec.key_file.is_some();
+            if may_change && checked.elapsed() > RECHECK {
+                let differs =
+                    |now: Places| now.faults != places.faults || now.keyring != places.keyring;
+                if Places::of(&places.cluster).await.is_ok_and(differs) {
+                    return;
+                }
+                checked = Instant::now();
+            }
+            sleep(PACE).await;
+        }
+    }
+
+    /// Looks up the leases in the buffer as they arrive.
+    async fn look_up_leases(&self) -> Infallible {
+        loop {
+            let batch = self.watcher.buffer.lock().leases.next_batch();
+            if batch.is_empty() {
+                self.watcher.new_leases.notified().await;
+                continue;
+            }
+            let client = self.watcher.client.lock().clone();
+            let answers = look_up(client, &batch).await;
+            self.watcher.buffer.lock().leases.resolve(&answers);
+            if answers.len() < batch.len() {
+                sleep(LEASES_RETRY).await;
+            }
+        }
+    }
+
+    async fn store(&self) -> Result<(), String> {
+        loop {
+            // The timeout covers a watch that is too far behind to signal that a delta is due.
+            let due = timeout(self.every + 2 * PACE, self.watcher.flush.notified());
+            self.stopped.run_until_cancelled(due).await;
+            let is_last = self.stopped.is_cancelled();
+            self.store_buffer().await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn store_buffer(&self) -> Result<(), String> {
+        let (delta, leases, complete_ms) = {
+            let mut buffer = self.watcher.buffer.lock();
+            (buffer.recording.take(), std::mem::take(&mut buffer.leases), buffer.complete_ms.take())
+        };
+        let revision = self.revision();
+        self.watcher.drained.notify_one();
+        if let Some(mut delta) = delta {
+            self.complete(leases).await.attach(&mut delta);
+            self.store_delta(&delta).await?;
+        }
+        let mut state = self.places.cluster.backups.deltas.lock();
+        state.revision = revision;
+        if let Some(complete_ms) = complete_ms {
+            state.advance(complete_ms);
+        }
+        Ok(())
+    }
+
+    /// Looks up the remaining leases of a delta, for as long as lookups succeed.
+    async fn complete(&self, mut leases: LeaseTable) -> LeaseTable {
+        let mut answered = Instant::now();
+        loop {
+            let batch = leases.next_batch();
+            if batch.is_empty() || answered.elapsed() > LEASES_MAX {
+                return leases;
+            }
+            let client = self.watcher.client.lock().clone();
+            let answers = look_up(client, &batch).await;
+            leases.resolve(&answers);
+            if answers.is_empty() {
+                sleep(LEASES_RETRY).await;
+            } else {
+                answered = Instant::now();
+            }
+        }
+    }
+
+    /// Tries until at least one directory has the delta, or the recorder stops.
+    async fn store_delta(&self, delta: &Delta) -> Result<(), String> {
+        let state = &self.places.cluster.backups.deltas;
+        loop {
+            let errors = directories::add_to_all(self.places, delta, self.epoch).await;
+            let reason = errors.join("; ");
+            if errors.len() < self.places.stores.len() {
+                state.lock().partial_failure = (!errors.is_empty()).then_some(reason);
+                return Ok(());
+            }
+            if self.stopped.is_cancelled() {
+                return Err(reason);
+            }
+            state.lock().fail(reason);
+            self.stopped.run_until_cancelled(sleep(STORE_RETRY)).await;
+        }
+    }
+}
+
+/// Whether the spec or the lineage has changed since `places` was determined, or a recovery has started.
+pub(super) fn is_outdated(places: &Places) -> bool {
+    let cluster = &places.cluster;
+    let state = cluster.control.state();
+    let is_same = state.formed_lineage().is_some_and(|lineage| lineage.epoch.get() == places.epoch);
+    let spec = cluster.spec().ok().flatten();
+    !is_same
+        || state.recovery.is_some()
+        || cluster.superseded().is_some()
+        || spec.is_none_or(|spec| spec.backup.as_ref() != Some(&places.spec))
+}

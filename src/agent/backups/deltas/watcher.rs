@@ -1,0 +1,308 @@
+//! Keeps one watch of all keys open and puts its events into a bounded buffer, from which the recorder stores them.
+//!
+//! A linearizable read once a second shows that the member still belongs to a quorum, and up to which time the buffer is complete. If
+//! that read fails, the watch stays open until another member answers: a watch that is caught up survives a compaction, a new one may not.
+
+use std::time::Duration;
+
+use backup::Recording;
+use client::{Client, ClientError, WATCH_RESPONSE_BYTES_MAX, Watch};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout},
+};
+use tonic::Code;
+use wire::mvccpb::Event;
+
+use super::{
+    endpoints::{Connection, Endpoints},
+    leases::LeaseTable,
+};
+use crate::{backups::PACE, cluster::Cluster};
+
+/// A buffer of this size is stored before the next delta is due.
+const FLUSH_BYTES: usize = 8 << 20;
+/// While the buffer is larger, the watch is not read.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// The most revisions that are fetched from the history of a stock etcd. It sends 1,000 at a time, and for each batch reads all the
+/// remaining ones under its store lock. `etcd-node` reads each revision once and needs no limit.
+const CATCH_UP_MAX: i64 = 50_000;
+/// A watch that is behind and delivers nothing for this long is replaced.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// The pause between attempts to connect, and the same after an error that needs an operator.
+const RECONNECT: Duration = Duration::from_millis(200);
+const RECONNECT_SLOWLY: Duration = Duration::from_secs(3);
+/// After this many responses, the other futures of the task get a turn.
+const RESPONSES_PER_TURN: usize = 256;
+
+/// Why the next revision cannot be recorded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Break {
+    #[error("the history before revision {0} was compacted before it was recorded")]
+    Compacted(i64),
+    #[error("the recorder was {0} revisions behind, and catching up would have slowed etcd down")]
+    FarBehind(i64),
+    #[error("etcd sent more than {} MiB of changes at once", WATCH_RESPONSE_BYTES_MAX >> 20)]
+    TooLarge,
+    #[error("the cluster went back to revision {0}")]
+    WentBack(i64),
+    #[error("{0}")]
+    Mismatch(String),
+}
+
+impl Break {
+    /// Whether the cluster's present state still derives from the recorded revisions.
+    pub(super) const fn is_same_history(&self) -> bool {
+        matches!(self, Self::Compacted(_) | Self::FarBehind(_) | Self::TooLarge)
+    }
+}
+
+/// Events that are not stored yet.
+pub(super) struct Buffer {
+    pub(super) recording: Recording,
+    pub(super) leases: LeaseTable,
+    /// All writes before this time have been received. Cleared when the buffer is taken.
+    pub(super) complete_ms: Option<u64>,
+}
+
+/// The receiving half of the recorder.
+pub(super) struct Watcher<'a> {
+    cluster: &'a Cluster,
+    endpoints: &'a Endpoints,
+    /// `delta-every` in the spec.
+    every: Duration,
+    pub(super) buffer: Mutex<Buffer>,
+    /// The client of the member that is being watched, or was last.
+    pub(super) client: Mutex<Option<Client>>,
+    /// Signals that the buffer should be stored.
+    pub(super) flush: Notify,
+    /// Signals that the buffer has leases to look up.
+    pub(super) new_leases: Notify,
+    /// Signalled by the recorder when it has taken the buffer.
+    pub(super) drained: Notify,
+    /// The last revision received.
+    received: watch::Sender<i64>,
+}
+
+/// Why a watch ended.
+enum Interruption {
+    Break(Break),
+    /// Another member answers, and this one does not.
+    Switch(Box<Connection>),
+    Lost(String),
+}
+
+/// The cluster's revision at a time.
+#[derive(Clone, Copy)]
+struct Checkpoint {
+    at_ms: u64,
+    revision: i64,
+}
+
+impl<'a> Watcher<'a> {
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        endpoints: &'a Endpoints,
+        every: Duration,
+        recording: Recording,
+    ) -> Self {
+        let received = watch::Sender::new(recording.revision());
+        let buffer = Buffer { recording, leases: LeaseTable::default(), complete_ms: None };
+        Self {
+            cluster,
+            endpoints,
+            every,
+            buffer: Mutex::new(buffer),
+            client: Mutex::default(),
+            flush: Notify::new(),
+            new_leases: Notify::new(),
+            drained: Notify::new(),
+            received,
+        }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        *self.received.borrow()
+    }
+
+    /// Follows the cluster, through any of its members, until a revision cannot be had.
+    pub(super) async fn follow(&self) -> Break {
+        let mut connection = self.connect(None).await;
+        loop {
+            *self.client.lock() = Some(connection.client.clone());
+            let (node, started) = (connection.endpoint.node.clone(), Instant::now());
+            tracing::info!("recording deltas from {node}, after revision {}", self.revision());
+            connection = match self.watch(&connection).await {
+                Interruption::Break(cause) => return cause,
+                Interruption::Switch(next) => *next,
+                Interruption::Lost(reason) => {
+                    self.fail(format!("{node}: {reason}"));
+                    // A member may answer reads and still reject every watch.
+                    sleep(PACE.saturating_sub(started.elapsed())).await;
+                    self.connect(Some(&node)).await
+                }
+            };
+        }
+    }
+
+    /// Waits for a member that answers. Prefers one on this host, unless that one has just failed.
+    async fn connect(&self, failed: Option<&str>) -> Connection {
+        loop {
+            let mut nodes = self.endpoints.all().into_iter().map(|endpoint| endpoint.node);
+            let own = nodes.find(|node| self.cluster.host.keeps(node) && Some(&**node) != failed);
+            match self.endpoints.connect(own.as_deref()).await {
+                Ok(connection) => return connection,
+                Err(error) => {
+                    self.fail(error.to_string());
+                    sleep(if error.is_transient() { RECONNECT } else { RECONNECT_SLOWLY }).await;
+                }
+            }
+        }
+    }
+
+    /// Notes an error, and has the buffer stored: the cluster may be gone permanently.
+    fn fail(&self, reason: String) {
+        self.cluster.backups.deltas.lock().fail(reason);
+        self.flush.notify_one();
+    }
+
+    async fn watch(&self, connection: &Connection) -> Interruption {
+        let opened = match self.checkpoint(connection).await {
+            Ok(Ok(_)) => {
+                let from = self.buffer.lock().recording.resume();
+                connection.client.watch_all(from.into()).await
+            }
+            Ok(Err(cause)) => return Interruption::Break(cause),
+            Err(error) => Err(error),
+        };
+        match opened {
+            Ok(watch) => tokio::select! {
+                interruption = self.receive(watch) => interruption,
+                interruption = self.monitor(connection) => interruption,
+            },
+            Err(error) => Interruption::Lost(error.to_string()),
+        }
+    }
+
+    /// Reads the cluster's revision, and checks that the recording can reach it.
+    async fn checkpoint(
+        &self,
+        connection: &Connection,
+    ) -> Result<Result<Checkpoint, Break>, ClientError> {
+        let (at_ms, recorded) = (self.cluster.now_ms(), self.revision());
+        let revision = connection.client.revision().await?.get();
+        let is_stock = !connection.endpoint.launch.binary.ends_with("etcd-node");
+        let behind = revision - self.revision();
+        Ok(if revision < recorded {
+            Err(Break::WentBack(revision))
+        } else if is_stock && behind > CATCH_UP_MAX {
+            Err(Break::FarBehind(behind))
+        } else {
+            Ok(Checkpoint { at_ms, revision })
+        })
+    }
+
+    async fn receive(&self, mut watch: Watch) -> Interruption {
+        loop {
+            for _ in 0..RESPONSES_PER_TURN {
+                while self.is_full() {
+                    self.drained.notified().await;
+                }
+                let response = match watch.next().await {
+                    Ok(response) => response,
+                    Err(status) if status.code() == Code::OutOfRange => {
+                        return Interruption::Break(Break::TooLarge);
+                    }
+                    Err(status) => return Interruption::Lost(status.message().to_owned()),
+                };
+                if response.compact_revision != 0 {
+                    return Interruption::Break(Break::Compacted(response.compact_revision));
+                }
+                if response.canceled {
+                    let reason = format!("the watch was canceled: {}", response.cancel_reason);
+                    return Interruption::Lost(reason);
+                }
+                if let Err(mismatch) = self.add(response.events) {
+                    return Interruption::Break(Break::Mismatch(mismatch));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.buffer.lock().recording.bytes() > BUFFER_BYTES_MAX
+    }
+
+    fn add(&self, events: Vec<Event>) -> Result<(), String> {
+        let mut buffer = self.buffer.lock();
+        if buffer.leases.note(&events) {
+            self.new_leases.notify_one();
+        }
+        let was_small = buffer.recording.bytes() <= FLUSH_BYTES;
+        buffer.recording.add(events, false, self.cluster.now_ms())?;
+        if was_small && buffer.recording.bytes() > FLUSH_BYTES {
+            self.flush.notify_one();
+        }
+        self.received.send_replace(buffer.recording.revision());
+        Ok(())
+    }
+
+    /// Checks the member and the watch, and has the buffer stored when a delta is due.
+    async fn monitor(&self, connection: &Connection) -> Interruption {
+        let (mut due, mut awaited) = (Instant::now(), None);
+        let (mut seen, mut progressed) = (self.revision(), Instant::now());
+        loop {
+            match self.checkpoint(connection).await {
+                Ok(Ok(latest)) => awaited = awaited.or(Some(latest)),
+                Ok(Err(cause)) => return Interruption::Break(cause),
+                // Close the watch at once: a stock etcd that is shutting down waits for it.
+                Err(error @ (ClientError::Unreachable { .. } | ClientError::Lost { .. })) => {
+                    return Interruption::Lost(error.to_string());
+                }
+                Err(error) => {
+                    let node = &connection.endpoint.node;
+                    self.fail(format!("{node}: {error}"));
+                    match self.endpoints.connect(Some(node)).await {
+                        Ok(next) if next.endpoint.node != *node => {
+                            return Interruption::Switch(Box::new(next));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            if let Some(checkpoint) = awaited
+                && self.reaches(checkpoint).await
+            {
+                awaited = None;
+                if Instant::now() >= due {
+                    due = Instant::now() + self.every;
+                    self.flush.notify_one();
+                }
+            }
+            if awaited.is_none() || self.revision() > seen || self.is_full() {
+                (seen, progressed) = (self.revision(), Instant::now());
+            } else if progressed.elapsed() > STALL_MAX {
+                return Interruption::Lost(format!("the watch is stuck at revision {seen}"));
+            }
+            let requested = self.cluster.backups.next_delta.notified();
+            if timeout(PACE.min(self.every), requested).await.is_ok() {
+                due = Instant::now();
+            }
+        }
+    }
+
+    /// Waits briefly for the watch to reach a checkpoint. If it does, the buffer is complete up to that time.
+    async fn reaches(&self, checkpoint: Checkpoint) -> bool {
+        let mut received = self.received.subscribe();
+        let reached = received.wait_for(|revision| *revision >= checkpoint.revision);
+        let is_reached = timeout(PACE, reached).await.is_ok();
+        if is_reached {
+            let mut buffer = self.buffer.lock();
+            buffer.recording.looked(checkpoint.at_ms);
+            buffer.complete_ms = Some(checkpoint.at_ms);
+        }
+        is_reached
+    }
+}

@@ -1,0 +1,156 @@
+//! Side effects of a restore that the operator must know about: weaker access control, and leases whose TTL is unknown.
+
+use std::path::Path;
+
+use backup::{Manifest, SnapshotFacts, leases_of_unknown_ttl};
+use disk::Disk;
+use spec::Lineage;
+use wire::agentpb::EvidenceResponse;
+
+use super::{Restore, source::Source};
+use crate::{
+    listed::Listed,
+    outcome::{Failure, REFUSED},
+    screen::Screen,
+};
+
+const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcdctl auth enable`.";
+const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
+const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
+/// The number of lease IDs that a warning lists.
+const LEASES_SHOWN: usize = 20;
+
+/// The access control of a cluster or a snapshot. `None` means unknown.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Access {
+    enabled: Option<bool>,
+    version: Option<AuthVersion>,
+}
+
+/// Identifies a set of users and roles. Auth revisions are comparable only within one epoch of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct AuthVersion {
+    uuid: String,
+    epoch: u64,
+    revision: u64,
+}
+
+impl Access {
+    /// The cluster's access control, if the agent reports it.
+    pub(super) fn of_cluster(found: &EvidenceResponse, lineage: Option<&Lineage>) -> Option<Self> {
+        let version = lineage.zip(found.auth_revision).map(|(lineage, revision)| AuthVersion {
+            uuid: lineage.uuid.to_string(),
+            epoch: lineage.epoch.get(),
+            revision,
+        });
+        Some(Self { enabled: Some(found.auth_enabled?), version })
+    }
+
+    fn of_backup(manifest: &Manifest) -> Self {
+        let Manifest { id, uuid, facts, .. } = manifest;
+        let version =
+            AuthVersion { uuid: uuid.clone(), epoch: id.epoch, revision: facts.auth_revision };
+        Self { enabled: facts.auth_enabled, version: Some(version) }
+    }
+
+    fn of_source(source: &Source<'_>) -> Self {
+        let of_file = |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, version: None };
+        match source {
+            Source::Backup(chosen) => Self::of_backup(chosen.manifest),
+            Source::File { facts, .. } => of_file(facts),
+            // A log may hold changes that the database lacks.
+            Source::Folder { saved, .. } => {
+                saved.facts.as_ref().filter(|_| !saved.has_log).map(of_file).unwrap_or_default()
+            }
+        }
+    }
+}
+
+/// A warning if restoring `source` may weaken access control. Without `current`, the latest backup stands for the cluster.
+pub(super) fn weaker_auth(
+    source: &Source<'_>,
+    current: Option<Access>,
+    listed: &[Listed],
+) -> Option<&'static str> {
+    let backups = listed.iter().flat_map(|listed| &listed.backups);
+    let latest = backups.filter_map(|backup| backup.manifest.as_ref().ok()).max_by_key(|it| it.id);
+    let current = current.or_else(|| latest.map(Access::of_backup))?;
+    compare(&current, &Access::of_source(source))
+}
+
+fn compare(current: &Access, restored: &Access) -> Option<&'static str> {
+    if current.enabled != Some(true) {
+        return None;
+    }
+    match restored.enabled {
+        Some(false) => Some(DISABLES),
+        None => Some(MAY_DISABLE),
+        Some(true) if restored.version.is_some() && restored.version == current.version => None,
+        Some(true) => Some(REVERTS),
+    }
+}
+
+/// Prints the warning, if any, and, at a terminal, asks for confirmation. Without a terminal the restore continues.
+pub(super) fn confirm_weaker_auth(
+    warning: Option<&str>,
+    arguments: &Restore,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    let Some(warning) = warning else { return Ok(()) };
+    screen.error(warning);
+    let asks = screen.can_ask() && !arguments.dry_run && !arguments.allow_weaker_auth;
+    if asks && !screen.confirm("Restore with weaker access control?")? {
+        let text = "nothing was touched; `restore --allow-weaker-auth` skips this question";
+        return Err(Failure::new(REFUSED, text));
+    }
+    Ok(())
+}
+
+/// Lists the leases in the snapshot that will not expire, because their TTL was not recorded.
+pub(super) fn report_unknown_ttls(disk: &dyn Disk, snapshot: &Path, screen: &mut Screen) {
+    match leases_of_unknown_ttl(disk, snapshot) {
+        Ok(ids) if ids.is_empty() => {}
+        Ok(ids) => {
+            let mut shown: Vec<String> =
+                ids.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
+            if ids.len() > LEASES_SHOWN {
+                shown.push(format!("and {} more", ids.len() - LEASES_SHOWN));
+            }
+            screen.error(&format!(
+                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. Remove each with `etcdctl lease revoke ID` once its keys are no longer needed.",
+                shown.join(", ")
+            ));
+        }
+        Err(error) => screen.error(&format!(
+            "warning: cannot check the lease TTLs in {}: {error}",
+            snapshot.display()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(enabled: Option<bool>, epoch: u64, revision: u64) -> Access {
+        Access { enabled, version: Some(AuthVersion { uuid: String::new(), epoch, revision }) }
+    }
+
+    #[test]
+    fn only_identical_access_control_is_restored_without_a_warning() {
+        let current = access(Some(true), 2, 5);
+        let warning = |restored| compare(&current, &restored);
+        assert_eq!(warning(access(Some(true), 2, 5)), None);
+        assert_eq!(warning(access(Some(false), 2, 5)), Some(DISABLES));
+        assert_eq!(warning(access(None, 2, 5)), Some(MAY_DISABLE));
+        assert_eq!(warning(access(Some(true), 2, 4)), Some(REVERTS));
+        assert_eq!(warning(access(Some(true), 1, 5)), Some(REVERTS));
+        let unknown = Access { enabled: Some(true), version: None };
+        assert_eq!(compare(&unknown, &unknown), Some(REVERTS));
+    }
+
+    #[test]
+    fn a_cluster_without_authentication_cannot_be_weakened() {
+        assert_eq!(compare(&access(Some(false), 1, 5), &access(Some(false), 1, 1)), None);
+    }
+}
