@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base::{Clock as _, SystemClock};
 use serde_json::Value;
 
@@ -25,18 +25,24 @@ const WITH: &str = "[backup]\nto = \"backups\"\nevery = \"9h\"\nverify = false\n
 /// Measures and prints.
 pub(crate) async fn measure((rounds, length): (usize, Duration), keys: u64) -> Result<()> {
     let (mut plain, mut recorded, mut behind) = (Vec::new(), Vec::new(), 0);
+    let mut agent_peak_bytes = 0;
     for round in 0..rounds {
         report::progress(&format!("puts beside deltas: round {} of {rounds}", round + 1));
-        plain.push(puts(WITHOUT, length).await?.0);
-        let (speed, late) = puts(WITH, length).await?;
-        recorded.push(speed);
-        behind = behind.max(late);
+        plain.push(puts(WITHOUT, length).await?.per_second);
+        let run = puts(WITH, length).await?;
+        recorded.push(run.per_second);
+        behind = behind.max(run.behind_ms.context("the deltas have a gap, or were never started")?);
+        agent_peak_bytes = agent_peak_bytes.max(run.agent_peak_bytes);
     }
     let (plain, recorded) = (median(plain), median(recorded));
     report::figure("put-100 without deltas, ops/s", &format!("{plain:.0}"));
     report::figure("put-100 with deltas, ops/s", &format!("{recorded:.0}"));
     report::figure("ratio", &format!("{:.3}", recorded / plain));
     report::figure("furthest behind at the end of a round, s", &format!("{:.1}", seconds(behind)));
+    report::figure(
+        "largest RSS of the recording agent, MiB",
+        &(agent_peak_bytes >> 20).to_string(),
+    );
     if keys > 0 {
         large(keys).await?;
     }
@@ -61,18 +67,31 @@ fn urls(status: &Value) -> Vec<String> {
     members.filter_map(|member| Some(member["client_urls"][0].as_str()?.to_owned())).collect()
 }
 
-/// Puts a second, and by how many milliseconds what is recorded is behind then.
-async fn puts(backup: &str, length: Duration) -> Result<(f64, u64)> {
+/// The result of one run of puts.
+struct Puts {
+    per_second: f64,
+    /// The age of the last recorded state at the end; `None` if nothing is being recorded.
+    behind_ms: Option<u64>,
+    agent_peak_bytes: u64,
+}
+
+async fn puts(backup: &str, length: Duration) -> Result<Puts> {
     let cluster = Managed::with(backup)?;
     cluster.apply()?;
     // The first backup is over.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let measured = drive_at(&urls(&status(&cluster)?), Load::named("put-100")?, length).await?;
-    let until = status(&cluster)?["backup"]["recorded_ms"].as_u64();
+    let after = status(&cluster)?;
     let now = base::unix_ms(SystemClock.wall());
     let operations = f64::from(u32::try_from(measured.operations)?);
-    let behind = until.map_or(0, |until| now.saturating_sub(until));
-    Ok((operations / measured.elapsed.as_secs_f64(), behind))
+    let warnings = after["warnings"].to_string();
+    ensure!(!warnings.contains("have a gap"), "the recorder did not keep up: {warnings}");
+    let pid = u32::try_from(after["agent"]["pid"].as_u64().context("the agent's pid")?)?;
+    Ok(Puts {
+        per_second: operations / measured.elapsed.as_secs_f64(),
+        behind_ms: after["backup"]["recorded_ms"].as_u64().map(|until| now.saturating_sub(until)),
+        agent_peak_bytes: servers::peak_bytes(pid)?,
+    })
 }
 
 /// A backup of many keys, its test, and a restore of it.
