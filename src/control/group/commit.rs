@@ -8,6 +8,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::{
+    applier::Waiters,
     entry::{Entry, Envelope},
     error::ControlError,
     group::{Control, Leadership},
@@ -76,10 +77,10 @@ impl Control {
         let leader = self.leadership();
         let (answer, answered) = oneshot::channel();
         group.shared.waiters.lock().insert(proposal, answer);
+        let _registration = Registration { waiters: &group.shared.waiters, proposal };
         let mut broken = group.shared.broken.subscribe();
         let is_broken = broken.wait_for(Option::is_some);
         if let Err(busy) = running.raft.propose(payload.into()) {
-            group.shared.waiters.lock().remove(&proposal);
             return Err(match busy {
                 consensus::Busy::Full if !is_alone => ControlError::Unanswered(busy.to_string()),
                 _ => ControlError::Broken(self.reason(busy.to_string())),
@@ -94,11 +95,9 @@ impl Control {
             },
             _ = is_broken => Err(ControlError::Broken(self.reason("it ended".into()))),
             () = self.orphaned(leader), if !is_alone => {
-                group.shared.waiters.lock().remove(&proposal);
                 Err(ControlError::Unanswered("another agent leads meanwhile".to_owned()))
             }
             () = tokio::time::sleep(limit) => {
-                group.shared.waiters.lock().remove(&proposal);
                 let text = format!("no commit within {limit:?}");
                 if is_alone { Err(ControlError::Broken(text)) }
                 else { Err(ControlError::Unanswered(text)) }
@@ -133,6 +132,19 @@ impl Control {
         drop(tokio::time::timeout(TELL_MAX, told).await);
         let hosts = self.state().group.lacking(version);
         if hosts.is_empty() { Ok(()) } else { Err(ControlError::NotYet { hosts }) }
+    }
+}
+
+/// Removes a proposal's waiter however the commit ends. If the caller is canceled and raft drops the proposal, nothing else
+/// would remove it.
+struct Registration<'a> {
+    waiters: &'a Waiters,
+    proposal: u64,
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.waiters.lock().remove(&self.proposal);
     }
 }
 

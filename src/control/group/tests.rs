@@ -127,6 +127,39 @@ async fn an_agent_among_others_begins_with_all_that_it_knows_to_be_committed() {
     close(again, &disk, &dir).await;
 }
 
+#[tokio::test]
+async fn a_commit_that_is_canceled_without_a_quorum_leaves_no_waiter() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let marks = Marks::new(disk.clone(), &directory.path().join("records"), "h1");
+    let clock = Arc::new(SystemClock);
+    let opened =
+        Control::open_in_group(disk.clone(), clock, (&dir, &marks), |_| Arc::new(NoOthers));
+    let (control, mut local) = opened.await.unwrap();
+    let members =
+        [(local.member, "h1"), (local.member ^ 1, "unreachable")].map(|(member, host)| {
+            local_agent::Contact { member, host: host.into(), address: String::new() }
+        });
+    let proposal = local_agent::GroupProposal { ballot: 1, group: 7, members: members.into() };
+    local.promise(proposal.clone(), "h1").unwrap();
+    local.begin(proposal).unwrap();
+    control.join_group(&local, Arc::new(NoOthers)).unwrap();
+
+    let waiters = || control.group.shared.waiters.lock().len();
+    let proposed = async {
+        while waiters() == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        result = control.commit(Entry::LineageFormed) => panic!("there is no quorum: {result:?}"),
+        () = proposed => {}
+    }
+    assert_eq!(waiters(), 0);
+    close(control, &disk, &dir).await;
+}
+
 /// R13: never fresh.
 #[tokio::test]
 async fn a_lost_log_or_identity_is_not_a_fresh_start() {
