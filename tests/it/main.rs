@@ -12,6 +12,7 @@ mod destroy;
 mod discovery;
 mod earlier;
 mod endpoints;
+mod endurance;
 mod etcdctl;
 mod flags;
 mod forced;

@@ -5,6 +5,7 @@ mod builds;
 mod killing;
 mod load;
 mod machines;
+mod programs;
 mod running;
 mod secured;
 
@@ -24,6 +25,7 @@ use tempfile::TempDir;
 use super::{child::Process, manager, netns, netns::Network, wait};
 pub(crate) use builds::Build;
 pub(crate) use load::Load;
+pub(crate) use programs::Programs;
 
 /// The operator's machine.
 pub(crate) const OPERATOR: u8 = 100;
@@ -75,6 +77,10 @@ pub(crate) struct Hosts {
     pub(crate) listens: BTreeMap<u8, String>,
     /// Whether each machine has an `/etc` and a data disk of its own.
     are_apart: bool,
+    /// Replaces the `etcd-manager` under test.
+    manager: Option<PathBuf>,
+    /// Further lines for `[agent]` of each `agent.toml`.
+    agent_keys: String,
 }
 
 impl Hosts {
@@ -155,6 +161,8 @@ impl Hosts {
             names: BTreeMap::new(),
             listens: BTreeMap::new(),
             are_apart: false,
+            manager: None,
+            agent_keys: String::new(),
         })
     }
 
@@ -255,7 +263,7 @@ impl Hosts {
             self.host(number),
             self.state_dir(number).display()
         );
-        let mut own = String::new();
+        let mut own = self.agent_keys.clone();
         if let Some(listen) = self.listens.get(&number) {
             writeln!(own, "listen = \"{listen}\"")?;
         }

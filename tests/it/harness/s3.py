@@ -21,7 +21,9 @@ from botocore.credentials import Credentials
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from moto.core import DEFAULT_ACCOUNT_ID
 from moto.moto_server.werkzeug_app import create_backend_app
+from moto.s3.models import s3_backends
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
@@ -74,6 +76,8 @@ def refusal(request, status, code):
 def serve(request):
     if request.path in metadata:
         return Response(metadata[request.path])
+    if request.path == "/object-count":
+        return Response(str(len(s3_backends[DEFAULT_ACCOUNT_ID]["aws"].buckets["one"].keys)))
     call = "list" if "list-type" in request.args else request.method.lower()
     if "partNumber" in request.args:
         call = f"part {request.args['partNumber']}"

@@ -152,7 +152,7 @@ impl Hosts {
             AgentsHave::OwnPrograms => {
                 self.root.path().join(format!("bin{number}")).join("etcd-manager")
             }
-            _ => oracle::manager(),
+            _ => self.manager(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, process::Command, thread::JoinHandle};
 use anyhow::{Context, Result};
 
 use super::{Hosts, OPERATOR, joined};
-use crate::harness::{ctl::Said, oracle};
+use crate::harness::ctl::Said;
 
 impl Hosts {
     /// Runs `etcd-manager` on the operator's machine.
@@ -18,7 +18,7 @@ impl Hosts {
 
     /// The same, while the test goes on.
     pub(crate) fn run_beside(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
-        self.run_on(OPERATOR, oracle::manager(), arguments)
+        self.run_on(OPERATOR, self.manager(), arguments)
     }
 
     /// The same of any build, on any machine.
