@@ -7,6 +7,8 @@ use cli::Environment;
 use disk::RealDisk;
 
 fn main() -> ExitCode {
+    // Backups are compressed on whichever blocking thread is free. With an arena per thread, each arena would keep megabytes.
+    node::allocator::share_one_arena();
     let environment = Environment {
         manager: program(),
         disk: Arc::new(RealDisk),

@@ -1,6 +1,7 @@
 //! The agent's own mishaps: killed, started twice, a port that is taken, a spec edited under it.
 
 mod account;
+mod arenas;
 mod binary;
 mod codes;
 mod ends;
