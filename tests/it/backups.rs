@@ -81,6 +81,8 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
     let leased = ctl::ok(Version::V35, &managed.urls()[0], &["lease", "grant", "9000"])?;
     let lease = leased.split_whitespace().nth(1).context("a lease")?.to_owned();
     ctl::ok(Version::V35, &managed.urls()[0], &["put", "leased", "x", "--lease", &lease])?;
+    // A compaction before the recorder has started would be a gap, and so a warning.
+    crate::deltas::await_recorded(&managed)?;
     ctl::ok(Version::V35, &managed.urls()[0], &["compaction", "4"])?;
     let first = verified_with(&managed, 6)?;
     assert_eq!((&first["leases"], &first["epoch"]), (&1.into(), &1.into()), "{first:#}");

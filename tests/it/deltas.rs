@@ -84,7 +84,7 @@ fn now_ms() -> u64 {
 }
 
 /// All that was written before now is in the folders.
-fn await_recorded(managed: &Managed) -> Result<()> {
+pub(crate) fn await_recorded(managed: &Managed) -> Result<()> {
     let now = now_ms();
     wait::until_blocking(SOON, "it is recorded", || {
         let status = managed.status()?;
