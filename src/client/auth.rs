@@ -188,6 +188,27 @@ mod tests {
         assert!(!printed.contains("secret") && !printed.contains("abc"), "{printed}");
     }
 
+    #[tokio::test]
+    async fn a_token_from_another_call_that_is_also_refused_is_replaced() {
+        let credential = Credential::new("root".to_owned(), || Ok("secret".to_owned()));
+        let client = crate::Client::new(&["http://127.0.0.1:1"], crate::ClientOptions::default());
+        let client = client.unwrap().with_credential(Some(credential.clone()));
+        // Another call logs in during each attempt, so nothing is sent over the network.
+        let answer_after = async |refusals: u32| {
+            let mut calls = 0;
+            let request = |_| {
+                calls += 1;
+                *credential.token.lock() = Some(format!("t{refusals}.{calls}").parse().unwrap());
+                let refusal = Status::unauthenticated("etcdserver: invalid auth token");
+                let answer = (calls > refusals).then(|| tonic::Response::new(()));
+                std::future::ready(answer.ok_or(refusal))
+            };
+            client.call("put", request).await.is_ok()
+        };
+        assert!(answer_after(2).await);
+        assert!(!answer_after(3).await, "renewals are bounded");
+    }
+
     #[test]
     fn only_words_about_tokens_ask_for_one() {
         let refused = |message: &str| ClientError::Refused {

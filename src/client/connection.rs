@@ -19,6 +19,9 @@ use crate::{
     error::{Advice, ClientError, from_status},
 };
 
+/// The first renewal may return a token that another call has just obtained, which a member that restarted since does not know.
+const RENEWALS_MAX: usize = 2;
+
 /// Deadlines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientOptions {
@@ -172,22 +175,32 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let token = self.credential.as_ref().and_then(|credential| credential.token());
-        let first = connection.call(name, request(connection.bearing(token.clone()))).await;
-        let Err(error) = first else { return first };
-        if !wants_token(&error) {
-            return Err(error);
+        let mut token = self.credential.as_ref().and_then(|credential| credential.token());
+        for _ in 0..RENEWALS_MAX {
+            match connection.call(name, request(connection.bearing(token.clone()))).await {
+                Err(error) if wants_token(&error) => {}
+                answer => return answer,
+            }
+            token = self.renew(connection, token.as_ref()).await?;
         }
+        connection.call(name, request(connection.bearing(token))).await
+    }
+
+    /// Replaces a token that a member refused. A learner cannot log anyone in, so the other members are tried then.
+    async fn renew(
+        &self,
+        connection: &Connection,
+        refused: Option<&Token>,
+    ) -> Result<Option<Token>, ClientError> {
         let credential = self.credential.as_ref().ok_or(ClientError::NoUser)?;
-        let mut login = credential.renew(connection, token.as_ref()).await;
+        let mut login = credential.renew(connection, refused).await;
         for other in &self.logins {
             if !login.as_ref().is_err_and(is_of_learner) {
                 break;
             }
-            login = credential.renew(other, token.as_ref()).await.or(login);
+            login = credential.renew(other, refused).await.or(login);
         }
-        let token = login?;
-        connection.call(name, request(connection.bearing(token))).await
+        login
     }
 }
 
