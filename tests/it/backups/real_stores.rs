@@ -13,7 +13,7 @@ use crate::harness::{
     manager::Managed,
     netns::Network,
     oracle::Version,
-    skip, soak,
+    skip,
     store_servers::{Azurite, S3_DOMAIN, SeaweedFs},
     wait,
 };
@@ -61,10 +61,7 @@ fn an_s3_bucket_with_object_lock_takes_backups_and_gives_them_back() -> Result<(
 }
 
 #[test]
-fn the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<()> {
-    if !soak::is_soak() {
-        return Ok(());
-    }
+fn soak_the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<()> {
     let manual = include_str!("../../../docs/object-stores.md");
     let policy = manual.split("```json").nth(1).and_then(|it| it.split("```").next());
     // The two changes that the manual names for SeaweedFS.
@@ -98,10 +95,7 @@ fn the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<()> {
 
 /// The server is its own proxy, so no name is resolved; the namespace has no route to anywhere else.
 #[test]
-fn virtual_hosted_requests_through_a_proxy_reach_the_named_bucket() -> Result<()> {
-    if !soak::is_soak() {
-        return Ok(());
-    }
+fn soak_virtual_hosted_requests_through_a_proxy_reach_the_named_bucket() -> Result<()> {
     skip::unless_root()?;
     let network = Network::new(&[16])?;
     let test = network.on(16, || {
@@ -120,10 +114,8 @@ fn virtual_hosted_requests_through_a_proxy_reach_the_named_bucket() -> Result<()
 }
 
 #[test]
-fn an_azure_container_works_with_a_key_and_with_a_signature_that_cannot_delete() -> Result<()> {
-    if !soak::is_soak() {
-        return Ok(());
-    }
+fn soak_an_azure_container_works_with_a_key_and_with_a_signature_that_cannot_delete() -> Result<()>
+{
     let azure = Azurite::start()?;
     azure.put("key//foreign")?;
     let variable = format!("AZURE_STORAGE_CONNECTION_STRING=\"{}\"", azure.connection_string(None));
