@@ -237,10 +237,7 @@ fn folders<'a>(all: &[Candidate<'a>]) -> Vec<&'a Path> {
 }
 
 fn none(why: &str) -> Failure {
-    Failure::new(
-        USAGE,
-        format!("{why}; `etcd-manager backup list` shows all, and `--id` takes any"),
-    )
+    Failure::new(USAGE, format!("{why}; pass a name from `etcd-manager backup list` to `--id`"))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
     if !foreign.is_empty() {
         return Some(format!(
-            "{} has no record of what it promises, as a real etcd and a host that was installed anew have none: docs/backups.md has the way by hand",
+            "cannot restore: {} runs stock etcd or is on a reinstalled host, and a full restore needs an `etcd-node` with its member record. Follow the manual procedure in docs/backups.md, or use `restore --prefix` to recover single keys",
             foreign.join(", ")
         ));
     }
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(refusal(&view("choose", "LIVE", &[])), None);
         for (view, word) in [
             (view("adopt", "LIVE", &[]), "`etcd-manager recover` ends that"),
-            (view("wait", "AMNESIAC", &["n1: why"]), "docs/backups.md has the way by hand"),
+            (view("wait", "AMNESIAC", &["n1: why"]), "the manual procedure in docs/backups.md"),
             (view("wait", "LIVE", &["n1: full", "n1: full"]), "n1: full"),
             (view("restart", "UNKNOWN", &[]), "too few hosts"),
         ] {
