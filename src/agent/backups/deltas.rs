@@ -3,6 +3,7 @@
 //! This file decides where recording starts, and where it continues after a gap. [`recorder`] follows the cluster from there, [`auth`]
 //! polls access control, and [`triggers`] requests a backup when deltas are not enough. The design is in docs/backups.md.
 
+mod audit;
 mod auth;
 mod directories;
 mod endpoints;

@@ -208,15 +208,33 @@ async fn a_missing_delta_is_a_gap_when_the_agent_starts() -> Result<()> {
     let (managed, mut api) = recording(Kind::Ours, 1).await?;
     put_and_record(&managed, &mut api).await?;
     kill_agent(&managed)?;
+    remove_backup_files(&managed, ".after-1.delta.zst")?;
+    ensure_backup_instead(&managed, &mut api, "no delta has the next revision").await
+}
+
+#[tokio::test]
+async fn files_deleted_under_a_running_agent_are_a_gap() -> Result<()> {
+    let (managed, mut api) = recording(Kind::Ours, 1).await?;
+    put_and_record(&managed, &mut api).await?;
+    remove_backup_files(&managed, ".after-1.delta.zst")?;
+    await_warning(&managed, "a backup or delta file is missing")?;
+    ensure_restorable(&managed, &mut api).await?;
+
+    remove_backup_files(&managed, ".json")?;
+    await_warning(&managed, "the backup files are missing")?;
+    ensure_restorable(&managed, &mut api).await
+}
+
+fn remove_backup_files(managed: &Managed, suffix: &str) -> Result<()> {
     for directory in ["one", "two"] {
         for cluster in fs::read_dir(managed.root().join(directory))? {
             for file in fs::read_dir(cluster?.path())? {
                 let path = file?.path();
-                if path.to_string_lossy().ends_with(".after-1.delta.zst") {
+                if path.to_string_lossy().ends_with(suffix) {
                     fs::remove_file(path)?;
                 }
             }
         }
     }
-    ensure_backup_instead(&managed, &mut api, "no delta has the next revision").await
+    Ok(())
 }

@@ -18,6 +18,12 @@ pub(super) struct Coverage {
 
 /// The coverage of the directory that reaches furthest; `None` if no backup can be read.
 pub(super) async fn coverage(places: &Places) -> Option<Coverage> {
+    let found = coverage_of_each(places).await.into_iter().flatten().flatten();
+    found.max_by_key(|it| (it.reach.epoch, it.reach.revision, it.backup.id))
+}
+
+/// The coverage of each directory, or the reason why it cannot be listed.
+pub(super) async fn coverage_of_each(places: &Places) -> Vec<Result<Option<Coverage>, String>> {
     let listings = places.stores.iter().map(|store| {
         let listed = store.clone();
         places.work(store.folder(), move || {
@@ -29,8 +35,7 @@ pub(super) async fn coverage(places: &Places) -> Option<Coverage> {
             }))
         })
     });
-    let found = join_all(listings).await.into_iter().flatten().flatten();
-    found.max_by_key(|it| (it.reach.epoch, it.reach.revision, it.backup.id))
+    join_all(listings).await
 }
 
 /// Adds a delta to every directory, and returns one message for each that fails. Such a directory is filled from another one later.

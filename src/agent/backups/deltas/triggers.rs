@@ -8,6 +8,7 @@ use control::{BackupRecord, Entry};
 use tokio::time::Instant;
 
 use super::{
+    audit::Audit,
     auth::is_captured,
     directories::{Coverage, coverage},
 };
@@ -31,6 +32,7 @@ pub(in crate::backups) struct Triggers {
     gap: Trigger,
     auth: Trigger,
     first: Trigger,
+    audit: Audit,
     /// The access control that was last found in the latest backup, with the record of that time. Saves listing the directories.
     captured: Option<(AuthState, BackupRecord)>,
 }
@@ -48,6 +50,7 @@ impl Triggers {
     /// Compares the recorder's needs with the latest backup, and adds a new gap to the events.
     pub(in crate::backups) async fn review(&mut self, places: &Places, record: &BackupRecord) {
         let cluster = &places.cluster;
+        self.audit.step(places).await;
         announce_gap(cluster).await;
         let (has_gap, auth) = {
             let state = cluster.backups.deltas.lock();

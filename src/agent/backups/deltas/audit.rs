@@ -1,0 +1,55 @@
+//! Checks that the files on this host still lead to the revision that the recorder reports as stored. Another program, such as a
+//! cleanup job, may have deleted some. A shortfall opens a gap, which triggers a backup.
+
+use std::time::Duration;
+
+use backup::BackupId;
+use tokio::time::Instant;
+
+use super::directories::coverage_of_each;
+use crate::{backups::places::Places, delta_state::Gap};
+
+const INTERVAL: Duration = Duration::from_secs(15);
+/// A shortfall must be seen again after this long: a listing can miss deltas that are being merged.
+const CONFIRM_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    due: Option<Instant>,
+    /// Whether the last check found a shortfall.
+    is_suspicious: bool,
+}
+
+impl Audit {
+    /// Runs the check if it is due.
+    pub(super) async fn step(&mut self, places: &Places) {
+        if self.due.is_some_and(|due| Instant::now() < due) {
+            return;
+        }
+        let was_suspicious = std::mem::take(&mut self.is_suspicious);
+        match shortfall(places).await {
+            Some(gap) if was_suspicious => places.cluster.backups.deltas.lock().open_gap(gap),
+            Some(_) => self.is_suspicious = true,
+            None => {}
+        }
+        self.due = Some(Instant::now() + if self.is_suspicious { CONFIRM_AFTER } else { INTERVAL });
+    }
+}
+
+/// The gap between the files and the recorder's claim. A directory that cannot be listed proves nothing; it is reported elsewhere.
+async fn shortfall(places: &Places) -> Option<Gap> {
+    let claimed = {
+        let state = places.cluster.backups.deltas.lock();
+        state.until_ms.map(|_| state.revision)?
+    };
+    let listed: Result<Vec<_>, _> = coverage_of_each(places).await.into_iter().collect();
+    let listed = listed.ok().filter(|all| !all.is_empty() && places.faults.is_empty())?;
+    let reach = listed.into_iter().flatten().map(|it| it.reach).max();
+    let (epoch, after, reason) = match reach.filter(|reach| reach.epoch >= places.epoch) {
+        Some(reach) if reach.revision >= claimed => return None,
+        Some(reach) => (reach.epoch, reach.revision, "a backup or delta file is missing"),
+        None => (places.epoch, 0, "the backup files are missing"),
+    };
+    let needs = BackupId { epoch, revision: claimed, at_s: places.cluster.now_ms() / 1000 };
+    Some(Gap::new(after, needs, reason.to_owned()))
+}
