@@ -18,6 +18,7 @@ use crate::{
     chosen::{Which, choose},
     connect,
     diff::{Diff, diff},
+    lease_warning::report_unknown_ttls,
     listed::{Listed, Where, listed, listed_of_one, spec_of, unpack},
     options::{AgentOption, Environment, Output, SpecOption, TlsOption},
     outcome::{Failure, Outcome, REFUSED},
@@ -294,6 +295,7 @@ async fn write(
     }
     let (id, revision) = (chosen.manifest.id, chosen.state.revision);
     unpack(&all, (id, revision, History::Kept), &export.out)?;
+    report_unknown_ttls(&*environment.disk, &export.out, screen);
     let out = export.out.display();
     screen.line(&if revision == id.revision {
         format!("{out} has the snapshot of backup {id}")

@@ -13,6 +13,7 @@ mod diff;
 mod events;
 mod exact;
 mod key_text;
+mod lease_warning;
 mod listed;
 mod logs;
 mod member;

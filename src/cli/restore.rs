@@ -24,12 +24,13 @@ use wire::agentpb::{
 
 use self::{
     source::{Readable, Source},
-    warnings::{Access, confirm_weaker_auth, report_unknown_ttls, weaker_auth},
+    warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
     chosen::{Chosen, Which, choose},
     connect,
     key_text::Prefix,
+    lease_warning::report_unknown_ttls,
     listed::{self, Listed, Where},
     options::{AgentOption, Environment, Output, TlsOption},
     outcome::{Failure, HELD, NO_QUORUM, Outcome, REFUSED, USAGE},
@@ -135,17 +136,17 @@ async fn restore_cluster(
     for line in announcement(&source, (&spec, is_new, arguments.no_backup), environment) {
         screen.error(&line);
     }
-    let current_auth = if is_new {
+    let auth_warning = if is_new {
         may_form(&mut agent, &spec).await?;
-        None
+        weaker_auth(&source, None, &listed)
     } else {
         let found = may_begin(&mut agent, source.bytes()).await?;
         if found.serves && is_latest && matches!(source, Source::Backup(_)) {
             return Err(Failure::new(USAGE, HAS_LATEST));
         }
-        Access::of_cluster(&found, lineage.as_ref())
+        weaker_auth_than_cluster(&source, &found, lineage.as_ref(), &listed)
     };
-    confirm_weaker_auth(weaker_auth(&source, current_auth, &listed), arguments, screen)?;
+    confirm_weaker_auth(auth_warning, arguments, screen)?;
     if arguments.dry_run {
         screen.error("nothing is in the way; without --dry-run it is restored");
         return Ok(Outcome::Done);

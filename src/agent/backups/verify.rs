@@ -47,7 +47,7 @@ pub(super) async fn verify(
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
-    let (mut served, mut damage) = (None, Vec::new());
+    let (mut served, mut damage, mut has_compared_keys) = (None, Vec::new(), false);
     let (remote, mut faults) = copies.remote(&places).await;
     for store in places.stores.iter().chain(&remote) {
         let (folder, looked) = (store.folder(), store.clone());
@@ -69,7 +69,10 @@ pub(super) async fn verify(
             }
             Ok(manifest) => {
                 let done = compare(&places, (store, &manifest), progress).await;
-                done.map(|()| served = Some(manifest.snapshot))
+                done.map(|compared| {
+                    has_compared_keys |= compared;
+                    served = Some(manifest.snapshot);
+                })
             }
             Err(fault) => Err(fault),
         };
@@ -108,7 +111,16 @@ pub(super) async fn verify(
     }
     note_verified(cluster, id).await?;
     verify_deltas(&places, id, progress).await?;
-    Ok(format!("backup {id} is verified: a member that was made of it serves what the cluster had"))
+    Ok(verdict(id, has_compared_keys))
+}
+
+fn verdict(id: BackupId, has_compared_keys: bool) -> String {
+    let checked = if has_compared_keys {
+        "a member restored from it has the same keys as the cluster had"
+    } else {
+        "its checksums hold and a member starts from it, but the hash of its keys was not compared with the cluster's"
+    };
+    format!("backup {id} is verified: {checked}")
 }
 
 /// Returns the error of a verification that could not run. For the latest backup it is also recorded
@@ -252,18 +264,19 @@ fn whole(read: Result<io::Result<()>, String>) -> Result<(), Fault> {
     })
 }
 
+/// Compares a member restored from the backup with its manifest. Returns whether the hash of the keys could be compared too.
 async fn compare(
     places: &Places,
     (store, manifest): (&Store, &Manifest),
     progress: &ProgressSender,
-) -> Result<(), Fault> {
+) -> Result<bool, Fault> {
     let restored = restored(places, (store, manifest), (manifest.facts.revision, 0)).await?;
     if let Err(error) = &restored.keys {
         // Who the manager is may have changed since.
         progress.note(format!("its keys are not compared: {error}")).await;
     }
     match difference(manifest, &restored, true) {
-        None => Ok(()),
+        None => Ok(restored.keys.as_ref().is_ok_and(|(_, hash)| is_comparable(manifest, hash))),
         Some(difference) => Err(Fault::OfBackup(difference)),
     }
 }
@@ -292,6 +305,11 @@ async fn restored(
     restored.map_err(|error| Fault::OfHost(error.to_string()))
 }
 
+/// The same keys have different hashes after different compactions.
+fn is_comparable(manifest: &Manifest, hash: &KvHash) -> bool {
+    manifest.hash.is_some_and(|then| then.compact_revision == hash.compact_revision)
+}
+
 /// What a member that was made of it has otherwise than the manifest says. `is_same`: it was made of that very snapshot, and so has as
 /// many versions and leases.
 fn difference(manifest: &Manifest, restored: &Restored, is_same: bool) -> Option<String> {
@@ -300,11 +318,7 @@ fn difference(manifest: &Manifest, restored: &Restored, is_same: bool) -> Option
         Ok((keys, hash)) => (Some(*keys), Some(hash)),
         Err(_) => (None, None),
     };
-    // After another compaction the same keys have another hash.
-    let is_comparable = |hash: &&KvHash| {
-        manifest.hash.is_some_and(|then| then.compact_revision == hash.compact_revision)
-    };
-    let hash = hash.filter(is_comparable).map(|hash| u64::from(hash.hash));
+    let hash = hash.filter(|hash| is_comparable(manifest, hash)).map(|hash| u64::from(hash.hash));
     let then = manifest.hash.map(|then| u64::from(then.hash));
     let number = |number: i64| u64::try_from(number).unwrap_or_default();
     let pairs = [

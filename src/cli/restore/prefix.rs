@@ -76,7 +76,7 @@ fn origin(prefix: &Prefix, state: &State<'_>, route: Route<'_>, cluster: &Cluste
             "The backup belongs to another cluster ({}, UUID {}).",
             manifest.cluster, manifest.uuid
         ));
-    } else if state.epoch != cluster.lineage.epoch.get() {
+    } else if state.epoch < cluster.lineage.epoch.get() {
         notes.push(format!(
             "This state is from epoch {}. The cluster has been recovered or restored since.",
             state.epoch

@@ -1,9 +1,6 @@
-//! Side effects of a restore that the operator must know about: weaker access control, and leases whose TTL is unknown.
+//! Warns before a restore weakens access control.
 
-use std::path::Path;
-
-use backup::{Manifest, SnapshotFacts, leases_of_unknown_ttl};
-use disk::Disk;
+use backup::{Manifest, SnapshotFacts};
 use spec::Lineage;
 use wire::agentpb::EvidenceResponse;
 
@@ -17,8 +14,7 @@ use crate::{
 const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcdctl auth enable`.";
 const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
 const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
-/// The number of lease IDs that a warning lists.
-const LEASES_SHOWN: usize = 20;
+const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is of an earlier build. Afterwards, check with `etcdctl user list`.";
 
 /// The access control of a cluster or a snapshot. `None` means unknown.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +33,7 @@ struct AuthVersion {
 
 impl Access {
     /// The cluster's access control, if the agent reports it.
-    pub(super) fn of_cluster(found: &EvidenceResponse, lineage: Option<&Lineage>) -> Option<Self> {
+    fn of_cluster(found: &EvidenceResponse, lineage: Option<&Lineage>) -> Option<Self> {
         let version = lineage.zip(found.auth_revision).map(|(lineage, revision)| AuthVersion {
             uuid: lineage.uuid.to_string(),
             epoch: lineage.epoch.get(),
@@ -64,6 +60,17 @@ impl Access {
             }
         }
     }
+}
+
+/// The same as [`weaker_auth`], for an existing cluster. While that serves, its latest backup may be out of date.
+pub(super) fn weaker_auth_than_cluster(
+    source: &Source<'_>,
+    found: &EvidenceResponse,
+    lineage: Option<&Lineage>,
+    listed: &[Listed],
+) -> Option<&'static str> {
+    let warning = weaker_auth(source, Access::of_cluster(found, lineage), listed);
+    warning.or_else(|| (found.serves && found.auth_enabled.is_none()).then_some(UNREPORTED))
 }
 
 /// A warning if restoring `source` may weaken access control. Without `current`, the latest backup stands for the cluster.
@@ -104,28 +111,6 @@ pub(super) fn confirm_weaker_auth(
         return Err(Failure::new(REFUSED, text));
     }
     Ok(())
-}
-
-/// Lists the leases in the snapshot that will not expire, because their TTL was not recorded.
-pub(super) fn report_unknown_ttls(disk: &dyn Disk, snapshot: &Path, screen: &mut Screen) {
-    match leases_of_unknown_ttl(disk, snapshot) {
-        Ok(ids) if ids.is_empty() => {}
-        Ok(ids) => {
-            let mut shown: Vec<String> =
-                ids.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
-            if ids.len() > LEASES_SHOWN {
-                shown.push(format!("and {} more", ids.len() - LEASES_SHOWN));
-            }
-            screen.error(&format!(
-                "warning: these leases have no recorded TTL and are restored with the longest one, so their keys will not expire: {}. Remove each with `etcdctl lease revoke ID` once its keys are no longer needed.",
-                shown.join(", ")
-            ));
-        }
-        Err(error) => screen.error(&format!(
-            "warning: cannot check the lease TTLs in {}: {error}",
-            snapshot.display()
-        )),
-    }
 }
 
 #[cfg(test)]

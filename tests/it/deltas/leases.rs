@@ -47,6 +47,8 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
     await_recorded(&managed)?;
 
     let revision = revision.to_string();
+    let output = managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
+    ensure!(output.contains("will not expire: 0000000000000022."), "{output}");
     let output = managed
         .ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
     ensure!(output.contains("will not expire: 0000000000000022."), "{output}");
