@@ -492,7 +492,8 @@ fn paths_in_the_documents_exist() {
         "docs/on-disk.md",
     ] {
         let text = read(&root().join(document));
-        for word in text.split(|letter: char| letter.is_whitespace() || "`()|,;\"".contains(letter))
+        for word in
+            text.split(|letter: char| letter.is_whitespace() || "`()|,;\"#".contains(letter))
         {
             let word = word.trim_end_matches(['.', ':']);
             let ours = ["src/", "tests/", "docs/", "benches/", "config/", "scripts/"];
