@@ -99,7 +99,11 @@ async fn transcript(version: Version, node: &Node, spare: &Port) -> Result<Vec<S
     let (mut api, mut lines) = (node.api()?, Vec::new());
     for format in ["simple", "json", "fields", "table", "protobuf"] {
         for lease in api.lease.lease_leases(LeaseLeasesRequest {}).await?.into_inner().leases {
-            api.lease.lease_revoke(LeaseRevokeRequest { id: lease.id }).await?;
+            // The session lease of a lock or an election may expire after it was listed.
+            match api.lease.lease_revoke(LeaseRevokeRequest { id: lease.id }).await {
+                Err(status) if status.code() != tonic::Code::NotFound => return Err(status.into()),
+                _ => {}
+            }
         }
         grant(&api, 7, 600).await?;
         let revision = api.put("format", format).await?;
