@@ -1,13 +1,20 @@
 //! Backups, as the spec's `[backup]` says: the agent that leads takes one when it is due and has it verified, every other fetches a copy,
 //! and each thins out its own folders. That one was taken is committed; the folders themselves need no agent.
 
+pub(crate) mod catalog;
 mod check;
 mod copy;
 mod deltas;
+mod inspect;
+pub(crate) mod notes;
 mod places;
 mod remote;
+mod repair;
 mod reverify;
+mod scrub;
 mod sources;
+mod stage;
+mod standby;
 mod take;
 mod upload;
 mod verify;
@@ -26,16 +33,24 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     backups::{
-        deltas::Triggers, places::Places, take::Taken, upload::await_uploads, verify::Copies,
+        deltas::Triggers,
+        places::Places,
+        standby::{Duty, Situation, Standby},
+        take::Taken,
+        upload::await_uploads,
+        verify::Copies,
     },
     cluster::Cluster,
     hosts,
     progress::{ProgressSender, ProgressStream, in_task},
 };
 
-pub(crate) use check::check;
+pub(crate) use check::{check, earlier_backups};
 pub(crate) use copy::chunks;
 pub(crate) use deltas::{auth_state, record_deltas, record_now};
+pub(crate) use inspect::{check_files, inspect};
+pub(crate) use repair::keep_intact;
+pub(crate) use stage::stage;
 pub(crate) use upload::upload;
 
 /// Between two looks at what is due.
@@ -65,6 +80,8 @@ struct Schedule {
     triggers: Triggers,
     /// Backups that an earlier build marked as damaged without evidence.
     reverify: reverify::Queue,
+    /// What a follower may have to do for the leader.
+    standby: Standby,
 }
 
 impl Schedule {
@@ -117,14 +134,10 @@ impl Schedule {
             {
                 tracing::warn!("backups: {reason}");
             }
-            return;
+            return self.stand_in(places, &record).await;
         }
         // First the last one: the next may be due at once.
-        if let Some(id) = self.next_unverified(&record).filter(|_| places.spec.verify) {
-            match verify::verify(cluster, (id.parse().ok(), Copies::InFolders), &progress).await {
-                Ok(_) => {}
-                Err(reason) => tracing::warn!("backups: {reason}"),
-            }
+        if self.verify_latest(places, &record).await {
             return;
         }
         let now = (Instant::now(), cluster.host.settings.clock.wall());
@@ -142,6 +155,45 @@ impl Schedule {
                 }
             }
         }
+    }
+
+    /// Verifies the latest backup if that is still to be done. Returns whether it tried.
+    async fn verify_latest(&mut self, places: &Places, record: &BackupRecord) -> bool {
+        let Some(id) = self.next_unverified(record).filter(|_| places.spec.verify) else {
+            return false;
+        };
+        let (which, progress) = ((id.parse().ok(), Copies::InFolders), ProgressSender::to_log());
+        if let Err(reason) = verify::verify(&places.cluster, which, &progress).await {
+            tracing::warn!("backups: {reason}");
+        }
+        true
+    }
+
+    /// On a follower: takes or verifies the backup that the leader agent could not.
+    async fn stand_in(&mut self, places: &Places, record: &BackupRecord) {
+        let (cluster, now) = (&places.cluster, Instant::now());
+        let wall = cluster.host.settings.clock.wall();
+        let hosts = cluster.spec().ok().flatten().map(|spec| cluster.hosts(&spec));
+        let rank = hosts.and_then(|hosts| hosts.iter().position(|host| *host == places.host));
+        let situation = Situation {
+            record,
+            is_due: self.is_due(record, (places.epoch, &places.spec), (now, wall)),
+            verifies: places.spec.verify,
+            rank: rank.and_then(|rank| u32::try_from(rank).ok()).unwrap_or_default(),
+        };
+        let Some(duty) = self.standby.duty(situation, now) else { return };
+        if deltas::is_copy_coming(cluster, record).await {
+            return;
+        }
+        if duty == Duty::Take {
+            if let Err(reason) = take::take(cluster, false, &ProgressSender::to_log()).await {
+                tracing::warn!("backups: {reason}");
+                return self.has_failed(Instant::now());
+            }
+            self.failed = None;
+        }
+        let record = cluster.control.state().backup.clone().unwrap_or_default();
+        self.verify_latest(places, &record).await;
     }
 
     /// Thins out the folders, has the last backup in each, and tells what is in the way.
@@ -257,6 +309,12 @@ pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
 pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Status> {
     let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
     Ok(in_task(move |progress| async move {
+        if let Ok(Some(spec)) = cluster.spec()
+            && let Some(warning) =
+                notes::v2_warning(&spec, Some(&hosts::observe(&cluster, &spec).await))
+        {
+            progress.note(format!("warning: {warning}")).await;
+        }
         let taken = match take::take(&cluster, true, &progress).await.and_then(Taken::everywhere) {
             Ok(text) => text,
             Err(reason) => {
@@ -279,44 +337,6 @@ pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Stat
             Err(reason) => progress.end(Outcome::Failed, reason).await,
         }
     }))
-}
-
-/// Verifies one now, for an operator; the last one if none is named.
-pub(crate) async fn verify(cluster: Arc<Cluster>, name: String) -> Result<ProgressStream, Status> {
-    let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
-    let id = find(&places, &name).await?;
-    Ok(in_task(move |progress| async move {
-        let done = async {
-            let text = verify::verify(&cluster, (Some(id), Copies::All), &progress).await?;
-            verify::read_later_deltas(&places, id).await.map(|()| text)
-        };
-        match done.await {
-            Ok(text) => progress.end(Outcome::Converged, text).await,
-            Err(reason) => progress.end(Outcome::Failed, reason).await,
-        }
-    }))
-}
-
-/// The backup of this host, or of an object store, that is called so, or begins so; the last one if no name is given.
-async fn find(places: &Places, name: &str) -> Result<BackupId, Status> {
-    let mut ids = Vec::new();
-    for store in places.stores.clone() {
-        let folder = store.folder().to_owned();
-        let listed = places.work(&folder, move || store.list()).await.map_err(Status::unknown)?;
-        ids.extend(listed.into_iter().map(|backup| backup.id));
-    }
-    if ids.is_empty() || !name.is_empty() {
-        // A store that fails is told when its copy is verified.
-        for store in remote::stores(places).await.0 {
-            let url = store.folder().to_owned();
-            ids.extend(places.work(&url, move || store.list_ids()).await.unwrap_or_default());
-        }
-    }
-    match ids.iter().max() {
-        Some(last) if name.is_empty() => Ok(*last),
-        None => Err(Status::not_found("this host has no backup yet")),
-        Some(_) => backup::find(ids.into_iter(), name).map_err(Status::not_found),
-    }
 }
 
 /// Has it on record, unless just that is.

@@ -26,9 +26,18 @@ use crate::{
 };
 
 /// Calls that change nothing; all others of the service for operators change something.
-const LOOKS: [&str; 10] = [
-    "Hello", "Plan", "Spec", "Status", "ReadLogs", "Events", "Archives", "Evidence", "Majority",
+const LOOKS: [&str; 11] = [
+    "Hello",
+    "Plan",
+    "Spec",
+    "Status",
+    "ReadLogs",
+    "Events",
+    "Archives",
+    "Evidence",
+    "Majority",
     "Report",
+    "ListBackups",
 ];
 /// Answers between agents, in the order of [`Membership`]: no group, member, awaited, stranger.
 const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {

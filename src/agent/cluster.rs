@@ -183,6 +183,14 @@ pub(crate) struct Backups {
     pub(crate) next_delta: Notify,
     /// What this agent knows of each object store.
     pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
+    /// The files in each object store, while this agent uploads to it.
+    pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::Source>>,
+    /// Counts the checks of the object stores. Each makes the uploaders list them again.
+    pub(crate) store_checks: Mutex<u64>,
+    /// Asks for the directories to be checked and refilled now.
+    pub(crate) repair_now: Notify,
+    /// Why files could not be checked or refilled.
+    pub(crate) repair_warnings: Mutex<Vec<String>>,
     /// What its environment says of them.
     pub(crate) variables: bucket::Variables,
 }

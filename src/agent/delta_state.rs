@@ -151,7 +151,7 @@ fn gap_warning(gap: &Gap, now_ms: u64) -> Option<String> {
         }
         Some(Closed { by, at_ms }) if now_ms < at_ms + CLOSED_GAP_SHOWN_MS => {
             format!(
-                "Backup {by} closed it; the states in between cannot be restored from this host"
+                "Backup {by} closed it; this host lacks the states in between, and `etcd-manager backup list` shows which can be restored"
             )
         }
         Some(_) => return None,

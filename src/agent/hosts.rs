@@ -75,6 +75,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
+    facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
     facts.trouble.extend(cluster.space.unballasted.lock().clone());
     facts

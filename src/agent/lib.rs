@@ -46,6 +46,10 @@ mod vouch;
 #[expect(dead_code, reason = "tests of the plan use the rest")]
 mod fixture;
 
+pub use backups::{
+    catalog::AgentFiles,
+    notes::{earlier_backups, v2_warning},
+};
 pub use error::AgentError;
 pub use hosts::observe_left_behind;
 pub use recover::view::LossView;

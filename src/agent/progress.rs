@@ -184,6 +184,17 @@ pub(crate) fn ended(outcome: Outcome, text: String) -> ProgressStream {
     Box::pin(tokio_stream::once(Ok(last)))
 }
 
+/// Puts a note for each line of the text in front of a stream.
+pub(crate) fn after_notes(text: &str, stream: ProgressStream) -> ProgressStream {
+    let note = |line: &str| Progress {
+        kind: Kind::Note.into(),
+        text: line.to_owned(),
+        ..Progress::default()
+    };
+    let notes: Vec<_> = text.lines().map(note).map(Ok).collect();
+    Box::pin(tokio_stream::StreamExt::chain(tokio_stream::iter(notes), stream))
+}
+
 /// What is told to who asked before, when another apply takes over.
 pub(crate) fn superseded_by(revision: u64) -> String {
     format!(

@@ -12,13 +12,15 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use wire::agentpb::{
     AdoptRequest, ApplyRequest, ArchivesRequest, ArchivesResponse, BeginSuccessorResponse,
-    CreateBackupRequest, DefragmentRequest, DestroyRequest, EventsRequest, EventsResponse,
-    EvidenceRequest, EvidenceResponse, FoundRequest, FoundResponse, HelloRequest, HelloResponse,
-    LogChunk, MajorityRequest, MajorityResponse, PauseRequest, PlanRequest, PlanResponse,
-    PurgeArchiveRequest, PurgeArchiveResponse, ReadLogsRequest, RecordDeltasRequest,
-    RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse, RestartRequest,
-    ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse, StartRequest, StatusRequest,
-    StatusResponse, StopRequest, VerifyBackupRequest, agent_server::Agent, progress::Outcome,
+    CheckBackupsRequest, CheckBackupsResponse, CreateBackupRequest, DefragmentRequest,
+    DestroyRequest, EventsRequest, EventsResponse, EvidenceRequest, EvidenceResponse, FoundRequest,
+    FoundResponse, HelloRequest, HelloResponse, ListBackupsRequest, ListBackupsResponse, LogChunk,
+    MajorityRequest, MajorityResponse, PauseRequest, PlanRequest, PlanResponse,
+    PurgeArchiveRequest, PurgeArchiveResponse, ReadBackupFileRequest, ReadBackupFileResponse,
+    ReadLogsRequest, RecordDeltasRequest, RecordDeltasResponse, RecoverRequest, ReportRequest,
+    ReportResponse, RestartRequest, ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse,
+    StageSnapshotRequest, StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse,
+    StopRequest, VerifyBackupRequest, agent_server::Agent, progress::Outcome,
 };
 
 use crate::{
@@ -66,8 +68,14 @@ impl Agent for Service {
         &self,
         request: Request<ApplyRequest>,
     ) -> Result<Response<Self::ApplyStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Apply(request.into_inner()), origin).await
+        let (origin, request) = (Origin::of(&request), request.into_inner());
+        let draft = load_draft(&self.router.cluster, &request.source, &request.text);
+        let mut notes = String::new();
+        if let (Ok(draft), Origin::Operator) = (draft, origin) {
+            notes = backups::earlier_backups(&self.router.cluster, &draft.spec).await;
+        }
+        let lines = self.router.route(Call::Apply(request), origin).await?;
+        Ok(lines.map(|lines| progress::after_notes(&notes, lines)))
     }
 
     async fn prepare_restore(
@@ -111,12 +119,18 @@ impl Agent for Service {
                 _ => Status::failed_precondition(text),
             })?;
         let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-        let backup_notes = backups.map_err(Status::failed_precondition)?;
+        let mut backup_notes = backups.map_err(Status::failed_precondition)?;
+        if asks_programs {
+            backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
+        }
         let version = moved_nodes::check(cluster, &loaded).await;
         let version = version.map_err(Status::failed_precondition)?;
         let known = cluster.control.all_understand(version).await;
         known.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let observation = hosts::observe_draft(cluster, &loaded, asks_programs).await;
+        let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
+        backup_notes
+            .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
         // As `apply` would do it, which takes back that nodes were stopped.
         let mut history = host::history_for(&cluster.control.state(), &loaded);
         history.stopped.clear();
@@ -337,7 +351,7 @@ impl Agent for Service {
         request: Request<VerifyBackupRequest>,
     ) -> Result<Response<Self::VerifyBackupStream>, Status> {
         let id = request.into_inner().id;
-        backups::verify(self.router.cluster.clone(), id).await.map(Response::new)
+        backups::inspect(self.router.cluster.clone(), id).await.map(Response::new)
     }
 
     async fn record_deltas(
@@ -346,6 +360,34 @@ impl Agent for Service {
     ) -> Result<Response<RecordDeltasResponse>, Status> {
         backups::record_now(&self.router.cluster).await;
         Ok(Response::new(RecordDeltasResponse {}))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        backups::catalog::list(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_backup_file(
+        &self,
+        request: Request<ReadBackupFileRequest>,
+    ) -> Result<Response<ReadBackupFileResponse>, Status> {
+        backups::catalog::read(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn check_backups(
+        &self,
+        request: Request<CheckBackupsRequest>,
+    ) -> Result<Response<CheckBackupsResponse>, Status> {
+        backups::check_files(&self.router.cluster, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn stage_snapshot(
+        &self,
+        request: Request<StageSnapshotRequest>,
+    ) -> Result<Response<StageSnapshotResponse>, Status> {
+        backups::stage(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn defragment(

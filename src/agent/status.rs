@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod gather;
+mod restorable;
 mod space;
 pub(crate) mod table;
 mod warnings;
@@ -129,11 +130,29 @@ pub struct BackupReport {
     /// are not wanted, or have a gap.
     #[serde(default)]
     pub recorded_ms: Option<u64>,
+    /// The latest run of revisions that can be restored from the files on all hosts and stores that answer.
+    #[serde(default)]
+    pub restorable: Option<RestorableReport>,
     /// Each object store, as the agent that leads knows it.
     #[serde(default)]
     pub uploads: Vec<host::UploadReport>,
     /// What went wrong last, unless it went well since.
     pub failure: Option<String>,
+}
+
+/// Consecutive revisions that can be restored. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorableReport {
+    /// Their epoch.
+    pub epoch: u64,
+    /// The first revision.
+    pub first_revision: i64,
+    /// When the backup with it was taken.
+    pub first_ms: u64,
+    /// The last revision.
+    pub last_revision: i64,
+    /// By when it was written.
+    pub last_ms: u64,
 }
 
 /// Votes.

@@ -1,17 +1,14 @@
 //! Summarises deltas revision by revision: when each was written and how many keys it changed. Needs no snapshot, and takes each delta
 //! from any store that has an intact copy.
 
-use std::{
-    cmp::Reverse,
-    io::{self, ErrorKind},
-};
+use std::io;
 
 use wire::mvccpb::event::EventType;
 
 use crate::{
-    delta::{DeltaId, revision_of},
-    delta_stream::{Item, TimeSpan},
-    replay::RELISTINGS_MAX,
+    catalog::{Catalog, Fault, FileId},
+    delta::{DeltaId, Position, revision_of},
+    delta_stream::Item,
     store::Store,
 };
 
@@ -81,77 +78,26 @@ impl KeyGroup {
     }
 }
 
-/// Visits the activity in a window in revision order. Only verified deltas contribute.
-///
-/// # Errors
-/// A store cannot be listed.
-pub fn activity(
-    stores: &[&Store],
-    window: Window<'_>,
-    visit: &mut dyn FnMut(Activity),
-) -> io::Result<()> {
-    let (mut deltas, mut relistings) = (deltas_of(stores, window.epoch)?, 0..RELISTINGS_MAX);
-    let mut after = window.after;
-    while after < window.until {
-        let (mut found, mut failure) = (None, None);
-        for (store, id) in deltas.iter().filter(|(_, id)| covers(id, after + 1)) {
-            match summarise(store, *id, Window { after, ..window }) {
-                Ok(revisions) => {
-                    found = Some((revisions, id.end.revision));
-                    break;
-                }
-                Err(error) => failure = Some(error),
-            }
-        }
-        let was_merged = failure.as_ref().is_some_and(|error| error.kind() == ErrorKind::NotFound);
-        if let Some((revisions, end)) = found {
-            revisions.into_iter().map(Activity::Revision).for_each(&mut *visit);
-            after = end;
-        } else if was_merged && relistings.next().is_some() {
-            deltas = deltas_of(stores, window.epoch)?;
-        } else {
-            let starts = deltas.iter().map(|(_, id)| id.after).filter(|start| *start > after);
-            let last = starts.fold(window.until, i64::min);
-            visit(Activity::Gap {
-                first: after + 1,
-                last,
-                cause: failure.map(|it| it.to_string()),
+impl Catalog {
+    /// Visits the activity in a window in revision order. Only verified deltas contribute.
+    pub fn activity(&self, window: Window<'_>, visit: &mut dyn FnMut(Activity)) {
+        let (epoch, mut after) = (window.epoch, window.after);
+        while after < window.until {
+            let read = self.read_next(epoch, Position { revision: after, puts: 0 }, |store, id| {
+                Ok(Some((summarise(store, id, Window { after, ..window })?, id.end.revision)))
             });
+            if let Ok((revisions, end)) = read {
+                revisions.into_iter().map(Activity::Revision).for_each(&mut *visit);
+                after = end;
+                continue;
+            }
+            let has_revision = |fault: &Fault| matches!(fault.file, FileId::Delta(id) if id.contains(epoch, after + 1));
+            let cause = self.faults().into_iter().find(has_revision).map(|fault| fault.reason);
+            let last = self.next_delta_start(epoch, after).unwrap_or(i64::MAX).min(window.until);
+            visit(Activity::Gap { first: after + 1, last, cause });
             after = last;
         }
     }
-    Ok(())
-}
-
-/// When a revision was written: the narrowest interval that the readable deltas give. `None` if none of them covers it.
-#[must_use]
-pub fn write_time(stores: &[&Store], epoch: u64, revision: i64) -> Option<TimeSpan> {
-    let copies = stores.iter().flat_map(|store| deltas_of(&[store], epoch).unwrap_or_default());
-    let copies = copies.filter(|(_, id)| covers(id, revision));
-    let spans = copies.flat_map(|(store, id)| store.time_spans(id).unwrap_or_default());
-    spans.filter(|span| (span.first..=span.last).contains(&revision)).reduce(|one, other| {
-        TimeSpan {
-            first: one.first.max(other.first),
-            last: one.last.min(other.last),
-            since_ms: one.since_ms.max(other.since_ms),
-            at_ms: one.at_ms.min(other.at_ms),
-        }
-    })
-}
-
-/// The deltas of an epoch. Those that reach furthest come first.
-fn deltas_of<'a>(stores: &[&'a Store], epoch: u64) -> io::Result<Vec<(&'a Store, DeltaId)>> {
-    let mut all = Vec::new();
-    for store in stores {
-        let ids = store.deltas()?.into_iter().map(|(id, _)| id);
-        all.extend(ids.filter(|id| id.end.epoch == epoch).map(|id| (*store, id)));
-    }
-    all.sort_by_key(|(_, id)| Reverse(id.end.revision));
-    Ok(all)
-}
-
-const fn covers(id: &DeltaId, revision: i64) -> bool {
-    id.after < revision && revision <= id.end.revision
 }
 
 fn summarise(store: &Store, id: DeltaId, window: Window<'_>) -> io::Result<Vec<RevisionActivity>> {
@@ -190,11 +136,18 @@ mod tests {
     use disk::sim::SimDisk;
 
     use super::*;
-    use crate::fixture::{history, recorded};
+    use crate::{
+        Source,
+        fixture::{history, recorded},
+    };
+
+    fn catalog(stores: &[&Store]) -> Catalog {
+        Catalog::new(stores.iter().map(|store| Source::list((*store).clone()).unwrap()).collect())
+    }
 
     fn all(stores: &[&Store], window: Window<'_>) -> Vec<Activity> {
         let mut all = Vec::new();
-        activity(stores, window, &mut |entry| all.push(entry)).unwrap();
+        catalog(stores).activity(window, &mut |entry| all.push(entry));
         all
     }
 
@@ -213,8 +166,8 @@ mod tests {
         };
         assert_eq!(all(&[&store], window), [Activity::Revision(expected)]);
         assert_eq!(all(&[&store], Window { prefix: b"k\x03", ..window }), []);
-        assert_eq!(write_time(&[&store], 1, 3).map(|span| span.at_ms), Some(5500));
-        assert_eq!(write_time(&[&store], 1, 4), None);
+        assert_eq!(catalog(&[&store]).write_time(1, 3).map(|span| span.at_ms), Some(5500));
+        assert_eq!(catalog(&[&store]).write_time(1, 4), None);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Which deltas follow one another, which lead from a backup to a later revision, and which of them may become one file. Pure.
 
+use std::collections::BTreeSet;
+
 use crate::{delta::DeltaId, id::BackupId};
 
 /// So many small deltas become one: one each ten seconds would be thousands a day.
@@ -28,7 +30,7 @@ pub(crate) fn chain(from: BackupId, deltas: &[DeltaId], until: i64) -> Vec<Delta
 #[must_use]
 pub fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64 {
     let names: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
-    let chain = chain(from, &names, until);
+    let chain: BTreeSet<DeltaId> = chain(from, &names, until).into_iter().collect();
     let packed = deltas.iter().filter(|(id, _)| chain.contains(id)).map(|(_, bytes)| bytes);
     PACKED * packed.sum::<u64>()
 }
@@ -61,6 +63,31 @@ pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i6
         (*delta, begun.map_or(delta.after, |run| run.end.revision))
     });
     lacking.filter(|(delta, after)| *after < delta.end.revision).collect()
+}
+
+/// The revisions that no delta has, from the first backup of each epoch up to the last state of that epoch among all arguments.
+pub(crate) fn holes(backups: &[BackupId], deltas: &[DeltaId], ends: &[BackupId]) -> Vec<DeltaId> {
+    let epochs: BTreeSet<u64> = backups.iter().map(|id| id.epoch).collect();
+    let mut holes = Vec::new();
+    for epoch in epochs {
+        let mut deltas: Vec<_> = deltas.iter().filter(|id| id.end.epoch == epoch).collect();
+        deltas.sort_unstable_by_key(|id| id.after);
+        let revisions = |ids: &[BackupId]| -> Vec<i64> {
+            ids.iter().filter(|id| id.epoch == epoch).map(|id| id.revision).collect()
+        };
+        let backups = revisions(backups);
+        let Some(mut after) = backups.iter().copied().min() else { continue };
+        let last = backups.into_iter().chain(revisions(ends)).fold(after, i64::max);
+        let covered = deltas.iter().map(|id| (id.after, id.end.revision));
+        for (start, end) in covered.chain([(last, last)]) {
+            if start > after {
+                let end = BackupId { epoch, revision: start, at_s: 0 };
+                holes.push(DeltaId { end, after, is_encrypted: false });
+            }
+            after = after.max(end);
+        }
+    }
+    holes
 }
 
 /// The first small deltas that follow one another and are enough to be made one; `deltas` in order, with what each takes.

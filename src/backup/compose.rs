@@ -4,13 +4,13 @@
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    io::{self, ErrorKind},
+    io,
     ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use disk::Open;
+use disk::{Disk, Open};
 use prost::Message;
 use wire::{
     leasepb::Lease,
@@ -18,12 +18,13 @@ use wire::{
 };
 
 use crate::{
-    chain::chain,
-    delta::{Delta, DeltaId, Position, revision_of, row_of, see},
+    catalog::Catalog,
+    delta::{Delta, Position, revision_of, row_of, see},
+    inventory::Source,
     leases::UNKNOWN_TTL,
     manifest::Manifest,
     snapshot::{COMPACTION, append_digest, damaged, told},
-    store::Store,
+    store::{Backup, Store, if_found},
 };
 
 /// What becomes of earlier versions of keys.
@@ -35,10 +36,36 @@ pub enum History {
     Dropped,
 }
 
-/// Deltas may become one while they are read.
-const TRIES: usize = 5;
-
 impl Store {
+    /// As [`Catalog::unpack_at`], with the files of this store alone.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn unpack_at(
+        &self,
+        manifest: &Manifest,
+        target: (i64, History),
+        to: &Path,
+    ) -> io::Result<()> {
+        let backup =
+            Backup { id: manifest.id, manifest: Ok(manifest.clone()), verified: None, fault: None };
+        let source = Source::with_backups(self.clone(), vec![backup])?;
+        Catalog::new(vec![source]).unpack_at(&*self.disk, manifest, target, to)
+    }
+}
+
+/// A snapshot file that deltas are added to.
+#[derive(Debug, Clone, Copy)]
+pub struct Base<'a> {
+    /// The file.
+    pub file: &'a Path,
+    /// The epoch of the deltas.
+    pub epoch: u64,
+    /// Its last revision.
+    pub position: Position,
+}
+
+impl Catalog {
     /// Writes the snapshot that a backup and the deltas after it lead to at a revision, to a new file.
     ///
     /// # Errors
@@ -46,80 +73,98 @@ impl Store {
     /// is left.
     pub fn unpack_at(
         &self,
+        disk: &dyn Disk,
         manifest: &Manifest,
         (revision, history): (i64, History),
         to: &Path,
     ) -> io::Result<()> {
-        if revision <= manifest.facts.revision {
-            return self.unpack(manifest, to);
-        }
-        drop(self.disk.open(to, Open::CreateNew)?);
-        let base = beside(to);
-        let written = match self.disk.remove_file(&base) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => self.unpack(manifest, &base).and_then(|()| {
-                let mut tries = 0..TRIES;
-                loop {
-                    match self.compose(manifest, (revision, history), (&base, to)) {
-                        Err(error)
-                            if error.kind() == ErrorKind::NotFound && tries.next().is_some() => {}
-                        composed => return composed,
-                    }
-                }
-            }),
+        let (id, file) = (manifest.id, disk.open(to, Open::CreateNew)?);
+        let written = if revision <= manifest.facts.revision {
+            self.read_snapshot(id, Some(&*file)).and_then(|()| file.sync())
+        } else {
+            let path = beside(to);
+            let composed = || {
+                let position = manifest.position();
+                let position = position
+                    .ok_or_else(|| damaged(format!("{id} is of a build without deltas")))?;
+                if_found(disk.remove_file(&path))?;
+                self.read_snapshot(id, Some(&*disk.open(&path, Open::CreateNew)?))?;
+                let base = Base { file: &path, epoch: id.epoch, position };
+                self.advance(disk, base, (revision, history), to).inspect_err(|error| {
+                    let stop = error.get_ref().and_then(|it| it.downcast_ref::<ChainEnd>());
+                    stop.into_iter().for_each(|stop| self.note_dead_end(id, stop.reached));
+                })
+            };
+            let (composed, removed) = (composed(), if_found(disk.remove_file(&path)));
+            composed.and(removed).map(drop)
         };
-        let removed = self.disk.remove_file(&base);
+        drop(file);
         if written.is_err() {
-            self.disk.remove_file(to)?;
+            disk.remove_file(to)?;
         }
-        written.and(removed)
+        written
     }
 
-    fn compose(
+    /// Writes a snapshot with the deltas up to a revision added. It replaces the content of `to`.
+    ///
+    /// # Errors
+    /// `InvalidData` if the deltas do not lead there; else the system's.
+    pub fn advance(
         &self,
-        manifest: &Manifest,
+        disk: &dyn Disk,
+        base: Base<'_>,
         (until, history): (i64, History),
-        files: (&Path, &Path),
+        to: &Path,
     ) -> io::Result<()> {
-        let deltas: Vec<DeltaId> = self.deltas()?.into_iter().map(|(id, _)| id).collect();
-        let deltas = chain(manifest.id, &deltas, until);
-        let (revision, puts) = (manifest.facts.revision, manifest.facts.puts);
-        let puts =
-            puts.ok_or_else(|| damaged(format!("{} is of a build without deltas", manifest.id)))?;
-        let position = Position { revision, puts };
         let mut newest = None;
         if history == History::Dropped {
             let newest = newest.insert(BTreeMap::new());
-            // The first one may begin before the backup.
-            let is_since = |event: &&Event| (revision + 1..=until).contains(&revision_of(event));
-            for id in &deltas {
-                for event in self.read_delta(*id)?.events().filter(is_since) {
+            self.for_each_delta(base, until, |delta, from| {
+                let is_new = |event: &&Event| (from + 1..=until).contains(&revision_of(event));
+                for event in delta.events().filter(is_new) {
                     let key = event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
                     newest.insert(key, revision_of(event));
                 }
-            }
+                Ok(())
+            })?;
         }
-        let mut changes = Changes { until, position, leased: BTreeMap::new(), newest };
-        self.rewrite(files, &mut changes, &deltas)?;
-        let reached = changes.position.revision;
-        if reached < until {
-            return Err(damaged(format!(
-                "the deltas after {} lead to revision {reached}",
-                manifest.id
-            )));
+        let mut changes =
+            Changes { until, position: base.position, leased: BTreeMap::new(), newest };
+        self.rewrite(disk, base, to, &mut changes)?;
+        append_digest(disk, to)
+    }
+
+    /// Visits a chain of deltas, each with the revision that has been reached before it.
+    fn for_each_delta(
+        &self,
+        base: Base<'_>,
+        until: i64,
+        mut visit: impl FnMut(&Delta, i64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut position = base.position;
+        while position.revision < until {
+            let delta = self.read_next(base.epoch, position, |store, id| {
+                Ok(Some(store.read_delta(id)?).filter(|delta| delta.follows(position)))
+            });
+            let reached = position.revision;
+            let delta =
+                delta.map_err(|cause| io::Error::new(cause.kind(), ChainEnd { reached, cause }))?;
+            visit(&delta, reached)?;
+            position = delta.end();
         }
-        append_digest(&*self.disk, files.1)
+        Ok(())
     }
 
     /// Copies a snapshot row by row, with the rows and the leases that deltas add.
     fn rewrite(
         &self,
-        (from, to): (&Path, &Path),
+        disk: &dyn Disk,
+        base: Base<'_>,
+        to: &Path,
         changes: &mut Changes,
-        deltas: &[DeltaId],
     ) -> io::Result<()> {
-        let reader = bolt::Reader::open(&*self.disk, from).map_err(told)?;
-        let mut writer = bolt::Writer::create(&*self.disk, to).map_err(told)?;
+        let reader = bolt::Reader::open(disk, base.file).map_err(told)?;
+        let mut writer = bolt::Writer::create(disk, to).map_err(told)?;
         for bucket in reader.buckets().map_err(told)? {
             writer.bucket(&bucket).map_err(told)?;
             let mut new = changes.rows(&bucket);
@@ -156,13 +201,20 @@ impl Store {
                 writer.put(&key, &lease).map_err(told)?;
             }
             if bucket == b"key" {
-                for id in deltas {
-                    changes.append(*id, &self.read_delta(*id)?, &mut writer)?;
-                }
+                let until = changes.until;
+                self.for_each_delta(base, until, |delta, _| changes.append(delta, &mut writer))?;
             }
         }
         writer.finish().map(drop).map_err(told)
     }
+}
+
+/// The deltas end before the requested revision.
+#[derive(Debug, thiserror::Error)]
+#[error("the deltas lead to revision {reached} only: {cause}")]
+struct ChainEnd {
+    reached: i64,
+    cause: io::Error,
 }
 
 /// Where the backup itself is for a while.
@@ -184,18 +236,8 @@ struct Changes {
 
 impl Changes {
     /// Adds the rows of a delta, which must follow what is there.
-    fn append(&mut self, id: DeltaId, delta: &Delta, writer: &mut bolt::Writer) -> io::Result<()> {
+    fn append(&mut self, delta: &Delta, writer: &mut bolt::Writer) -> io::Result<()> {
         let from = self.position;
-        // It may begin earlier, and then tells what was put at the revision that is there.
-        let mut before = delta.after;
-        let known = delta.events().take_while(|event| revision_of(event) <= from.revision);
-        known.for_each(|event| see(&mut before, event));
-        if before != from {
-            let revision = from.revision;
-            return Err(damaged(format!(
-                "{id} is of another history, as its revision {revision} says"
-            )));
-        }
         let mut sub = 0_i64;
         for part in &delta.parts {
             for event in &part.events {
@@ -256,7 +298,7 @@ impl Changes {
 mod tests {
     use std::sync::Arc;
 
-    use disk::{Disk as _, sim::SimDisk};
+    use disk::sim::SimDisk;
     use proptest::prelude::*;
 
     use super::*;
@@ -345,7 +387,7 @@ mod tests {
         let mut other = manifest.clone();
         other.facts.puts = Some(7);
         let refused = store.unpack_at(&other, (20, History::Kept), out).unwrap_err().to_string();
-        assert!(refused.contains("of another history, as its revision 10 says"), "{refused}");
+        assert!(refused.contains("a different history: its revision 10 has"), "{refused}");
         let (id, _) = store.deltas().unwrap()[3];
         store.remove_delta(id).unwrap();
         let refused = store.unpack_at(&manifest, (41, History::Kept), out).unwrap_err().to_string();
@@ -402,13 +444,14 @@ mod tests {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(150), 5, 1);
         let before = store.deltas().unwrap();
-        let at = store.state_at(20_000).unwrap();
-        assert!(at.is_some_and(|at| at.is_exact && at.state.revision > 30), "{at:?}");
+        let state_at = || Catalog::new(vec![Source::list(store.clone()).unwrap()]).state_at(20_000);
+        let at = state_at().unwrap();
+        assert!(at.state.revision > 30, "{at:?}");
         store.unpack_at(&manifest, (151, History::Kept), "/scratch/before".as_ref()).unwrap();
         store.merge_deltas("h1").unwrap();
         let after = store.deltas().unwrap();
         assert_eq!(after.len(), before.len() - 59);
-        assert_eq!(store.state_at(20_000).unwrap(), at);
+        assert_eq!(state_at().unwrap(), at);
         store.unpack_at(&manifest, (151, History::Kept), "/scratch/after".as_ref()).unwrap();
         let read = |path: &str| disk::read(&disk, path.as_ref()).unwrap();
         assert_eq!(read("/scratch/before"), read("/scratch/after"));

@@ -4,6 +4,7 @@
 use std::{fmt, io, str::FromStr};
 
 use prost::Message;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wire::{
     backuppb::{self, Part},
@@ -20,7 +21,7 @@ const DIGEST_BYTES: usize = 32;
 pub(crate) const AT_MS_MAX: u64 = 253_402_300_799_000;
 
 /// Name of a delta: `20261223T031510Z-e1-r12345.after-12300.delta.zst`. The greater one ends later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeltaId {
     /// Its last revision, and when that was written at the latest.
     pub end: BackupId,
@@ -31,6 +32,12 @@ pub struct DeltaId {
 }
 
 impl DeltaId {
+    /// Whether it has the changes of this revision.
+    #[must_use]
+    pub const fn contains(&self, epoch: u64, revision: i64) -> bool {
+        self.end.epoch == epoch && self.after < revision && revision <= self.end.revision
+    }
+
     /// Whether the two have a revision in common.
     pub(crate) const fn overlaps(&self, other: &Self) -> bool {
         self.end.epoch == other.end.epoch
@@ -64,7 +71,7 @@ impl FromStr for DeltaId {
 }
 
 /// A revision of a key space, and what was put there: another history of the same length has something else.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// The revision.
     pub revision: i64,
@@ -155,6 +162,24 @@ impl Delta {
         }
         self.parts.retain(|part| !part.events.is_empty());
         (!self.parts.is_empty()).then_some(self)
+    }
+
+    /// The part up to and including a revision; `None` if that is empty.
+    #[must_use]
+    pub fn until(mut self, revision: i64) -> Option<Self> {
+        for part in &mut self.parts {
+            part.events.retain(|event| revision_of(event) <= revision);
+        }
+        self.parts.retain(|part| !part.events.is_empty());
+        (!self.parts.is_empty()).then_some(self)
+    }
+
+    /// Whether it continues from this position. It may begin earlier, and must then have the same writes at that revision.
+    pub(crate) fn follows(&self, position: Position) -> bool {
+        let mut before = self.after;
+        let known = self.events().take_while(|event| revision_of(event) <= position.revision);
+        known.for_each(|event| see(&mut before, event));
+        before == position
     }
 
     /// The content of its file, before that is compressed: it ends with a digest of what is before.

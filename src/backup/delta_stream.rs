@@ -1,6 +1,10 @@
 //! Reads a delta one event at a time. A mass deletion is a single revision, so one delta can hold more events than fit in memory.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::{
+    fmt,
+    io::{self, BufRead, BufReader, ErrorKind, Read},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use bucket::StoreError;
 use prost::Message;
@@ -43,6 +47,20 @@ pub struct TimeSpan {
     pub since_ms: u64,
     /// All of them were written by this Unix time.
     pub at_ms: u64,
+}
+
+impl fmt::Display for TimeSpan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { first, last, since_ms, at_ms } = *self;
+        let time = |ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms));
+        if first == last {
+            write!(f, "revision {first} was")?;
+        } else {
+            write!(f, "revisions {first} to {last} were")?;
+        }
+        let (since, until) = (time(since_ms.min(at_ms)), time(at_ms.next_multiple_of(1000)));
+        write!(f, " written between {since} and {until}")
+    }
 }
 
 /// An element of a delta.

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{id::BackupId, snapshot::SnapshotFacts};
+use crate::{delta::Position, id::BackupId, keyring::ENCRYPTED, snapshot::SnapshotFacts};
 
+/// Ends the name of a snapshot.
+pub(crate) const PACKED: &str = ".db.zst";
 /// Version of both documents.
 pub(crate) const SCHEMA: u32 = 1;
 /// Version of the manifest of an encrypted backup.
@@ -40,6 +42,21 @@ pub struct Manifest {
     /// The public keys that it is encrypted to; none if it is not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
+}
+
+impl Manifest {
+    /// The name of the file with the compressed snapshot.
+    #[must_use]
+    pub fn file_name(&self) -> String {
+        let age = if self.recipients.is_empty() { "" } else { ENCRYPTED };
+        format!("{}{PACKED}{age}", self.id)
+    }
+
+    /// The position that deltas continue from; `None` for a backup of a build without deltas.
+    #[must_use]
+    pub fn position(&self) -> Option<Position> {
+        Some(Position { revision: self.facts.revision, puts: self.facts.puts? })
+    }
 }
 
 /// A hash of the key space, by etcd's own rules.

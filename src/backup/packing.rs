@@ -91,7 +91,11 @@ pub(crate) struct Sequential {
 
 impl Sequential {
     pub(crate) fn new(file: Box<dyn DiskFile>) -> Self {
-        Self { file, at: 0 }
+        Self::starting_at(file, 0)
+    }
+
+    pub(crate) fn starting_at(file: Box<dyn DiskFile>, at: u64) -> Self {
+        Self { file, at }
     }
 }
 

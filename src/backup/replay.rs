@@ -1,37 +1,27 @@
 //! Reconstructs the keys under a prefix at one revision from a backup and its deltas, with bounded memory. All versions of those keys go
 //! through an external sort, which keeps the last one.
 
-use std::{
-    borrow::Cow,
-    convert::Infallible,
-    fmt,
-    io::{self, ErrorKind},
-    ops::ControlFlow,
-    path::Path,
-};
+use std::{borrow::Cow, convert::Infallible, fmt, io, ops::ControlFlow, path::Path};
 
 use grenad::{MergeFunction, MergerIter, Sorter};
 use prost::Message;
 use wire::mvccpb::{KeyValue, event::EventType};
 
 use crate::{
-    chain::chain,
+    catalog::{Catalog, is_out_of_space},
     delta::{DeltaId, Position, revision_of, see},
     delta_stream::Item,
     id::BackupId,
     manifest::Manifest,
-    packing::unpack,
     scratch::{INDEX_LEVELS, Scratch, ScratchFile, decode_pair},
     snapshot::{damaged, is_tombstone, told},
-    store::{Store, data_name},
+    store::Store,
 };
 
 /// Memory for one sorted run.
 const RUN_BYTES: usize = 48 << 20;
 /// Runs that are merged at once. Each holds at least one value in memory.
 const RUNS_MAX: usize = 32;
-/// How often the deltas are listed again because the agent has merged some of them.
-pub(crate) const RELISTINGS_MAX: usize = 5;
 /// A sorted record starts with its big-endian sequence number. A deletion has nothing else.
 const SEQUENCE_BYTES: usize = 8;
 
@@ -94,7 +84,7 @@ impl fmt::Debug for SortedKeys {
     }
 }
 
-impl Store {
+impl Catalog {
     /// Reconstructs keys. Every file involved is verified before this returns. `progress` receives the number of records read so far.
     ///
     /// # Errors
@@ -105,6 +95,20 @@ impl Store {
         query: KeyQuery<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<SortedKeys, ReplayError> {
+        loop {
+            if let Some(keys) = self.try_keys_at(manifest, query, progress)? {
+                return Ok(keys);
+            }
+        }
+    }
+
+    /// Returns `None` if events of a bad delta were used before it failed its check. The next attempt avoids that file.
+    fn try_keys_at(
+        &self,
+        manifest: &Manifest,
+        query: KeyQuery<'_>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Option<SortedKeys>, ReplayError> {
         let mut builder = Sorter::builder(LastVersion).chunk_creator(query.scratch.clone());
         builder.dump_threshold(RUN_BYTES).allow_realloc(false).max_nb_chunks(RUNS_MAX);
         builder.index_levels(INDEX_LEVELS);
@@ -124,20 +128,12 @@ impl Store {
             sorter.insert(key, record).map_err(scratch_failed)
         };
         self.scan_snapshot(manifest, query.scratch, &mut add)?;
+        let fault_count = self.faults().len();
         self.replay(manifest, query.revision, &mut add)?;
-        sorter.into_stream_merger_iter().map(SortedKeys).map_err(scratch_failed)
-    }
-
-    /// The last revision, up to `until`, that can really be reconstructed from a backup. Reads the backup and its deltas.
-    /// Returns `None` if the backup itself is unreadable.
-    #[must_use]
-    pub fn intact_until(&self, manifest: &Manifest, until: i64) -> Option<i64> {
-        self.check(manifest).ok()?;
-        match self.replay(manifest, until, &mut |_, _| Ok(())) {
-            Ok(()) => Some(until),
-            Err(ReplayError::Delta { reached, .. }) => Some(reached),
-            Err(_) => None,
+        if self.faults().len() > fault_count {
+            return Ok(None);
         }
+        sorter.into_stream_merger_iter().map(|keys| Some(SortedKeys(keys))).map_err(scratch_failed)
     }
 
     fn scan_snapshot(
@@ -146,13 +142,14 @@ impl Store {
         scratch: &Scratch,
         visit: &mut Visit<'_>,
     ) -> Result<(), ReplayError> {
-        let unreadable = |source: io::Error| match source.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => ReplayError::Scratch(source),
-            _ => ReplayError::Snapshot { id: manifest.id, source },
+        let unreadable = |source: io::Error| {
+            if is_out_of_space(&source) {
+                return ReplayError::Scratch(source);
+            }
+            ReplayError::Snapshot { id: manifest.id, source }
         };
-        let (name, file) = (data_name(manifest), scratch.file().map_err(ReplayError::Scratch)?);
-        let packed = self.reader(&name).map_err(unreadable)?;
-        unpack(packed, (manifest, self.keyring()), Some(&*file)).map_err(unreadable)?;
+        let (name, file) = (manifest.file_name(), scratch.file().map_err(ReplayError::Scratch)?);
+        self.read_snapshot(manifest.id, Some(&*file)).map_err(unreadable)?;
         let mut visited = Ok(());
         let scanned = bolt::Reader::from_file(file, Path::new(&name)).and_then(|reader| {
             reader.scan(b"key", &mut |row, value| {
@@ -176,44 +173,37 @@ impl Store {
         if until <= revision {
             return Ok(());
         }
-        let missing =
-            |reached| ReplayError::Delta { reached, source: damaged("a delta is missing") };
-        let puts = manifest.facts.puts.ok_or_else(|| missing(revision))?;
-        let mut position = Position { revision, puts };
-        for _ in 0..=RELISTINGS_MAX {
+        let source = damaged("the backup is of a build without deltas");
+        let mut position =
+            manifest.position().ok_or(ReplayError::Delta { reached: revision, source })?;
+        while position.revision < until {
+            let next = self.read_next(manifest.id.epoch, position, |store, id| {
+                store.replay_delta(id, position, until, visit)
+            });
             let reached = position.revision;
-            let listed = self.deltas().map_err(|source| ReplayError::Delta { reached, source })?;
-            let deltas: Vec<DeltaId> = listed.into_iter().map(|(id, _)| id).collect();
-            for id in chain(BackupId { revision: reached, ..manifest.id }, &deltas, until) {
-                match self.replay_delta(id, position, until, visit) {
-                    Err(ReplayError::Delta { source, .. })
-                        if source.kind() == ErrorKind::NotFound =>
-                    {
-                        break;
-                    }
-                    replayed => position = replayed?,
-                }
-            }
-            if position.revision >= until {
-                return Ok(());
-            }
+            position = next.map_err(|source| {
+                self.note_dead_end(manifest.id, reached);
+                ReplayError::Delta { reached, source }
+            })??;
         }
-        Err(missing(position.revision))
+        Ok(())
     }
+}
 
-    /// Visits the changes of one delta that follow `from`. Returns the position reached.
-    fn replay_delta(
+impl Store {
+    /// Visits the changes of one delta that follow `from`, up to revision `until`. Returns the position reached or the visitor's
+    /// error; `None` if the delta belongs to a different history.
+    pub(crate) fn replay_delta<E>(
         &self,
         id: DeltaId,
         from: Position,
         until: i64,
-        visit: &mut Visit<'_>,
-    ) -> Result<Position, ReplayError> {
-        let unreadable = |source| ReplayError::Delta { reached: from.revision, source };
-        let mut stream = self.stream_delta(id).map_err(unreadable)?;
+        visit: &mut Visit<'_, E>,
+    ) -> io::Result<Option<Result<Position, E>>> {
+        let mut stream = self.stream_delta(id)?;
         // The delta may start before `from`. Its own version of that revision shows whether it belongs to the same history.
         let (mut overlap, mut position) = (None, from);
-        while let Some(item) = stream.next_item().map_err(unreadable)? {
+        while let Some(item) = stream.next_item()? {
             let Item::Event(event) = item else { continue };
             let revision = revision_of(&event);
             if revision == from.revision {
@@ -221,18 +211,17 @@ impl Store {
             } else if revision > from.revision && revision <= until {
                 see(&mut position, &event);
                 let is_deletion = event.r#type() == EventType::Delete;
-                visit(event.kv.unwrap_or_default(), is_deletion)?;
+                if let Err(error) = visit(event.kv.unwrap_or_default(), is_deletion) {
+                    return Ok(Some(Err(error)));
+                }
             }
         }
-        if overlap.unwrap_or_else(|| stream.after()) != from {
-            return Err(unreadable(damaged(format!("{id} belongs to a different history"))));
-        }
-        Ok(position)
+        Ok((overlap.unwrap_or_else(|| stream.after()) == from).then_some(Ok(position)))
     }
 }
 
 /// Receives a version of a key, and whether it is a deletion.
-type Visit<'a> = dyn FnMut(KeyValue, bool) -> Result<(), ReplayError> + 'a;
+pub(crate) type Visit<'a, E = ReplayError> = dyn FnMut(KeyValue, bool) -> Result<(), E> + 'a;
 
 fn scratch_failed(error: grenad::Error) -> ReplayError {
     ReplayError::Scratch(io::Error::other(error))
@@ -258,7 +247,10 @@ mod tests {
     use wire::mvccpb::Event;
 
     use super::*;
-    use crate::fixture::{backup, history, recorded};
+    use crate::{
+        Source,
+        fixture::{backup, history, recorded},
+    };
 
     fn keys(
         store: &Store,
@@ -269,7 +261,8 @@ mod tests {
         let scratch =
             Scratch::new(Arc::new(RealDisk), std::env::temp_dir()).map_err(ReplayError::Scratch)?;
         let query = KeyQuery { revision, prefix, scratch: &scratch };
-        let mut keys = store.keys_at(manifest, query, &mut |_| ())?;
+        let catalog = Catalog::new(vec![Source::list(store.clone()).unwrap()]);
+        let mut keys = catalog.keys_at(manifest, query, &mut |_| ())?;
         Ok(std::iter::from_fn(|| keys.next_pair().unwrap()).collect())
     }
 
@@ -317,7 +310,6 @@ mod tests {
         assert_eq!(reached(&manifest), deltas[5].0.after);
         disk::replace(&disk, &store.folder().join(deltas[2].0.to_string()), b"damage").unwrap();
         assert_eq!(reached(&manifest), deltas[2].0.after);
-        assert_eq!(store.intact_until(&manifest, 41), Some(deltas[2].0.after));
         let mut foreign = manifest;
         foreign.facts.puts = Some(7);
         assert_eq!(reached(&foreign), 10);

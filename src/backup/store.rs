@@ -5,11 +5,12 @@
 
 mod deltas;
 mod files;
+mod remote;
 mod survey;
 
-pub use deltas::StateAt;
-pub(crate) use deltas::{deltas_in, set_aside_in};
+pub(crate) use deltas::{deltas_in, quarantined_in, set_aside_in};
 pub(crate) use files::{NOT_READ_BACK, if_found};
+pub use remote::{PIECE_BYTES, RemoteFiles};
 pub use survey::Survey;
 
 use std::{
@@ -21,20 +22,19 @@ use std::{
 
 use bucket::{Bucket, StoreError};
 use disk::{Disk, DiskFile, Open};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     chain::reach,
     delta::DeltaId,
     id::BackupId,
     keyring::{ENCRYPTED, Keyring},
-    manifest::{Manifest, SCHEMA, SCHEMA_ENCRYPTED, Verified},
+    manifest::{Manifest, PACKED, SCHEMA, SCHEMA_ENCRYPTED, Verified},
     packing::{Sequential, pack, unpack},
 };
 
 const MANIFEST: &str = ".json";
 const VERIFIED: &str = ".verified.json";
-const PACKED: &str = ".db.zst";
 /// Ends the name of a file that is not whole, before the name of the host that writes it.
 const PART: &str = ".part-";
 /// So many digits of a cluster's UUID tell two clusters of one name apart.
@@ -48,11 +48,13 @@ pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     folder: PathBuf,
     bucket: Option<Bucket>,
+    /// Set if the files are read through an agent.
+    remote: Option<Arc<dyn RemoteFiles>>,
     keyring: Keyring,
 }
 
 /// One backup as its folder tells of it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// Its name.
     pub id: BackupId,
@@ -69,6 +71,11 @@ impl Backup {
     #[must_use]
     pub fn whole(&self) -> Option<&Manifest> {
         self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
+    }
+
+    /// Whether a verification found that the intact snapshot does not match the cluster. The stored text is the only record of that.
+    pub(crate) fn differs_from_cluster(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.contains(", and the cluster's was "))
     }
 
     /// The state that it and the deltas of its folder lead to.
@@ -88,7 +95,8 @@ pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     let folders = std::iter::once(to.to_owned()).chain(below);
     let stores = folders.map(|folder| Store::in_folder(disk.clone(), folder));
     // Others may have folders here that nobody else may read.
-    Ok(stores.filter(|store| store.names().is_ok_and(|names| !names.is_empty())).collect())
+    let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
+    Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
 }
 
 /// The same in an object store. Of the prefixes below only those are taken that are named as a cluster's; they are not looked into.
@@ -117,8 +125,27 @@ impl Store {
         Self::in_bucket(disk, to.join(&folder_name(cluster, uuid)))
     }
 
+    /// A read-only store whose files an agent serves. `location` is its path or URL there.
+    #[must_use]
+    pub fn through_agent(disk: Arc<dyn Disk>, location: &str, files: Arc<dyn RemoteFiles>) -> Self {
+        let label = files.host().map_or_else(|| location.into(), |it| format!("{it}:{location}"));
+        Self { remote: Some(files), ..Self::in_folder(disk, label.into()) }
+    }
+
+    /// The host, if it is a directory that is read through an agent.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        self.remote.as_ref()?.host()
+    }
+
+    /// Whether it is a directory that this process reads itself.
+    #[must_use]
+    pub const fn is_local(&self) -> bool {
+        self.bucket.is_none() && self.remote.is_none()
+    }
+
     fn in_folder(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder, bucket: None, keyring: Keyring::default() }
+        Self { disk, folder, bucket: None, remote: None, keyring: Keyring::default() }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {
@@ -204,7 +231,7 @@ impl Store {
     ) -> io::Result<Option<Backup>> {
         let Some(mut manifest) = self.read::<Manifest>(id, MANIFEST)? else { return Ok(None) };
         if let Ok(found) = &manifest {
-            let (name, whole) = (data_name(found), found.stored.bytes);
+            let (name, whole) = (found.file_name(), found.stored.bytes);
             if found.id != id {
                 manifest = Err(format!("its manifest is that of {}", found.id));
             } else if listed.get(&name) != Some(&whole) {
@@ -318,7 +345,7 @@ impl Store {
     /// # Errors
     /// The system's; then there is no such backup.
     pub fn finish(&self, part: &Path, manifest: &Manifest) -> io::Result<()> {
-        self.disk.rename(part, &self.path(&data_name(manifest))?)?;
+        self.disk.rename(part, &self.path(&manifest.file_name())?)?;
         self.publish(manifest)
     }
 
@@ -327,7 +354,7 @@ impl Store {
     /// # Errors
     /// The system's.
     pub fn open(&self, manifest: &Manifest) -> io::Result<Box<dyn DiskFile>> {
-        self.disk.open(&self.path(&data_name(manifest))?, Open::Read)
+        self.disk.open(&self.path(&manifest.file_name())?, Open::Read)
     }
 
     /// Writes the snapshot of a backup to a new file, whole and as it was taken.
@@ -335,7 +362,7 @@ impl Store {
     /// # Errors
     /// `AlreadyExists`; `InvalidData` if the backup is damaged; else the system's. Then no such file is left.
     pub fn unpack(&self, manifest: &Manifest, to: &Path) -> io::Result<()> {
-        let packed = self.reader(&data_name(manifest))?;
+        let packed = self.reader(&manifest.file_name())?;
         let file = self.disk.open(to, Open::CreateNew)?;
         let written =
             unpack(packed, (manifest, &self.keyring), Some(&*file)).and_then(|()| file.sync());
@@ -351,7 +378,7 @@ impl Store {
     /// # Errors
     /// As [`Store::unpack`].
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
-        unpack(self.reader(&data_name(manifest))?, (manifest, &self.keyring), None)
+        unpack(self.reader(&manifest.file_name())?, (manifest, &self.keyring), None)
     }
 
     /// Notes what came of making a member of a backup.
@@ -391,12 +418,6 @@ impl Store {
         }
         Ok(())
     }
-}
-
-/// The name of the packed snapshot.
-pub(crate) fn data_name(manifest: &Manifest) -> String {
-    let age = if manifest.recipients.is_empty() { "" } else { ENCRYPTED };
-    format!("{}{PACKED}{age}", manifest.id)
 }
 
 /// The reverse of [`folder_name`].
@@ -525,7 +546,7 @@ mod tests {
         let taken = snapshot(&disk);
         let store = store(&disk).with_keyring(keyring);
         let manifest = store.put(SNAPSHOT.as_ref(), draft(5, taken), "h1").unwrap();
-        let path = store.path(&data_name(&manifest)).unwrap();
+        let path = store.path(&manifest.file_name()).unwrap();
         let file = disk.open(&path, Open::Write).unwrap();
         for at in (0..manifest.stored.bytes).step_by(97) {
             let mut byte = [0];

@@ -21,9 +21,10 @@ use crate::{
     chain::missing,
     delta::DeltaId,
     id::BackupId,
+    inventory::Inventory,
     manifest::{Manifest, Verified},
     retention::{Verdict, judge},
-    store::{Backup, Store, deltas_in, ids, if_found, set_aside_in, was_tried},
+    store::{Backup, Store, deltas_in, ids, if_found, quarantined_in, set_aside_in, was_tried},
 };
 
 /// So many deltas are sent or deleted in one step.
@@ -38,7 +39,9 @@ pub struct Uploader {
     checkpoint: PathBuf,
     backups: BTreeMap<BackupId, Backup>,
     deltas: BTreeMap<DeltaId, u64>,
-    /// Whether those two are still believed.
+    /// Damaged deltas. They are deleted once their revisions have been sent again or pruned.
+    quarantined: Vec<DeltaId>,
+    /// Whether those are still believed.
     is_listed: bool,
     transfer: Option<Transfer>,
     /// Pruned from the store, and so not sent again while a folder still has them.
@@ -102,6 +105,7 @@ impl Uploader {
             checkpoint,
             backups: BTreeMap::new(),
             deltas: BTreeMap::new(),
+            quarantined: Vec::new(),
             is_listed: false,
             transfer: None,
             pruned: BTreeSet::new(),
@@ -144,6 +148,16 @@ impl Uploader {
         }
     }
 
+    /// The files of the store as they were last listed or written.
+    #[must_use]
+    pub fn inventory(&self) -> Inventory {
+        Inventory {
+            backups: self.backups.values().rev().cloned().collect(),
+            deltas: self.deltas.clone().into_iter().collect(),
+            quarantined: self.quarantined.clone(),
+        }
+    }
+
     /// Sends some deltas and one part of a backup, the latest state first, and prunes.
     ///
     /// # Errors
@@ -157,7 +171,11 @@ impl Uploader {
             let survey = self.store.survey()?;
             self.backups = survey.backups.into_iter().map(|it| (it.id, it)).collect();
             self.skipped = survey.warnings.into_iter().next();
-            self.deltas = self.store.deltas()?.into_iter().collect();
+            let files = self.store.files()?;
+            self.deltas = deltas_in(&files);
+            // Where deletion is denied, a damaged delta is emptied instead.
+            self.deltas.retain(|_, bytes| *bytes > 0);
+            self.quarantined = quarantined_in(&files).collect();
             self.unreadable.clear();
             (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
         }
@@ -366,6 +384,13 @@ impl Uploader {
         self.remove_deltas(|id| gone.contains(id))?;
         self.pruned_deltas = self.pruned_deltas.max(gone.last().map(|id| id.end));
         self.has_changed = judged.deltas.len() > gone.len();
+        let kept = self.delta_ids();
+        for id in self.quarantined.clone() {
+            if missing(&[id], &kept).is_empty() || Some(id.end) <= self.pruned_deltas {
+                self.store.remove_quarantined(id)?;
+                self.quarantined.retain(|it| *it != id);
+            }
+        }
         // Without deletion a merged delta would only be one more copy.
         if self.is_deletion_denied() {
             return Ok(());

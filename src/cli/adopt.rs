@@ -80,6 +80,9 @@ pub(crate) async fn adopt(
         refuse_hindered(&members)?;
         let draft = Draft::of(arguments, &members)?;
         let announcement = draft.announcement(arguments, &members, environment)?;
+        if let Some(warning) = agent::v2_warning(&draft.loaded.spec, None) {
+            screen.error(&format!("warning: {warning}"));
+        }
         if arguments.dry_run {
             screen.error(&announcement);
             return look(arguments, &draft, screen).await;

@@ -1,31 +1,29 @@
-//! `backup create|verify` ask the agent of this machine; `list`, `export` and `prune` read folders and object stores, and need none.
+//! The `backup` commands. `create` and `verify` are carried out by an agent; the others read the files themselves.
+
+mod list;
 
 use std::{
     io,
     path::{Path, PathBuf},
-    time::{Duration, UNIX_EPOCH},
 };
 
-use backup::{Backup as Found, BackupId, DeltaId, History, Verdict};
-use base::shown_bytes;
+use backup::{History, Source, Verdict};
 use clap::{Args, Subcommand};
 use disk::{Disk, Open};
-use serde::Serialize;
 use tonic::{Code, Status};
 use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
 
+use self::list::List;
 use crate::{
-    chosen::{Which, choose},
+    chosen::{Request, Which, choose_and_read, fault_lines},
     connect,
     diff::{Diff, diff},
     lease_warning::report_unknown_ttls,
-    listed::{Listed, Where, listed, listed_of_one, spec_of, unpack},
+    listed::{Where, listed_of_one, spec_of},
     options::{AgentOption, Environment, Output, SpecOption, TlsOption},
     outcome::{Failure, Outcome, REFUSED},
     screen::{self, Screen},
 };
-
-const COLUMNS: [&str; 7] = ["BACKUP", "REVISION", "KEYS", "SIZE", "AGE", "VERIFIED", "NODE"];
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
@@ -37,14 +35,14 @@ pub(crate) struct Backup {
 pub(crate) enum BackupVerb {
     /// Take one now, into the folders and object stores that the spec names
     Create(Ask),
-    /// List those of this machine and of the object stores, with revision, size, age, and when each was verified
+    /// List the backups on all hosts and in the object stores, and the states that can be restored
     List(List),
     /// Show what changed between two points, to find the moment of a mistake
     ///
     /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
     /// never printed. docs/operations/undo.md
     Diff(Diff),
-    /// Make a member of a backup that no client reaches, and compare what it has with what the cluster had
+    /// Read all copies of a backup and of the later deltas, refill damaged ones, and compare a test restore with what the cluster had
     Verify(Verify),
     /// Write the snapshot of a backup, or of any moment since, to a file, as `etcdctl snapshot save` makes it
     ///
@@ -79,15 +77,6 @@ pub(crate) struct Verify {
     backup: String,
     #[command(flatten)]
     ask: Ask,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct List {
-    /// Form of the list; docs/backups.md describes the JSON
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
-    #[command(flatten)]
-    place: Where,
 }
 
 #[derive(Debug, Args)]
@@ -130,7 +119,7 @@ pub(crate) async fn backup(
                 "interrupted: the agent goes on, and `backup list` shows what comes of it";
             screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
         }
-        BackupVerb::List(list) => show(list, environment, screen).await,
+        BackupVerb::List(arguments) => list::list(arguments, environment, screen).await,
         BackupVerb::Diff(arguments) => diff(arguments, environment, screen).await,
         BackupVerb::Export(export) => write(export, environment, screen).await,
         BackupVerb::Prune(prune) => delete(prune, environment, screen).await,
@@ -163,138 +152,30 @@ fn refused(status: Status) -> Failure {
     status.into()
 }
 
-/// A backup in `--output json`.
-#[derive(Debug, Serialize)]
-struct Row<'a> {
-    id: BackupId,
-    folder: &'a Path,
-    at_ms: u64,
-    epoch: u64,
-    revision: i64,
-    cluster: Option<&'a str>,
-    uuid: Option<&'a str>,
-    node: Option<&'a str>,
-    keys: Option<u64>,
-    leases: Option<u64>,
-    bytes: Option<u64>,
-    snapshot_bytes: Option<u64>,
-    recipients: Option<&'a [String]>,
-    reaches_revision: i64,
-    reaches_ms: u64,
-    verified_ms: Option<u64>,
-    damage: Option<&'a str>,
-}
-
-fn row<'a>(Listed { store, deltas, .. }: &'a Listed, backup: &'a Found) -> Row<'a> {
-    let deltas: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
-    let reach = backup.reach(&deltas);
-    let manifest = backup.manifest.as_ref();
-    let whole = manifest.ok();
-    Row {
-        id: backup.id,
-        folder: store.folder(),
-        at_ms: base::unix_ms(backup.id.taken()),
-        epoch: backup.id.epoch,
-        revision: backup.id.revision,
-        cluster: whole.map(|it| it.cluster.as_str()),
-        uuid: whole.map(|it| it.uuid.as_str()),
-        node: whole.map(|it| it.node.as_str()),
-        keys: whole.and_then(|it| it.keys),
-        leases: whole.map(|it| it.facts.leases),
-        bytes: whole.map(|it| it.stored.bytes),
-        snapshot_bytes: whole.map(|it| it.snapshot.bytes),
-        recipients: whole.map(|it| &*it.recipients),
-        reaches_revision: reach.revision,
-        reaches_ms: base::unix_ms(reach.taken()),
-        verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
-        damage: manifest.err().or(backup.fault.as_ref()).map(String::as_str),
-    }
-}
-
-async fn show(
-    list: &List,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let all = listed(&list.place, environment, screen).await?;
-    if list.output == Output::Json {
-        let rows = all.iter().flat_map(|it| it.backups.iter().map(|backup| row(it, backup)));
-        let text = serde_json::to_string_pretty(&rows.collect::<Vec<_>>());
-        screen.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
-        return Ok(Outcome::Done);
-    }
-    if all.iter().all(|it| it.backups.is_empty()) {
-        screen.line("no backups");
-    }
-    let now_ms = base::unix_ms(environment.clock.wall());
-    for here in &all {
-        screen.line(&format!("{}:", here.store.folder().display()));
-        let rows: Vec<Row<'_>> = here.backups.iter().map(|backup| row(here, backup)).collect();
-        let mut shown = vec![COLUMNS.map(str::to_owned).to_vec()];
-        shown.extend(rows.iter().map(|row| cells(row, now_ms)));
-        screen.print(&base::table(&shown));
-        let encrypted = rows.iter().filter(|row| row.recipients.is_some_and(|it| !it.is_empty()));
-        if let count @ 1.. = encrypted.count() {
-            screen.line(&format!("{count} of {} encrypted", rows.len()));
-        }
-        for (first, last) in moments(&rows) {
-            let (from, to) = (time(first.at_ms), time(last.reaches_ms));
-            let revision = last.reaches_revision;
-            screen.line(&format!("any moment since {from}, up to revision {revision} of {to}"));
-        }
-    }
-    Ok(Outcome::Done)
-}
-
-/// The first and the last backup of each row of them that deltas connect.
-fn moments<'a, 'b>(rows: &'b [Row<'a>]) -> Vec<(&'b Row<'a>, &'b Row<'a>)> {
-    let is_one = |later: &Row<'_>, earlier: &Row<'_>| {
-        later.epoch == earlier.epoch && earlier.reaches_revision >= later.revision
-    };
-    let connected = rows.chunk_by(is_one).filter_map(|run| Some((run.last()?, run.first()?)));
-    connected.filter(|(first, last)| first.revision < last.reaches_revision).collect()
-}
-
-fn time(at_ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
-}
-
-fn cells(row: &Row<'_>, now_ms: u64) -> Vec<String> {
-    let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |it| it.to_string());
-    vec![
-        row.id.to_string(),
-        row.revision.to_string(),
-        number(row.keys),
-        row.bytes.map_or_else(|| "-".to_owned(), shown_bytes),
-        age(row.at_ms, now_ms),
-        match (row.damage, row.verified_ms) {
-            (Some(damage), _) => format!("DAMAGED: {damage}"),
-            (None, Some(at_ms)) => format!("{} ago", age(at_ms, now_ms)),
-            (None, None) => "no".to_owned(),
-        },
-        row.node.unwrap_or("-").to_owned(),
-    ]
-}
-
-fn age(at_ms: u64, now_ms: u64) -> String {
-    let seconds = now_ms.saturating_sub(at_ms) / 1000;
-    // Nobody needs the seconds of yesterday.
-    let unit = if seconds < 3600 { 1 } else { 60 };
-    humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
-}
-
 async fn write(
     export: &Export,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let all = listed_of_one((&export.place, TlsOption::default()), environment, screen).await?;
-    let chosen = choose(&all, (&export.which, false), environment.clock.wall())?;
-    if let Some(text) = chosen.difference() {
-        screen.error(&text);
+    let known = listed_of_one(&export.place, environment, screen).await?;
+    let now = environment.clock.wall();
+    let request =
+        Request { which: &export.which, needs_verified: false, needs_exact_time: false, now };
+    let (chosen, ()) = choose_and_read(&known, request, |chosen| {
+        let (target, out) = ((chosen.state.revision, History::Kept), &export.out);
+        let written = known.catalog.unpack_at(&*environment.disk, chosen.manifest, target, out);
+        written.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                Failure::failed(format!("{} is there already: name a new file", out.display()))
+            }
+            _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
+        })
+    })?;
+    for fault in fault_lines(&known.catalog) {
+        screen.error(&format!("warning: used other files because of {fault}"));
     }
+    chosen.note.iter().for_each(|note| screen.error(note));
     let (id, revision) = (chosen.manifest.id, chosen.state.revision);
-    unpack(&all, (id, revision, History::Kept), &export.out)?;
     report_unknown_ttls(&*environment.disk, &export.out, screen);
     let out = export.out.display();
     screen.line(&if revision == id.revision {
@@ -310,16 +191,22 @@ async fn delete(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let spec = spec_of(&prune.spec).await?;
+    let place = Where::of_spec(prune.spec.file.clone(), TlsOption::default());
+    let spec = spec_of(&place).await?;
     let Some(wanted) = &spec.backup else { return Ok(Outcome::Done) };
-    let place = Where::of_spec(prune.spec.file.clone());
     let now_s = base::unix_ms(environment.clock.wall()) / 1000;
-    let place = (&place, TlsOption::default());
-    let all = listed_of_one(place, environment, screen).await?;
-    for Listed { store, backups, deltas } in all {
+    let known = listed_of_one(&place, environment, screen).await?;
+    // Other hosts prune their own directories.
+    let sources = known.catalog.sources().iter();
+    let own: Vec<_> =
+        sources.filter(|it| it.store.is_local() || it.store.bucket().is_some()).collect();
+    if own.is_empty() {
+        screen.line("this machine has no backups to prune");
+    }
+    for Source { store, inventory } in own {
         screen.line(&format!("{}:", store.folder().display()));
         let rules = if store.bucket().is_some() { wanted } else { &wanted.for_folders() };
-        let judged = backup::judge((&backups, &deltas), rules, now_s);
+        let judged = backup::judge((&inventory.backups, &inventory.deltas), rules, now_s);
         for (delta, reason) in judged.deltas {
             if !prune.dry_run {
                 store.remove_delta(delta)?;

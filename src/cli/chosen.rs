@@ -1,31 +1,44 @@
-//! Which state of which backup is meant: the latest, that of one backup, or that of a moment or a revision, to which deltas lead.
+//! Resolves `--id`, `--at`, `--revision` or their absence to a state that the catalog offers. A request that cannot be met exactly is
+//! refused.
 
-use std::{path::Path, time::SystemTime};
+mod refusal;
 
-use backup::{Backup, BackupId, DeltaId, Manifest, StateAt, Store, chain_bytes};
+use std::time::SystemTime;
+
+use backup::{BackupId, Catalog, Certainty, Manifest, Route, TimeError};
 use clap::Args;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
+pub(crate) use self::refusal::fault_lines;
+use self::refusal::{newest_epoch, refuse, refuse_time};
 use crate::{
-    listed::Listed,
+    listed::Known,
     outcome::{Failure, USAGE},
 };
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Which {
     /// This backup alone, or how its name begins [default: the latest state that is known]
     #[arg(long, value_name = "BACKUP")]
     pub(crate) id: Option<String>,
-    /// The state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00; where no deltas are, that of the last
-    /// backup before
+    /// The state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00; where no deltas are kept, that of the
+    /// last backup before
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
     pub(crate) at: Option<SystemTime>,
     /// The state at this revision, of the newest lineage
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["id", "at"])]
     pub(crate) revision: Option<i64>,
+    /// Without an option: accept the latest restorable state even if later ones were recorded.
+    #[arg(skip)]
+    pub(crate) accepts_loss: bool,
 }
 
 impl Which {
+    /// The latest state that can be restored, whatever else was recorded.
+    pub(crate) fn latest_restorable() -> Self {
+        Self { accepts_loss: true, ..Self::default() }
+    }
+
     /// Whether nobody says which one is meant.
     pub(crate) const fn is_latest(&self) -> bool {
         self.id.is_none() && self.at.is_none() && self.revision.is_none()
@@ -41,76 +54,80 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     })
 }
 
+/// A request for a state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) which: &'a Which,
+    /// Without an option, only verified backups count.
+    pub(crate) needs_verified: bool,
+    /// A time is refused unless deltas show that no later revision had been written.
+    pub(crate) needs_exact_time: bool,
+    pub(crate) now: SystemTime,
+}
+
 /// A backup, and the state that it and the deltas after it lead to.
 #[derive(Debug, Clone)]
 pub(crate) struct Chosen<'a> {
     pub(crate) manifest: &'a Manifest,
     pub(crate) is_verified: bool,
-    /// That state. Its time is that of the last thing written, as far as it is known.
     pub(crate) state: BackupId,
-    /// A later backup that nobody has verified, and that nothing leads to.
-    pub(crate) newer: Option<BackupId>,
-    /// What came after the state, up to this one, has no time of its own, and may be of before the moment that was asked for.
-    pub(crate) untimed: Option<BackupId>,
-    /// The revision that was asked for.
-    pub(crate) asked: Option<i64>,
-    /// About how many bytes the snapshot of that state has.
+    /// Whether the time of that state is known. Otherwise it is only an upper bound.
+    pub(crate) is_timed: bool,
+    /// What the state may lack, compared with the request.
+    pub(crate) note: Option<String>,
+    /// The estimated size of its snapshot.
     pub(crate) bytes: u64,
 }
 
-impl Chosen<'_> {
-    /// In what it is not what was asked for.
-    pub(crate) fn difference(&self) -> Option<String> {
-        let state = self.state;
-        if let Some(asked) = self.asked.filter(|asked| *asked > state.revision) {
-            let last = state.revision;
-            return Some(format!(
-                "revision {asked} is not recorded: {last} is the last one before it"
-            ));
+impl<'a> Chosen<'a> {
+    fn new(catalog: &Catalog, route: Route<'a>, note: Option<String>) -> Self {
+        let Route { manifest, is_verified, state } = route;
+        Self {
+            manifest,
+            is_verified,
+            state,
+            is_timed: true,
+            note,
+            bytes: catalog.snapshot_bytes(&route),
         }
-        let last = self.untimed?;
-        let time = |state: BackupId| humantime::format_rfc3339_seconds(state.taken());
-        let (from, to, since, until) = (state.revision + 1, last.revision, time(state), time(last));
-        Some(format!(
-            "revisions {from} to {to} are of {since} to {until}, and when each came is not known: --revision takes any of them"
-        ))
+    }
+
+    pub(crate) const fn route(&self) -> Route<'a> {
+        Route { manifest: self.manifest, is_verified: self.is_verified, state: self.state }
     }
 }
 
-/// A backup in a folder, with the deltas that are there.
-#[derive(Debug, Clone, Copy)]
-struct Candidate<'a> {
-    store: &'a Store,
-    backup: &'a Backup,
-    manifest: &'a Manifest,
-    deltas: &'a [(DeltaId, u64)],
-}
-
-impl Candidate<'_> {
-    fn reach(&self) -> BackupId {
-        self.backup.reach(&names(self.deltas))
-    }
-
-    /// The state that it leads to, if that is to be no later than this revision.
-    fn reach_until(&self, revision: i64) -> BackupId {
-        let state = self.reach();
-        if state.revision > revision { BackupId { revision, ..state } } else { state }
+/// Selects a state and calls `read` for it. If that finds unusable files, the selection is repeated without them.
+pub(crate) fn choose_and_read<'a, T>(
+    known: &'a Known,
+    request: Request<'_>,
+    mut read: impl FnMut(&Chosen<'a>) -> Result<T, Failure>,
+) -> Result<(Chosen<'a>, T), Failure> {
+    loop {
+        let chosen = choose(known, request)?;
+        let findings = known.catalog.findings_count();
+        match read(&chosen) {
+            Err(_) if known.catalog.findings_count() > findings => {}
+            result => return result.map(|result| (chosen, result)),
+        }
     }
 }
 
-fn names(deltas: &[(DeltaId, u64)]) -> Vec<DeltaId> {
-    deltas.iter().map(|(id, _)| *id).collect()
-}
-
-/// Finds it, and sees that its key is there. `verified`: where nobody says which one is meant, only a backup that was verified is taken.
-pub(crate) fn choose<'a>(
-    listed: &'a [Listed],
-    wanted: (&Which, bool),
-    now: SystemTime,
-) -> Result<Chosen<'a>, Failure> {
-    let chosen = find(listed, wanted, now)?;
+/// Selects a state by what the catalog knows so far, and checks that its key is there.
+pub(crate) fn choose<'a>(known: &'a Known, request: Request<'_>) -> Result<Chosen<'a>, Failure> {
+    let (catalog, which) = (&known.catalog, request.which);
+    let chosen = match (&which.id, which.at, which.revision) {
+        (Some(name), ..) => by_name(catalog, name),
+        (_, Some(at), _) => by_time(known, at, request),
+        (.., Some(revision)) => {
+            let epoch = newest_epoch(catalog).ok_or_else(|| nothing(catalog))?;
+            exactly(catalog, BackupId { epoch, revision, at_s: 0 }, None)
+        }
+        _ => latest(catalog, request),
+    }?;
     let Manifest { id, recipients, .. } = chosen.manifest;
-    if let Some(Err(why)) = listed.first().map(|it| it.store.keyring().opens(recipients)) {
+    if let Some(Err(why)) = catalog.sources().first().map(|it| it.store.keyring().opens(recipients))
+    {
         return Err(Failure::new(
             USAGE,
             format!("backup {id} is encrypted: {why}; name the file that has it with --key-file"),
@@ -119,124 +136,121 @@ pub(crate) fn choose<'a>(
     Ok(chosen)
 }
 
-fn find<'a>(
-    listed: &'a [Listed],
-    (which, verified): (&Which, bool),
-    now: SystemTime,
-) -> Result<Chosen<'a>, Failure> {
-    let all: Vec<Candidate<'a>> = listed
-        .iter()
-        .flat_map(|Listed { store, backups, deltas }| {
-            let whole = backups.iter().filter_map(move |backup| {
-                let manifest = backup.manifest.as_ref().ok()?;
-                Some(Candidate { store, backup, manifest, deltas })
-            });
-            // Who names one takes it as it is.
-            whole.filter(|it| it.backup.fault.is_none() || which.id.is_some())
-        })
-        .collect();
-    let ids = || all.iter().map(|it| it.backup.id);
-    if let Some(name) = &which.id {
-        let named = backup::find(ids(), name).map_err(|why| none(&why))?;
-        let copies = all.iter().filter(|it| it.backup.id == named);
-        return best(copies.map(|it| (*it, named))).ok_or_else(|| none("it is gone"));
-    }
-    if let Some(at) = which.at {
-        if at > now {
-            let (at, now) =
-                (humantime::format_rfc3339_seconds(at), humantime::format_rfc3339_seconds(now));
-            return Err(Failure::new(USAGE, format!("{at} is yet to come: it is {now}")));
-        }
-        let found = at_time(&all, at)?;
-        return found.ok_or_else(|| none("no backup that is whole was taken by then"));
-    }
-    if let Some(revision) = which.revision {
-        let epoch = ids().map(|id| id.epoch).max();
-        let newest = || all.iter().filter(|it| Some(it.backup.id.epoch) == epoch);
-        let last = newest().map(|it| it.reach().revision).max().unwrap_or_default();
-        if last < revision {
-            let epoch = epoch.unwrap_or_default();
-            return Err(none(&format!(
-                "the last revision of epoch {epoch} that is recorded is {last}"
-            )));
-        }
-        let earlier = newest().filter(|it| it.backup.id.revision <= revision);
-        let found = best(earlier.map(|it| (*it, it.reach_until(revision))));
-        let found = found.map(|found| Chosen { asked: Some(revision), ..found });
-        return found.ok_or_else(|| {
-            none("no whole backup of the newest epoch has that revision or an earlier one")
-        });
-    }
-    let usable = all.iter().filter(|it| !verified || it.backup.verified.is_some());
-    let mut latest = best(usable.map(|it| (*it, it.reach())))
-        .ok_or_else(|| none("there is no backup that is whole and verified"))?;
-    latest.newer = ids().max().filter(|newer| {
-        (newer.epoch, newer.revision) > (latest.state.epoch, latest.state.revision)
-    });
-    Ok(latest)
-}
-
-/// The way to the latest of these states: from a verified backup, if there is one, and by the fewest deltas.
-fn best<'a>(ways: impl Iterator<Item = (Candidate<'a>, BackupId)>) -> Option<Chosen<'a>> {
-    let rank = |(it, state): &(Candidate<'a>, BackupId)| {
-        (state.epoch, state.revision, it.backup.verified.is_some(), it.backup.id)
+fn by_name<'a>(catalog: &'a Catalog, name: &str) -> Result<Chosen<'a>, Failure> {
+    let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
+    let id = id.map_err(|why| with_hint(&why))?;
+    let Some(route) = catalog.route_of(id) else {
+        let mut copies = catalog.listed_backups().filter(|backup| backup.id == id);
+        let damage = copies.find_map(|copy| copy.manifest.as_ref().err());
+        let damage = damage.map(|why| format!(": {why}")).unwrap_or_default();
+        return Err(refuse(catalog, format!("backup {id} has no usable copy{damage}"), id));
     };
-    let (found, state) = ways.max_by_key(rank)?;
-    Some(Chosen {
-        manifest: found.manifest,
-        is_verified: found.backup.verified.is_some(),
-        state,
-        newer: None,
-        untimed: None,
-        asked: None,
-        bytes: found.manifest.snapshot.bytes
-            + chain_bytes(found.backup.id, found.deltas, state.revision),
-    })
+    Ok(Chosen::new(catalog, route, None))
 }
 
-/// The state at a time: as deltas tell it, which know each second, else that of the last backup before.
-fn at_time<'a>(all: &[Candidate<'a>], at: SystemTime) -> Result<Option<Chosen<'a>>, Failure> {
-    let before = all.iter().filter(|it| it.backup.id.taken() <= at);
-    let last = best(before.map(|it| (*it, it.backup.id)));
-    let (mut ways, mut damage, mut untimed) = (Vec::new(), None, None);
-    for folder in folders(all) {
-        let here = || all.iter().filter(|it| it.store.folder() == folder);
-        let Some(first) = here().next() else { continue };
-        let found = match first.store.state_at(base::unix_ms(at)) {
-            Ok(Some(found)) => found,
-            Ok(None) => continue,
-            Err(error) => {
-                let remedy = "`backup verify` tells up to which `--revision` the deltas are whole";
-                damage = Some(Failure::failed(format!("{}: {error}; {remedy}", folder.display())));
-                continue;
-            }
-        };
-        // A backup has what was written while it was taken, too.
-        let StateAt { state, is_exact, .. } = found;
-        if !is_exact && last.as_ref().is_some_and(|last| last.state > state) {
-            continue;
+fn exactly(
+    catalog: &Catalog,
+    state: BackupId,
+    note: Option<String>,
+) -> Result<Chosen<'_>, Failure> {
+    let BackupId { epoch, revision, .. } = state;
+    if let Some(route) = catalog.route_to(epoch, revision) {
+        return Ok(Chosen { is_timed: false, ..Chosen::new(catalog, route, note) });
+    }
+    let recorded = catalog.recorded_states().filter(|it| it.epoch == epoch).map(|it| it.revision);
+    let mut before = catalog.ranges().into_iter().map(|range| range.last);
+    let before = before.rfind(|last| last.epoch == epoch && last.revision < revision);
+    let cause = match (recorded.max(), before) {
+        (Some(last), _) if last < revision => {
+            format!("the last revision of epoch {epoch} that is recorded is {last}")
         }
-        untimed = untimed.max(found.untimed);
-        let from = here().filter(|it| it.backup.id.epoch == state.epoch);
-        let from = from.filter(|it| it.backup.id.revision <= state.revision);
-        ways.extend(from.filter(|it| it.reach().revision >= state.revision).map(|it| (*it, state)));
-    }
-    if let Some(damage) = damage.filter(|_| ways.is_empty()) {
-        return Err(damage);
-    }
-    let exact = best(ways.into_iter()).map(|exact| Chosen { untimed, ..exact });
-    let is_later =
-        |exact: &Chosen<'_>| last.as_ref().is_none_or(|last| last.state.epoch <= exact.state.epoch);
-    Ok(exact.filter(is_later).or(last))
+        (_, Some(last)) => format!("the changes after revision {} are missing", last.revision),
+        (_, None) => {
+            format!("no intact backup of epoch {epoch} has that revision or an earlier one")
+        }
+    };
+    Err(refuse(catalog, format!("revision {revision} cannot be reached: {cause}"), state))
 }
 
-fn folders<'a>(all: &[Candidate<'a>]) -> Vec<&'a Path> {
-    let mut folders: Vec<&Path> = all.iter().map(|it| it.store.folder()).collect();
-    folders.dedup();
-    folders
+fn by_time<'a>(
+    known: &'a Known,
+    at: SystemTime,
+    request: Request<'_>,
+) -> Result<Chosen<'a>, Failure> {
+    let (catalog, time) = (&known.catalog, humantime::format_rfc3339_seconds);
+    if at > request.now {
+        let text = format!("{} is yet to come: it is {}", time(at), time(request.now));
+        return Err(Failure::new(USAGE, text));
+    }
+    let moment = catalog.state_at(base::unix_ms(at));
+    let moment = moment.map_err(|error| refuse_time(catalog, at, &error))?;
+    let (state, revision) = (moment.state, moment.state.revision);
+    if let Some(warning) = known.clock_warnings.first().filter(|_| moment.clocks < 2) {
+        let reason = format!(
+            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}",
+            time(at)
+        );
+        return Err(refuse(catalog, reason, state));
+    }
+    let note = match moment.certainty {
+        Certainty::Exact => None,
+        Certainty::Close(next) => {
+            Some(format!("Not included: {next}, too close to the requested time to order."))
+        }
+        _ if request.needs_exact_time => {
+            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+        }
+        Certainty::LastRecorded => Some(format!(
+            "Revision {revision} is the last one recorded in its epoch. Any later writes are not included."
+        )),
+        Certainty::LastBackup => Some(format!(
+            "No deltas are kept for that time. This is the last earlier backup, of {}.",
+            time(state.taken())
+        )),
+    };
+    exactly(catalog, state, note).map(|chosen| Chosen { state, is_timed: true, ..chosen })
 }
 
-fn none(why: &str) -> Failure {
+fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<Chosen<'a>, Failure> {
+    let position = |state: BackupId| (state.epoch, state.revision);
+    let rank = |route: &Route<'_>| (position(route.state), route.is_verified, route.manifest.id);
+    let routes = catalog.routes();
+    let furthest = routes.iter().copied().max_by_key(rank).ok_or_else(|| nothing(catalog))?;
+    let mut note = None;
+    if let Some(last) =
+        catalog.last_recorded().filter(|it| position(*it) > position(furthest.state))
+    {
+        let reason = format!(
+            "the latest recorded state, revision {} of epoch {}, cannot be reached: files after revision {} are missing or damaged",
+            last.revision, last.epoch, furthest.state.revision
+        );
+        if !request.which.accepts_loss {
+            return Err(refuse(catalog, reason, last));
+        }
+        note = Some(format!("warning: {reason}"));
+    }
+    let usable = routes.into_iter().filter(|route| route.is_verified || !request.needs_verified);
+    let route = usable.max_by_key(rank);
+    let route = route.ok_or_else(|| with_hint("there is no backup that is whole and verified"))?;
+    if position(furthest.state) > position(route.state) {
+        let (newer, revision) = (furthest.manifest.id, furthest.state.revision);
+        let later = format!(
+            "a later one, {newer}, is not verified: `--revision {revision}` takes it all the same"
+        );
+        note = Some(note.map_or_else(|| later.clone(), |note| format!("{note}\n{later}")));
+    }
+    Ok(Chosen::new(catalog, route, note))
+}
+
+fn nothing(catalog: &Catalog) -> Failure {
+    if catalog.listed_backups().next().is_none() {
+        return Failure::new(USAGE, "there is no backup; `--from` looks in another place");
+    }
+    let reason = "no backup is usable; `etcd-manager backup list` shows the known damage";
+    refuse(catalog, reason.to_owned(), BackupId { epoch: 0, revision: 0, at_s: 0 })
+}
+
+fn with_hint(why: &str) -> Failure {
     Failure::new(USAGE, format!("{why}; pass a name from `etcd-manager backup list` to `--id`"))
 }
 

@@ -1,4 +1,4 @@
-//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads backups only; no agent is needed.
+//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads backups only.
 
 mod deletions;
 mod net;
@@ -6,7 +6,6 @@ mod print;
 
 use std::{
     collections::VecDeque,
-    ops::RangeInclusive,
     time::{Duration, SystemTime},
 };
 
@@ -18,9 +17,9 @@ use crate::{
     chosen::{Which, moment},
     exact::{self, State},
     key_text::{Prefix, escape},
-    listed::{Listed, Where, listed_of_one, spec_of},
+    listed::{Known, Where, listed_of_one, spec_of},
     meter::Meter,
-    options::{Environment, Output, TlsOption},
+    options::{Environment, Output},
     outcome::{Failure, Outcome, USAGE},
     screen::Screen,
     variables::shell_word,
@@ -93,11 +92,10 @@ impl Point {
 /// The two states and the files that they come from.
 struct Comparison<'a> {
     arguments: &'a Diff,
-    listed: &'a [Listed],
+    known: &'a Known,
     prefix: &'a [u8],
     since: State<'a>,
     until: State<'a>,
-    now: SystemTime,
 }
 
 pub(crate) async fn diff(
@@ -105,19 +103,22 @@ pub(crate) async fn diff(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let listed =
-        listed_of_one((&arguments.place, TlsOption::default()), environment, screen).await?;
-    let comparison = Comparison::locate(arguments, &listed, environment.clock.wall())?;
-    let Comparison { since, until, prefix, .. } = &comparison;
-    let spec = spec_of(&arguments.place.spec).await.ok();
+    let known = listed_of_one(&arguments.place, environment, screen).await?;
+    let mut comparison = Comparison::locate(arguments, &known, environment.clock.wall())?;
+    let Comparison { since, until, prefix, .. } = &mut comparison;
+    let spec = spec_of(&arguments.place).await.ok();
     let scratch = exact::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
     let mut meter = Meter::new(arguments.output, environment.clock.clone());
-    let (mut old, _) =
+    let mut old =
         since.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--since", it))?;
-    let (mut new, _) =
+    let mut new =
         until.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, &mut meter);
-    comparison.warn_of_unreachable_changes(&mut meter);
+    if let Some(note) = until.note.as_ref().filter(|_| arguments.until.is_none()) {
+        meter.note(&format!(
+            "{note}. Run `etcd-manager backup create` to include the current state."
+        ));
+    }
     if !arguments.keys {
         meter.step("Comparing keys".to_owned());
     }
@@ -132,7 +133,7 @@ pub(crate) async fn diff(
     });
     let net = net.map_err(|error| exact::scratch_failed(&scratch, &error))?;
     print::net(&net, &mut meter);
-    let history = comparison.list_revisions(&mut meter)?;
+    let history = comparison.list_revisions(&mut meter);
     comparison.suggest_restores(history, &net, &mut meter);
     print::end(&mut meter);
     Ok(Outcome::Done)
@@ -142,17 +143,17 @@ pub(crate) async fn diff(
 #[derive(Default)]
 struct History {
     deletions: Deletions,
-    gaps: Vec<RangeInclusive<i64>>,
+    gaps: usize,
 }
 
 impl<'a> Comparison<'a> {
-    fn locate(arguments: &'a Diff, listed: &'a [Listed], now: SystemTime) -> Result<Self, Failure> {
+    fn locate(arguments: &'a Diff, known: &'a Known, now: SystemTime) -> Result<Self, Failure> {
         let locate = |option, point: Option<Point>| {
-            let which = point.map(|point| point.selection(now)).unwrap_or_default();
-            exact::locate(listed, &which, now).map_err(|failure| for_option(option, failure))
+            let which = point.map_or_else(Which::latest_restorable, |point| point.selection(now));
+            exact::locate(known, &which, now).map_err(|failure| for_option(option, failure))
         };
         let until = locate("--until", arguments.until)?;
-        let since = locate("--since", arguments.since.or_else(|| default_start(listed, &until)))?;
+        let since = locate("--since", arguments.since.or_else(|| default_start(known, &until)))?;
         if (since.epoch, since.revision) > (until.epoch, until.revision) {
             let (since, until) = (since.describe(), until.describe());
             let text = format!(
@@ -161,28 +162,14 @@ impl<'a> Comparison<'a> {
             return Err(Failure::new(USAGE, text));
         }
         let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
-        Ok(Self { arguments, listed, prefix, since, until, now })
+        Ok(Self { arguments, known, prefix, since, until })
     }
 
-    /// The default end is the last reachable state, which is not the last recorded one if a delta is missing.
-    fn warn_of_unreachable_changes(&self, meter: &mut Meter) {
-        let ends = self.listed.iter().flat_map(|it| &it.deltas).map(|(id, _)| id.end);
-        let last = ends.filter(|end| end.epoch == self.until.epoch).map(|end| end.revision).max();
-        if let Some(last) =
-            last.filter(|last| self.arguments.until.is_none() && *last > self.until.revision)
-        {
-            meter.note(&format!(
-                "warning: changes up to revision {last} are recorded but not compared, because the delta after revision {} is missing. Run `etcd-manager backup create` to include the current state.",
-                self.until.revision
-            ));
-        }
-    }
-
-    fn list_revisions(&self, meter: &mut Meter) -> Result<History, Failure> {
+    fn list_revisions(&self, meter: &mut Meter) -> History {
         let mut history = History::default();
         if self.since.epoch != self.until.epoch {
             meter.note("Revisions are not listed: the cluster was recovered or restored between the two points.");
-            return Ok(history);
+            return history;
         }
         let (after, until) = (self.since.revision, self.until.revision);
         let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
@@ -190,10 +177,10 @@ impl<'a> Comparison<'a> {
         if !self.arguments.all {
             meter.step("Reading revisions".to_owned());
         }
-        let read = backup::activity(&exact::stores(self.listed), window, &mut |entry| {
+        self.known.catalog.activity(window, &mut |entry| {
             match &entry {
                 Activity::Revision(revision) => history.deletions.observe(revision),
-                Activity::Gap { first, last, .. } => history.gaps.push(*first..=*last),
+                Activity::Gap { .. } => history.gaps += 1,
             }
             if self.arguments.all {
                 return table.entry(&entry, meter);
@@ -201,34 +188,33 @@ impl<'a> Comparison<'a> {
             recent.push_back(entry);
             // Gaps are always shown.
             let is_revision = |entry: &Activity| matches!(entry, Activity::Revision(_));
-            if recent.len() > RECENT_REVISIONS + history.gaps.len() {
+            if recent.len() > RECENT_REVISIONS + history.gaps {
                 recent.iter().position(is_revision).and_then(|oldest| recent.remove(oldest));
                 omitted += 1;
                 meter.update(|| format!("{omitted} revisions"));
             }
         });
-        read.map_err(|error| Failure::failed(format!("cannot list the deltas: {error}")))?;
         recent.iter().for_each(|entry| table.entry(entry, meter));
         print::omitted(omitted, meter);
-        Ok(history)
+        history
     }
 
     fn suggest_restores(&self, history: History, net: &NetChange, meter: &mut Meter) {
         let largest = history.deletions.largest();
         for (rank, deletion) in largest.iter().enumerate() {
             let before = deletion.first_revision - 1;
-            let command = self.is_restorable(before, &history.gaps).then(|| {
+            let command = self.is_restorable(before).then(|| {
                 self.restore_command(&deletion.keys.prefix, &["--revision", &before.to_string()])
             });
             print::deletion(rank, deletion, command.as_deref(), meter);
         }
         // Deletions in a gap, or scattered ones, are only visible in the net change.
         if net.deleted.count > largest.iter().map(|it| it.keys.count).sum::<u64>() {
-            let (revision, backup) = (self.since.revision, self.since.routes[0].manifest.id);
+            let (revision, backup) = (self.since.revision, self.since.route.manifest.id);
             let point = if revision == backup.revision {
                 Some(("--id", backup.to_string()))
             } else {
-                self.is_restorable(revision, &[]).then(|| ("--revision", revision.to_string()))
+                self.is_restorable(revision).then(|| ("--revision", revision.to_string()))
             };
             if let Some((option, value)) = point {
                 print::undo_all(
@@ -240,17 +226,11 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Whether `restore --revision` selects this revision, from a backup that no gap separates from it.
-    fn is_restorable(&self, revision: i64, gaps: &[RangeInclusive<i64>]) -> bool {
-        let which = Which { revision: Some(revision), ..Which::default() };
-        exact::locate(self.listed, &which, self.now).is_ok_and(|state| {
-            let is_crossed = |start: i64| {
-                gaps.iter()
-                    .any(|gap| *gap.end() > start && *gap.start() <= revision && start < revision)
-            };
-            state.epoch == self.since.epoch
-                && state.routes.iter().any(|route| !is_crossed(route.manifest.id.revision))
-        })
+    /// Whether `restore --revision` selects this revision.
+    fn is_restorable(&self, revision: i64) -> bool {
+        let (catalog, epoch) = (&self.known.catalog, self.since.epoch);
+        catalog.ranges().last().is_some_and(|range| range.last.epoch == epoch)
+            && catalog.route_to(epoch, revision).is_some()
     }
 
     fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {
@@ -266,8 +246,8 @@ impl<'a> Comparison<'a> {
     }
 }
 
-fn default_start(listed: &[Listed], until: &State<'_>) -> Option<Point> {
-    let backups = listed.iter().flat_map(|it| &it.backups).filter_map(|it| Some(it.whole()?.id));
+fn default_start(known: &Known, until: &State<'_>) -> Option<Point> {
+    let backups = known.catalog.routes().into_iter().map(|route| route.manifest.id);
     let earlier: Vec<BackupId> =
         backups.filter(|id| id.epoch == until.epoch && id.revision <= until.revision).collect();
     let is_old = |id: &&BackupId| Some(base::unix_ms(id.taken() + DEFAULT_PERIOD)) <= until.at_ms;

@@ -1,4 +1,6 @@
-//! The backups in the folders of this machine and in the object stores of the spec, or in any place that is named. No agent is needed for them.
+//! Finds the backups of a cluster: in this machine's directories and the object stores, which needs no agent, and on the other hosts.
+
+mod agents;
 
 use std::{
     collections::BTreeSet,
@@ -6,24 +8,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::{Backup, BackupId, DeltaId, History, Keyring, Store};
+use backup::{Catalog, Keyring, Source, Store};
 use bucket::{Bucket, Credentials};
 use clap::Args;
+use host::{is_local, remote_hosts};
 use spec::{BackupSpec, ClusterSpec, StoreUrl};
-use wire::agentpb::RecordDeltasRequest;
+use tonic::transport::Channel;
+use wire::agentpb::{RecordDeltasRequest, StoreListing, agent_client::AgentClient};
 
 use crate::{
-    connect,
+    connect, offline,
     options::{AgentOption, Environment, SpecOption, TlsOption},
     outcome::{Failure, USAGE},
     screen::Screen,
-    variables,
 };
 
 /// Where to look.
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// Look in this folder or object store (s3://BUCKET/PREFIX), which another cluster may have written
+    /// Look only in this folder or object store (s3://BUCKET/PREFIX), which another cluster may have written
     #[arg(long, value_name = "DIR|URL")]
     pub(crate) from: Option<PathBuf>,
     /// Credentials, region and endpoint of object stores [default: that of the spec, else the environment]
@@ -33,22 +36,37 @@ pub(crate) struct Where {
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
+    pub(crate) reach: AgentOption,
+    #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
 
 impl Where {
     /// Where this spec says.
-    pub(crate) const fn of_spec(file: PathBuf) -> Self {
-        Self { from: None, credentials_file: None, key_file: None, spec: SpecOption { file } }
+    pub(crate) const fn of_spec(file: PathBuf, means: TlsOption) -> Self {
+        let reach = AgentOption { agent: None, means };
+        Self {
+            from: None,
+            credentials_file: None,
+            key_file: None,
+            reach,
+            spec: SpecOption { file },
+        }
     }
 
     /// The arguments that make another command read the same backups.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let spec = Some(&self.spec.file).filter(|file| *file != Path::new(connect::DEFAULT));
+        let agent = self.reach.agent.as_ref().map(PathBuf::from);
+        let TlsOption { cert, key, cacert } = &self.reach.means;
         let options = [
             ("--from", self.from.as_ref()),
             ("--credentials-file", self.credentials_file.as_ref()),
             ("--key-file", self.key_file.as_ref()),
+            ("--agent", agent.as_ref()),
+            ("--cert", cert.as_ref()),
+            ("--key", key.as_ref()),
+            ("--cacert", cacert.as_ref()),
             ("--file", spec),
         ];
         let given = options.into_iter().filter_map(|(name, path)| Some((name, path?)));
@@ -56,112 +74,187 @@ impl Where {
     }
 }
 
-/// A store of backups, and what is in it.
-pub(crate) struct Listed {
-    pub(crate) store: Store,
-    pub(crate) backups: Vec<Backup>,
-    /// In order, with what each takes.
-    pub(crate) deltas: Vec<(DeltaId, u64)>,
+/// The places with backups of clusters that have the spec's name.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// This machine's directories first, object stores last.
+    pub(crate) sources: Vec<Source>,
+    /// Why other places could not be listed.
+    problems: Vec<Failure>,
+    /// The hosts whose clocks the agents know to be wrong.
+    clock_warnings: Vec<String>,
 }
 
-/// The backups of this machine, of all clusters that have the name of the spec's. A place that cannot be read is told, and hides no
-/// other.
+/// The backups of one cluster.
+#[derive(Debug)]
+pub(crate) struct Known {
+    pub(crate) catalog: Catalog,
+    /// The hosts whose clocks the agents know to be wrong.
+    pub(crate) clock_warnings: Vec<String>,
+}
+
+impl Listing {
+    /// Prints the problems. They fail the command only if nothing else was found.
+    fn report(mut self, screen: &mut Screen) -> Result<Self, Failure> {
+        let last = self.problems.pop_if(|_| self.sources.is_empty());
+        for problem in &self.problems {
+            screen.error(&format!("warning: {}", problem.text));
+        }
+        last.map_or(Ok(self), Err)
+    }
+
+    /// Requires all backups to be of one cluster.
+    pub(crate) fn only_cluster(self) -> Result<Known, Failure> {
+        let folders = || self.sources.iter().map(|source| source.store.folder());
+        if folders().filter_map(Path::file_name).collect::<BTreeSet<_>>().len() > 1 {
+            let folders: Vec<_> = folders().map(|it| it.display().to_string()).collect();
+            let folders = folders.join(", ");
+            let text =
+                format!("there are backups of several clusters: name one with --from: {folders}");
+            return Err(Failure::new(USAGE, text));
+        }
+        Ok(Known { catalog: Catalog::new(self.sources), clock_warnings: self.clock_warnings })
+    }
+}
+
+/// Whether this machine has none of the spec's nodes.
+pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
+    !spec.nodes.iter().any(|node| is_local(&node.host))
+}
+
+/// The backups of all clusters with the spec's name, or those in `--from`. A place that cannot be read is reported, and hides no other.
 pub(crate) async fn listed(
     place: &Where,
     environment: &Environment,
     screen: &mut Screen,
-) -> Result<Vec<Listed>, Failure> {
+) -> Result<Listing, Failure> {
     if let Some(from) = &place.from {
-        let wanted = spec::load(&place.spec.file).ok().and_then(|loaded| loaded.spec.backup);
-        let reader = Reader::new(place, wanted.as_ref(), environment);
-        return match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
-            Some(Ok(url)) => reader.object_store(&url, screen),
-            Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
-            None => reader.folder(from),
-        };
+        return listed_in(from, place, environment, screen);
     }
-    let spec = spec_of(&place.spec).await?;
-    let Some(wanted) = &spec.backup else { return Ok(Vec::new()) };
-    let reader =
-        Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
-    let (folders, gone): (Vec<_>, Vec<_>) = wanted.to.iter().partition(|to| to.exists());
-    for to in gone.into_iter().filter(|_| !wanted.is_staging).map(|to| to.display()) {
-        screen.error(&format!(
-            "{to} is not there: no backup was taken yet, or its disk is not mounted"
-        ));
-    }
-    let (mut all, mut last) = (Vec::new(), None);
-    let folders = folders.into_iter().map(|to| (reader.folder(to), None));
-    let stores = wanted.stores.iter().map(|url| (reader.object_store(url, screen), Some(url)));
-    for found in folders.chain(stores).collect::<Vec<_>>() {
-        match found {
-            (Ok(found), Some(url)) if found.is_empty() => {
-                screen.error(&format!("{url} has no backup of cluster {:?}", spec.name));
-            }
-            (Ok(found), _) => all.extend(found),
-            (Err(failure), _) => {
-                screen.error(&failure.text);
-                last = Some(failure);
-            }
-        }
-    }
-    last.filter(|_| all.is_empty()).map_or(Ok(all), Err)
+    let spec = spec_of(place).await?;
+    let agent = agents::connect(&spec, &place.reach).await;
+    listed_everywhere(&spec, place, agent, environment, screen).await
 }
 
-/// Those of the one cluster that is meant: with `--from`, and where nobody knows any more which one this is, all must be of one.
+/// The backups of the cluster that the agents run. With `--from`, or if no cluster is on record, all must be of one cluster.
 pub(crate) async fn listed_of_one(
-    (place, means): (&Where, TlsOption),
+    place: &Where,
     environment: &Environment,
     screen: &mut Screen,
-) -> Result<Vec<Listed>, Failure> {
-    if place.from.is_none() {
-        record(&spec_of(&place.spec).await?, &means).await;
+) -> Result<Known, Failure> {
+    if let Some(from) = &place.from {
+        return listed_in(from, place, environment, screen)?.only_cluster();
     }
-    let all = listed(place, environment, screen).await?;
-    if place.from.is_none() {
-        let spec = spec_of(&place.spec).await?;
-        if let Some(lineage) = variables::lineage_on_record(&spec, means, environment).await? {
-            let uuid = lineage.uuid.to_string();
-            let (own, others): (Vec<_>, Vec<_>) =
-                all.into_iter().partition(|it| it.store.is_of((&spec.name, &uuid)));
-            if let (None, Some(other)) = (own.first(), others.first()) {
-                let other = other.store.folder().display();
-                let text = format!(
-                    "{other} has backups of an earlier cluster of this name: `--from {other}` takes them"
-                );
-                screen.error(&text);
-            }
-            return Ok(own);
+    let spec = spec_of(place).await?;
+    let mut agent = agents::connect(&spec, &place.reach).await;
+    let lineage = match &mut agent {
+        Ok(agent) => {
+            // Stores the latest writes. An earlier build has no such call, and a reader may not make it.
+            drop(agent.record_deltas(RecordDeltasRequest {}).await);
+            connect::lineage(agent).await?
+        }
+        Err(_) => offline::state(&environment.disk, &spec.agent.state_dir)?.lineage().cloned(),
+    };
+    let mut listing = listed_everywhere(&spec, place, agent, environment, screen).await?;
+    if let Some(uuid) = lineage.map(|lineage| lineage.uuid.to_string()) {
+        let is_own = |source: &Source| source.store.is_of((&spec.name, &uuid));
+        let (own, others): (Vec<_>, Vec<_>) = listing.sources.into_iter().partition(is_own);
+        if let (None, Some(other)) = (own.first(), others.first()) {
+            let location = other.store.folder().display().to_string();
+            let advice = match other.store.host().zip(location.rsplit_once(":/")) {
+                Some((host, (_, path))) => format!("`--from /{path}` on {host}"),
+                None => format!("`--from {location}`"),
+            };
+            screen.error(&format!(
+                "{location} has backups of an earlier cluster of this name: {advice} takes them"
+            ));
+        }
+        listing.sources = own;
+    }
+    listing.only_cluster()
+}
+
+fn listed_in(
+    from: &Path,
+    place: &Where,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Listing, Failure> {
+    let wanted = spec::load(&place.spec.file).ok().and_then(|loaded| loaded.spec.backup);
+    let reader = Reader::new(place, wanted.as_ref(), environment);
+    let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
+        Some(Ok(url)) => reader.object_store(&url, screen),
+        Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
+        None => reader.folder(from),
+    };
+    Ok(Listing { sources: sources?, ..Listing::default() })
+}
+
+async fn listed_everywhere(
+    spec: &ClusterSpec,
+    place: &Where,
+    agent: Result<AgentClient<Channel>, Failure>,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Listing, Failure> {
+    let mut listing = Listing::default();
+    let Some(wanted) = &spec.backup else { return Ok(listing) };
+    let reader =
+        Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
+    let is_workstation = is_workstation(spec);
+    for to in &wanted.to {
+        if to.exists() {
+            reader
+                .folder(to)
+                .map_or_else(|it| listing.problems.push(it), |it| listing.sources.extend(it));
+        } else if !wanted.is_staging && !is_workstation {
+            let to = to.display();
+            screen.error(&format!(
+                "{to} is not there: no backup was taken yet, or its disk is not mounted"
+            ));
         }
     }
-    only_cluster(all)
-}
-
-/// The same backups, if all are of one cluster.
-pub(crate) fn only_cluster(all: Vec<Listed>) -> Result<Vec<Listed>, Failure> {
-    let names: BTreeSet<_> = all.iter().filter_map(|it| it.store.folder().file_name()).collect();
-    if names.len() > 1 {
-        let folders = all.iter().map(|it| it.store.folder().display().to_string());
-        let folders = folders.collect::<Vec<_>>().join(", ");
-        let text =
-            format!("there are backups of several clusters: name one with --from: {folders}");
-        return Err(Failure::new(USAGE, text));
+    // A workstation usually lacks the credentials of the hosts.
+    let wants_stores = is_workstation && place.credentials_file.is_none();
+    let mut has_stores = false;
+    if place.reach.agent.is_some() || !remote_hosts(spec).is_empty() {
+        let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
+        let asked = async {
+            let mut agent = agent?;
+            let has_spec = connect::in_force(&mut agent, "").await?.is_some();
+            if !has_spec && is_workstation {
+                return Err(Failure::failed(
+                    "the agents have no cluster. Run this on a host, or use --from",
+                ));
+            }
+            agents::extend(&mut listing, &mut agent, stores, environment).await
+        };
+        match asked.await {
+            Ok(()) => has_stores = wants_stores,
+            Err(Failure { code, text }) => {
+                let text = format!("cannot list the backups on the other hosts: {text}");
+                listing.problems.push(Failure { code, text });
+            }
+        }
     }
-    Ok(all)
-}
-
-/// Has an agent that runs here add what was written last. None is needed.
-async fn record(spec: &ClusterSpec, means: &TlsOption) {
-    let reach = AgentOption { agent: None, means: means.clone() };
-    if let Ok(mut agent) = connect::running_agent_here(spec, &reach).await {
-        // An earlier build has no such call, and records nothing.
-        drop(agent.record_deltas(RecordDeltasRequest {}).await);
+    for url in wanted.stores.iter().filter(|_| !has_stores) {
+        match reader.object_store(url, screen) {
+            Ok(found) if found.is_empty() => {
+                screen.error(&format!("{url} has no backup of cluster {:?}", spec.name));
+            }
+            Ok(found) => listing.sources.extend(found),
+            Err(failure) => listing.problems.push(failure),
+        }
     }
+    for source in &mut listing.sources {
+        source.store = source.store.clone().with_keyring(reader.keyring.clone());
+    }
+    listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
+    listing.report(screen)
 }
 
-pub(crate) async fn spec_of(option: &SpecOption) -> Result<ClusterSpec, Failure> {
-    let reach = AgentOption { agent: None, means: TlsOption::default() };
-    let (spec, _) = connect::spec_or_in_force(&option.file, &reach).await?;
+pub(crate) async fn spec_of(place: &Where) -> Result<ClusterSpec, Failure> {
+    let (spec, _) = connect::spec_or_in_force(&place.spec.file, &place.reach).await?;
     if spec.backup.is_none() {
         let text = "the spec has no [backup]; `--from DIR` looks in any folder (docs/backups.md)";
         return Err(Failure::new(USAGE, text));
@@ -187,13 +280,13 @@ impl<'a> Reader<'a> {
         Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
     }
 
-    fn folder(&self, to: &Path) -> Result<Vec<Listed>, Failure> {
+    fn folder(&self, to: &Path) -> Result<Vec<Source>, Failure> {
         let found = backup::stores_in(&self.environment.disk, to)
             .and_then(|all| self.list(all, &mut Vec::new()));
         found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
     }
 
-    fn object_store(&self, url: &StoreUrl, screen: &mut Screen) -> Result<Vec<Listed>, Failure> {
+    fn object_store(&self, url: &StoreUrl, screen: &mut Screen) -> Result<Vec<Source>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let told = |why: String| Failure::failed(format!("{url}: {why}"));
         let credentials = Credentials::load(url, (&**disk, self.credentials_file), variables);
@@ -206,58 +299,24 @@ impl<'a> Reader<'a> {
         warnings.dedup();
         warnings.iter().for_each(|warning| screen.error(&format!("warning: {url}: {warning}")));
         let mut found = found.map_err(|error| told(error.to_string()))?;
-        found.retain(|it| !it.backups.is_empty());
+        found.retain(|it| !it.inventory.backups.is_empty());
         Ok(found)
     }
 
-    fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Listed>> {
+    fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Source>> {
         let wanted =
             stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
         let mut has_unreadable = false;
         let listed = wanted.map(|store| {
-            let (survey, deltas) = (store.survey()?, store.deltas()?);
+            let survey = store.survey()?;
             warnings.extend(survey.warnings);
-            let backups = survey.backups;
             has_unreadable |= survey.has_unreadable;
-            Ok(Listed { store: store.with_keyring(self.keyring.clone()), backups, deltas })
+            Source::with_backups(store.with_keyring(self.keyring.clone()), survey.backups)
         });
         let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
-        if has_unreadable && listed.iter().all(|it| it.backups.is_empty()) {
+        if has_unreadable && listed.iter().all(|it| it.inventory.backups.is_empty()) {
             return Err(io::Error::other("none of its backups can be read"));
         }
         Ok(listed)
     }
-}
-
-/// Writes the snapshot that a backup and its deltas lead to at a revision to a new file, from the first folder that has it whole.
-pub(crate) fn unpack(
-    all: &[Listed],
-    (id, revision, history): (BackupId, i64, History),
-    to: &Path,
-) -> Result<(), Failure> {
-    let mut damage = Vec::new();
-    let copies = all.iter().flat_map(|it| it.backups.iter().map(move |backup| (&it.store, backup)));
-    for (store, found) in copies.filter(|(_, backup)| backup.id == id) {
-        let written = match &found.manifest {
-            Ok(manifest) => store.unpack_at(manifest, (revision, history), to),
-            Err(damage) => Err(io::Error::new(io::ErrorKind::InvalidData, damage.clone())),
-        };
-        match written {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                let text = format!("{} is there already: name a new file", to.display());
-                return Err(Failure::failed(text));
-            }
-            // Another folder may have it whole, and give it.
-            Err(error) => damage.push(format!("{}: {error}", store.folder().display())),
-        }
-    }
-    let (to, damage) = (to.display(), damage.join("; "));
-    let whole = all.iter().filter_map(|it| it.store.damaged_delta(id, revision).ok()?).max();
-    let remedy = whole.map_or_else(
-        || "`--id` takes any one backup, without deltas".to_owned(),
-        |(last, _)| format!("`--revision {last}` takes the last state before the damage"),
-    );
-    let text = format!("{to} is not written: {damage}; {remedy}");
-    Err(Failure::failed(text))
 }

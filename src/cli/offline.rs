@@ -39,8 +39,13 @@ pub(crate) async fn plan(
 ) -> Result<(Plan, String), Failure> {
     let state_dir = &spec.agent.state_dir;
     let state = state(&environment.disk, state_dir)?;
-    let notes = check_backups(spec, &state, environment)
+    let mut notes = check_backups(spec, &state, environment)
         .map_err(|why| Failure::new(REFUSED, format!("[backup]: {why}")))?;
+    if state.formed_lineage().is_none() {
+        notes += &agent::earlier_backups(&environment.disk, spec, &buckets(spec, environment));
+    }
+    let v2 = spec.backup.as_ref().and_then(|_| agent::v2_warning(spec, None));
+    notes.extend(v2.map(|warning| format!("warning: {warning}\n")));
     // As the agent finds it: links followed.
     let whole = state_dir.canonicalize().or_else(|_| std::path::absolute(state_dir));
     let settings = HostSettings {
@@ -55,6 +60,14 @@ pub(crate) async fn plan(
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();
     Ok((plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history), notes))
+}
+
+/// The object stores that can be opened. The probe reports the others.
+fn buckets(spec: &ClusterSpec, environment: &Environment) -> Vec<Bucket> {
+    let Some(wanted) = &spec.backup else { return Vec::new() };
+    let file = (&*environment.disk, wanted.credentials_file.as_deref());
+    let open = |url| Bucket::open(url, &Credentials::load(url, file, &environment.variables)?);
+    wanted.stores.iter().filter_map(|url| open(url).ok()).collect()
 }
 
 /// Loads the key file and probes the new object stores, if `[backup]` changes.

@@ -61,7 +61,7 @@ pub(crate) struct SpecOption {
 }
 
 /// Which agent to ask, where it is not the one of this machine.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct AgentOption {
     /// Ask this agent, also by the path of its socket; by default the one of this machine, else those of the spec's hosts
     #[arg(long, value_name = "HOST:PORT")]

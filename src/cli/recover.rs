@@ -191,7 +191,7 @@ async fn from_backup(
     }
     screen.error("no log is left: what backups have takes its place");
     let restore = Restore {
-        which: Which::default(),
+        which: Which::latest_restorable(),
         from_snapshot: None,
         prefix: None,
         overwrite: false,
@@ -203,8 +203,7 @@ async fn from_backup(
         confirm: accepts.then(|| cluster.to_owned()),
         timeout: arguments.timeout,
         output: arguments.output,
-        means: arguments.reach.means.clone(),
-        place: Where::of_spec(arguments.spec.file()),
+        place: Where::of_spec(arguments.spec.file(), arguments.reach.means.clone()),
     };
     restore::restore(&restore, environment, screen).await
 }

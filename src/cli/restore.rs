@@ -1,8 +1,10 @@
 //! `restore`: the cluster goes back to a backup, whether it serves or has lost all of its data.
 
+mod announce;
 mod form;
 mod prefix;
 mod source;
+mod upload;
 mod warnings;
 
 use std::{
@@ -10,7 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backup::{BackupId, Manifest, SnapshotFacts};
+use backup::BackupId;
 use clap::Args;
 use control::recovery::{Phase, Recovery};
 use disk::Open;
@@ -18,21 +20,22 @@ use spec::{ClusterSpec, Lineage};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
-    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
-    progress::Outcome as Verdict,
+    EvidenceRequest, EvidenceResponse, HelloRequest, RecoverRequest, ReportRequest,
+    agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
 use self::{
-    source::{Readable, Source},
+    announce::announcement,
+    source::{Readable, Source, check_room},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
-    chosen::{Chosen, Which, choose},
+    chosen::{Request, Which, choose, choose_and_read, fault_lines},
     connect,
     key_text::Prefix,
     lease_warning::report_unknown_ttls,
-    listed::{self, Listed, Where},
-    options::{AgentOption, Environment, Output, TlsOption},
+    listed::{self, Known, Listing, Where},
+    options::{Environment, Output},
     outcome::{Failure, HELD, NO_QUORUM, Outcome, REFUSED, USAGE},
     screen::{self, Screen},
 };
@@ -70,7 +73,7 @@ pub(crate) struct Restore {
     /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
     #[arg(long)]
     pub(crate) allow_weaker_auth: bool,
-    /// Show what would be restored and what is in the way, and change nothing
+    /// Read the files, show what would be restored and what is in the way, and change nothing
     #[arg(long, conflicts_with = "confirm")]
     pub(crate) dry_run: bool,
     /// The cluster's name, in place of the question
@@ -82,8 +85,6 @@ pub(crate) struct Restore {
     /// Form of the progress
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
-    #[command(flatten)]
-    pub(crate) means: TlsOption,
     #[command(flatten)]
     pub(crate) place: Where,
 }
@@ -105,75 +106,168 @@ async fn restore_cluster(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let loaded = spec::load(&arguments.place.spec.file)?;
-    let spec = loaded.spec.clone();
-    // The backup is on this machine, and so is the agent that reads it.
-    let reach = AgentOption { agent: None, means: arguments.means.clone() };
-    let is_new = form::is_new((&spec, &reach), environment).await?;
-    let listed = backups(arguments, is_new, (environment, screen)).await?;
-    let source = if let Some(file) = &arguments.from_snapshot {
-        Source::saved(file, arguments.skip_hash_check, &spec, environment)?
-    } else {
-        let now = environment.clock.wall();
-        Source::Backup(choose(&listed, (&arguments.which, true), now)?)
+    let (spec, reach) = (loaded.spec.clone(), &arguments.place.reach);
+    let is_new = form::is_new((&spec, reach), environment).await?;
+    let known = backups(arguments, is_new, (environment, screen)).await?;
+    let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
+    let source = match &arguments.from_snapshot {
+        Some(file) => Source::saved(file, arguments.skip_hash_check, &spec, environment)?,
+        None => Source::Backup(choose(&known, job.request())?),
     };
-    let Some(mut agent) = form::find_agent((&spec, &reach), arguments.dry_run, environment).await?
+    let Some(mut agent) = form::find_agent((&spec, reach), arguments.dry_run, environment).await?
     else {
+        let (source, _) = job.read(source, screen)?;
         let lines = announcement(&source, (&spec, true, true), environment);
-        let auth = weaker_auth(&source, None, &listed);
+        let auth = weaker_auth(&source, None, &known);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
     };
-    let lineage = connect::lineage(&mut agent).await?.filter(|_| !is_new);
-    let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
-    if let (Source::Backup(chosen), None, Some(lineage)) =
-        (&source, &arguments.place.from, &lineage)
-        && let Some(text) = check_epoch(chosen.manifest.id, lineage, is_latest)?
-    {
-        let last = last_recovery(&mut agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
-        check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
-        screen.error(&text);
+    let host = agent.hello(HelloRequest {}).await?.into_inner().host;
+    let is_remote = !host.is_empty() && !host::is_local(&host);
+    let (source, file) = job.prepare(source, &mut agent, screen).await?;
+    if is_remote {
+        upload::clear(&mut agent).await?;
     }
-    for line in announcement(&source, (&spec, is_new, arguments.no_backup), environment) {
-        screen.error(&line);
-    }
-    let auth_warning = if is_new {
-        may_form(&mut agent, &spec).await?;
-        weaker_auth(&source, None, &listed)
-    } else {
-        let found = may_begin(&mut agent, source.bytes()).await?;
-        if found.serves && is_latest && matches!(source, Source::Backup(_)) {
-            return Err(Failure::new(USAGE, HAS_LATEST));
-        }
-        weaker_auth_than_cluster(&source, &found, lineage.as_ref(), &listed)
-    };
-    confirm_weaker_auth(auth_warning, arguments, screen)?;
     if arguments.dry_run {
         screen.error("nothing is in the way; without --dry-run it is restored");
         return Ok(Outcome::Done);
     }
     screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore")?;
-    // What finds no room is told before anything begins.
-    let file = source.as_file(&listed, (&spec, environment))?;
-    report_unknown_ttls(&*environment.disk, &file.file, screen);
+    let file = file.map_or_else(|| job.write(&source, screen), Ok)?;
     // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
     let mut interrupts = signal(SignalKind::interrupt())?;
     if is_new {
         let formed =
-            form::form((&mut agent, &reach), (loaded, arguments), (environment, screen)).await;
-        if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged))) {
-            return file.remove(environment).and(formed);
+            form::form((&mut agent, reach), (loaded, arguments), (environment, screen)).await?;
+        if formed != Outcome::Verdict(Verdict::Converged) {
+            return Ok(formed);
         }
     }
-    let found = tokio::select! {
+    let staged = async {
+        let found =
+            last_check(&mut agent, (&file.file, source.bytes()), arguments, environment).await?;
+        let mut path = file.file.display().to_string();
+        if is_remote {
+            screen.error(&format!("sending the snapshot to {host}"));
+            let number = base::unix_ms(environment.clock.wall());
+            path = upload::upload(&mut agent, &*environment.disk, &file.file, number).await?;
+        }
+        let bytes = environment.disk.open(&file.file, Open::Read)?.len()?;
+        Ok(Staged { host: found.host, path, bytes })
+    };
+    let staged = tokio::select! {
         biased;
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
-        found = last_check(&mut agent, (&file.file, source.bytes()), arguments, environment) => found,
-    };
-    match found {
-        Ok(found) => {
-            put_back((&mut agent, found.host), (file, arguments), (environment, screen)).await
+        staged = Box::pin(staged) => staged,
+    }?;
+    let done = put_back(&mut agent, &staged, arguments, screen).await;
+    // Without a final result, the recovery may be about to begin.
+    let is_over = matches!(&done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
+    let may_remove = is_over && !is_needed(&mut agent).await;
+    let is_removed = may_remove && (!is_remote || upload::clear(&mut agent).await.is_ok());
+    if !is_removed && (is_remote || file.keep().is_some()) {
+        let Staged { path, .. } = staged;
+        screen.error(&format!("{path} stays while it may be needed; the next restore removes it"));
+    }
+    done
+}
+
+/// The snapshot on the agent's host.
+struct Staged {
+    host: String,
+    path: String,
+    bytes: u64,
+}
+
+/// A restore up to its confirmation.
+struct Job<'a> {
+    arguments: &'a Restore,
+    spec: &'a ClusterSpec,
+    known: &'a Known,
+    is_new: bool,
+    environment: &'a Environment,
+}
+
+impl<'a> Job<'a> {
+    fn request(&self) -> Request<'a> {
+        let (which, now) = (&self.arguments.which, self.environment.clock.wall());
+        Request { which, needs_verified: true, needs_exact_time: false, now }
+    }
+
+    /// Checks the cluster, reads the files and shows what will happen.
+    async fn prepare(
+        &self,
+        source: Source<'a>,
+        agent: &mut AgentClient<Channel>,
+        screen: &mut Screen,
+    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+        let Self { arguments, spec, known, is_new, environment } = *self;
+        let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
+        let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
+        let found = if is_new {
+            may_form(agent, spec).await.map(|()| None)
+        } else {
+            may_begin(agent, source.bytes()).await.and_then(|found| {
+                if found.serves && is_latest && matches!(source, Source::Backup(_)) {
+                    return Err(Failure::new(USAGE, HAS_LATEST));
+                }
+                Ok(Some(found))
+            })
+        };
+        // A restore that is refused anyway is announced without reading its files.
+        let (source, file) =
+            if found.is_ok() { self.read(source, screen)? } else { (source, None) };
+        if let (Source::Backup(chosen), None, Some(lineage)) =
+            (&source, &arguments.place.from, &lineage)
+            && let Some(text) = check_epoch(chosen.manifest.id, lineage, is_latest)?
+        {
+            let last = last_recovery(agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
+            check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
+            screen.error(&text);
         }
-        Err(failure) => file.remove(environment).and(Err(failure)),
+        for line in announcement(&source, (spec, is_new, arguments.no_backup), environment) {
+            screen.error(&line);
+        }
+        let auth_warning = match found? {
+            Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
+            None => weaker_auth(&source, None, known),
+        };
+        file.iter().for_each(|file| report_unknown_ttls(&*environment.disk, &file.file, screen));
+        confirm_weaker_auth(auth_warning, arguments, screen)?;
+        Ok((source, file))
+    }
+
+    /// Reads the backup and its deltas, which may lead to other files or a refusal. A dry run only checks them; a real one returns the
+    /// snapshot. Other sources have been read already.
+    fn read(
+        &self,
+        source: Source<'a>,
+        screen: &mut Screen,
+    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+        if !matches!(source, Source::Backup(_)) {
+            return Ok((source, None));
+        }
+        let Self { arguments, spec, known, environment, .. } = *self;
+        let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
+            if !arguments.dry_run {
+                return Source::Backup(chosen.clone())
+                    .as_file(known, (spec, environment))
+                    .map(Some);
+            }
+            check_room(spec, chosen, &*environment.disk)?;
+            Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
+        })?;
+        for fault in fault_lines(&known.catalog) {
+            screen.error(&format!("warning: used other files because of {fault}"));
+        }
+        Ok((Source::Backup(chosen), file))
+    }
+
+    /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
+    fn write(&self, source: &Source<'_>, screen: &mut Screen) -> Result<Readable, Failure> {
+        let file = source.as_file(self.known, (self.spec, self.environment))?;
+        report_unknown_ttls(&*self.environment.disk, &file.file, screen);
+        Ok(file)
     }
 }
 
@@ -182,14 +276,13 @@ async fn backups(
     arguments: &Restore,
     is_new: bool,
     (environment, screen): (&Environment, &mut Screen),
-) -> Result<Vec<Listed>, Failure> {
+) -> Result<Known, Failure> {
     if arguments.from_snapshot.is_some() {
-        Ok(Vec::new())
+        Listing::default().only_cluster()
     } else if is_new {
-        listed::only_cluster(listed::listed(&arguments.place, environment, screen).await?)
+        listed::listed(&arguments.place, environment, screen).await?.only_cluster()
     } else {
-        let place = (&arguments.place, arguments.means.clone());
-        listed::listed_of_one(place, environment, screen).await
+        listed::listed_of_one(&arguments.place, environment, screen).await
     }
 }
 
@@ -225,19 +318,20 @@ async fn refuse_repetition(
     Err(Failure::new(REFUSED, text))
 }
 
-/// Has the agents restore a snapshot that is on this host, and follows them.
+/// Has the agents restore the snapshot, and follows them.
 async fn put_back(
-    (agent, host): (&mut AgentClient<Channel>, String),
-    (Readable { file, is_made }, arguments): (Readable, &Restore),
-    (environment, screen): (&Environment, &mut Screen),
+    agent: &mut AgentClient<Channel>,
+    snapshot: &Staged,
+    arguments: &Restore,
+    screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let request = RecoverRequest {
         timeout_ms: base::millis(arguments.timeout),
         restores: true,
         no_backup: arguments.no_backup,
-        snapshot: file.display().to_string(),
-        snapshot_host: host,
-        snapshot_bytes: environment.disk.open(&file, Open::Read)?.len()?,
+        snapshot: snapshot.path.clone(),
+        snapshot_host: snapshot.host.clone(),
+        snapshot_bytes: snapshot.bytes,
         ..RecoverRequest::default()
     };
     let done = match agent.recover(request).await {
@@ -254,27 +348,7 @@ async fn put_back(
     {
         screen.error("warning: the restored state has a full space quota, and takes no writes: `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
     }
-    if is_made {
-        let is_over = matches!(&done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
-        forget(&file, is_over, agent, (environment, screen)).await?;
-    }
     done
-}
-
-/// Removes the unpacked snapshot, unless a recovery may still read it.
-async fn forget(
-    file: &Path,
-    is_over: bool,
-    agent: &mut AgentClient<Channel>,
-    (environment, screen): (&Environment, &mut Screen),
-) -> Result<(), Failure> {
-    // Without a last word it may be about to begin.
-    if is_over && !is_needed(agent).await {
-        return Ok(environment.disk.remove_file(file)?);
-    }
-    let file = file.display();
-    screen.error(&format!("{file} stays while it may be needed; the next restore removes it"));
-    Ok(())
 }
 
 /// Tells that a state is of before the last recovery or restore. Right after one the last backup is of what somebody has just gone away
@@ -314,77 +388,6 @@ fn check_time(
         state.epoch
     );
     Err(Failure::new(USAGE, text))
-}
-
-/// What is restored, and what that costs.
-fn announcement(
-    source: &Source<'_>,
-    (spec, is_new, no_backup): (&ClusterSpec, bool, bool),
-    environment: &Environment,
-) -> Vec<String> {
-    let (mut lines, since) = match source {
-        Source::File { file, facts, .. } => {
-            (vec![what_is_in(file, facts)], "since that snapshot".to_owned())
-        }
-        Source::Folder { folder, saved, .. } => {
-            let line = match &saved.facts {
-                Some(facts) => what_is_in(folder, facts),
-                None => format!("{}: all that its member had", folder.display()),
-            };
-            let more = if saved.has_log { ", and what its log has since" } else { "" };
-            (vec![line + more], "since that was saved".to_owned())
-        }
-        Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
-    };
-    if is_new {
-        let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
-        let (name, nodes) = (&spec.name, nodes.join(", "));
-        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, with a UUID and a cluster ID of its own, and serves clients once the keys are there."));
-        return lines;
-    }
-    lines.push(
-        "The cluster keeps its name and UUID, and gets a new epoch, cluster ID and member IDs."
-            .to_owned(),
-    );
-    let before = if spec.backup.is_some() && !no_backup {
-        "; if the cluster serves, a backup of now is taken first"
-    } else {
-        ""
-    };
-    lines.push(format!(
-        "All nodes of cluster {} will be stopped, and what was written {since} is gone from it. The old data dirs go to the archives{before}.",
-        spec.name
-    ));
-    lines
-}
-
-fn what_is_in(file: &Path, facts: &SnapshotFacts) -> String {
-    let SnapshotFacts { revision, leases, .. } = facts;
-    format!("{}: revision {revision}, {leases} leases", file.display())
-}
-
-/// Which state that is, and since when all is lost.
-fn what_and_since(chosen: &Chosen<'_>, now: SystemTime) -> (Vec<String>, String) {
-    let Manifest { id, cluster, facts, .. } = chosen.manifest;
-    let (state, leases) = (chosen.state, facts.leases);
-    let age = now.duration_since(id.taken()).unwrap_or_default();
-    let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
-    let verified = if chosen.is_verified { "verified" } else { "NOT verified" };
-    let what = format!("backup {id} of cluster {cluster}, taken {age} ago, {verified}");
-    let mut lines = vec![format!("{what}: revision {}, {leases} leases", id.revision)];
-    if state.revision > id.revision {
-        lines.push(format!("with what was written since, up to revision {}", state.revision));
-    }
-    lines.extend(chosen.difference());
-    if let Some(newer) = chosen.newer {
-        lines.push(format!("a later one, {newer}, is not verified: `--id` takes it all the same"));
-    }
-    let mut since = format!("after revision {}", state.revision);
-    // When a revision in the middle of a delta came is not looked up.
-    if chosen.asked.is_none() {
-        since.push_str(&format!(" of {}", humantime::format_rfc3339_seconds(state.taken())));
-    }
-    (lines, since)
 }
 
 /// Checks that a new cluster can be formed for the restore.

@@ -6,10 +6,24 @@ use futures::future::try_join_all;
 use spec::{BackupSpec, ClusterSpec};
 
 use super::{
+    notes,
     places::{Places, is_usable, keyring},
     remote,
 };
 use crate::cluster::Cluster;
+
+/// Describes the backups that the first `apply` of this spec would ignore; empty once a cluster is formed.
+pub(crate) async fn earlier_backups(cluster: &Cluster, spec: &ClusterSpec) -> String {
+    let is_first = cluster.control.state().formed_lineage().is_none();
+    let Some(wanted) = spec.backup.as_ref().filter(|_| is_first) else { return String::new() };
+    let mut buckets = Vec::new();
+    for url in &wanted.stores {
+        buckets.extend(remote::open(cluster, wanted, url).await.map(|(bucket, _)| bucket));
+    }
+    let (disk, spec) = (cluster.host.settings.disk.clone(), spec.clone());
+    let listed = remote::blocking(move || Ok(notes::earlier_backups(&disk, &spec, &buckets)));
+    listed.await.unwrap_or_default()
+}
 
 /// Asked only of what changes: a folder or a store that fails later must keep nobody from mending the cluster. `is_operator`: for a
 /// reader no secret is read, and nothing is put into a store. Returns notes for the plan, one on each line.

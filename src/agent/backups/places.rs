@@ -18,7 +18,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use crate::{cluster::Cluster, progress::AWAITS_RESTORE};
 
 /// A folder that does not answer for so long is on a machine that does not.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+pub(super) const LOOK_MAX: Duration = Duration::from_secs(5);
 /// The longest that work in a folder may take, besides a second for each so many bytes that it reads or writes.
 const WORK_MAX: Duration = Duration::from_secs(2 * 60);
 const BYTES_A_SECOND: u64 = 1 << 20;
@@ -219,7 +219,7 @@ pub(super) async fn read_secret<T: Send + 'static>(
 }
 
 /// Works in a folder on a thread of its own. What takes longer than it may goes on there, and nobody waits for it.
-async fn in_folder<T: Send + 'static>(
+pub(super) async fn in_folder<T: Send + 'static>(
     cluster: &Cluster,
     (folder, limit): (&Path, Duration),
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use backup::{BackupId, Step, Uploader};
+use backup::{BackupId, Source, Step, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
 use sha2::{Digest, Sha256};
@@ -32,6 +32,7 @@ pub(crate) async fn upload(cluster: Arc<Cluster>) {
         let urls = wanted(&cluster).map(|wanted| wanted.stores).unwrap_or_default();
         tasks.retain(|url, _| urls.contains(url));
         cluster.backups.uploads.lock().retain(|url, _| urls.contains(url));
+        cluster.backups.store_listings.lock().retain(|url, _| urls.contains(url));
         for url in urls {
             tasks.entry(url.clone()).or_insert_with(|| {
                 let task = Task { cluster: cluster.clone(), url };
@@ -65,8 +66,16 @@ impl Task {
             if let Err(why) = self.serve().await {
                 self.tell(UploadReport { failure: Some(why), ..UploadReport::default() });
             }
+            self.publish_listing(None);
             sleep(PACE).await;
         }
+    }
+
+    /// Publishes the files of the store for catalogs; none while the store fails.
+    fn publish_listing(&self, source: Option<Source>) {
+        let mut listings = self.cluster.backups.store_listings.lock();
+        listings.remove(&self.url);
+        listings.extend(source.map(|source| (self.url.clone(), source)));
     }
 
     async fn serve(&self) -> Result<(), String> {
@@ -90,12 +99,14 @@ impl Task {
         let (cluster, wanted) = (&self.cluster, &setup.places.spec);
         let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
         let checkpoint = cluster.host.settings.state_dir.join(name);
-        let mut uploader =
-            Uploader::new(remote::store(&setup.places, bucket), wanted.clone(), checkpoint);
-        let (mut pause, mut due, mut listed) = (None, Instant::now(), (Instant::now(), None));
+        let store = remote::store(&setup.places, bucket);
+        let mut uploader = Uploader::new(store.clone(), wanted.clone(), checkpoint);
+        let (mut pause, mut due, mut listed) = (None, Instant::now(), (Instant::now(), (None, 0)));
         let (mut uploaded_ms, mut reach) = (None, None);
         while let Some(places) = self.unchanged(setup).await {
-            let (begun, record) = (Instant::now(), cluster.control.state().backup.clone());
+            let checks = *cluster.backups.store_checks.lock();
+            let (begun, record) =
+                (Instant::now(), (cluster.control.state().backup.clone(), checks));
             // Somebody may wait for the backup that is new, or have found a copy damaged.
             if record != listed.1 || begun > listed.0 + LOOKS_AGAIN {
                 uploader.refresh();
@@ -110,8 +121,7 @@ impl Task {
                 let recorded = cluster.backups.deltas.lock();
                 (recorded.until_ms, recorded.revision)
             };
-            let (epoch, now_s) =
-                (places.epoch, base::unix_ms(cluster.host.settings.clock.wall()) / 1000);
+            let (epoch, now_s) = (places.epoch, cluster.now_ms() / 1000);
             let step;
             let work =
                 remote::blocking(move || Ok((uploader.step(&places.stores, now_s), uploader)));
@@ -123,6 +133,8 @@ impl Task {
                 Ok(step) => begun + least_time(*step, wanted.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(PACE),
             };
+            let listing = || Source { store: store.clone(), inventory: uploader.inventory() };
+            self.publish_listing(step.is_ok().then(listing));
             let has = uploader.uploaded();
             if has.reach < std::mem::replace(&mut reach, has.reach) {
                 uploaded_ms = None;

@@ -150,37 +150,6 @@ async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), Strin
     noted.map_err(|error| format!("backup {id} is verified, and that is not on record: {error}"))
 }
 
-/// Reads the deltas after a backup, in each folder and object store: a restore after a disaster needs them all.
-///
-/// # Errors
-/// Which are damaged, or cannot be read.
-pub(super) async fn read_later_deltas(places: &Places, id: BackupId) -> Result<(), String> {
-    let mut damage = Vec::new();
-    for store in places.stores.iter().chain(&remote::stores(places).await.0) {
-        let (folder, listed, read) = (store.folder(), store.clone(), store.clone());
-        let found = async {
-            let bytes =
-                chain_bytes(id, &places.work(folder, move || listed.deltas()).await?, i64::MAX);
-            places.work_on((folder, bytes), move || read.damaged_delta(id, i64::MAX)).await
-        };
-        let found = found.await.map_err(|why| {
-            format!("the deltas after {id} are not read: {}: {why}", folder.display())
-        })?;
-        damage.extend(found.map(|(last, why)| {
-            format!("in {} it leads to revision {last} only, for {why}", folder.display())
-        }));
-    }
-    if damage.is_empty() {
-        return Ok(());
-    }
-    let reason = format!(
-        "backup {id} is whole, but {}; `etcd-manager backup create` takes one of the present state",
-        damage.join("; ")
-    );
-    note_failure(&places.cluster, None, reason.clone()).await;
-    Err(reason)
-}
-
 /// Whether the backup before this one and the deltas between them lead to what this one has.
 async fn verify_deltas(
     places: &Places,

@@ -230,6 +230,16 @@ fn backups(page: &mut Page, report: &StatusReport) {
         "All that was written before is in this host's folders, since 1970; 0 if deltas have a gap, or are not wanted.",
         seconds(backup.recorded_ms),
     );
+    page.gauge(
+        "backup_restorable_revision",
+        "The last revision that the files on all reachable hosts and stores restore; 0 if there is none.",
+        backup.restorable.map_or(0, |range| range.last_revision),
+    );
+    page.gauge(
+        "backup_restorable_since_timestamp_seconds",
+        "Every revision from this time up to that one can be restored, since 1970; 0 if none can.",
+        seconds(backup.restorable.map(|range| range.first_ms)),
+    );
     page.gauge("backup_bytes", "What the last backup takes.", backup.bytes.unwrap_or(0));
     page.gauge(
         "backup_failed",

@@ -32,6 +32,7 @@ pub(crate) fn backup_report(
         verified: verified.map(|(id, _)| id.clone()),
         verified_ms: verified.map(|(_, at_ms)| *at_ms),
         recorded_ms,
+        restorable: None,
         uploads,
         failure: record.failure.as_ref().map(told),
     }

@@ -12,9 +12,11 @@ use control::{
 use host::{MemberReport, health_words, serde_word, unknown_member};
 use lineage::Loss;
 use plan::{Fact, Member, NodeObservation, NoteKind, Observation, Plan, Process, Role};
-use spec::{ApplyOptions, ClusterSpec, Goal, NodeSpec, RecoveryMode};
+use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec, RecoveryMode};
+use wire::agentpb::StoreListing;
 
 use crate::{
+    backups::{catalog, notes::v2_warning},
     cluster::Cluster,
     current,
     hosts::{self, HostAnswer},
@@ -24,6 +26,7 @@ use crate::{
         AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings, uploads},
+        restorable::add_restorable,
         space::space_warnings,
         warnings,
     },
@@ -33,6 +36,33 @@ use crate::{
 const JOURNAL_SHOWN: usize = 20;
 /// So long after a recovery its loss is told with every status.
 const TOLD_MS: u64 = 24 * 60 * 60 * 1000;
+
+async fn add_backups(
+    report: &mut StatusReport,
+    cluster: &Cluster,
+    wanted: &BackupSpec,
+    answers: &[HostAnswer],
+) {
+    // The claims are read before the files, so that they cannot be ahead of the listing.
+    let record = cluster.control.state().backup.clone().unwrap_or_default();
+    let (recorded_ms, revision) = {
+        let recorder = cluster.backups.deltas.lock();
+        (recorder.until_ms, recorder.revision)
+    };
+    let own = cluster.host.name().unwrap_or_default();
+    let others = answers.iter().filter(|answer| answer.host != own && answer.facts.is_ok());
+    let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
+    let found = catalog::gather_from(cluster, &others, StoreListing::Cached).await;
+    let is_complete = found.problems.is_empty() && answers.iter().all(|it| it.facts.is_ok());
+    let mut told = backup_report(&record, recorded_ms, uploads(wanted, answers));
+    let restorable = add_restorable(&mut told, &record, &found.catalog, revision, is_complete);
+    let now = cluster.host.settings.clock.wall();
+    report.warnings.extend(upload_warnings((&told, wanted), answers, base::unix_ms(now)));
+    report.warnings.extend(backup_warnings(&record, wanted, now));
+    report.warnings.extend(restorable);
+    report.warnings.extend(recorder_warnings(answers));
+    report.backup = Some(told);
+}
 
 /// One look at everything, as a document.
 pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
@@ -93,13 +123,8 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     if let Some(wanted) = &spec.backup {
-        let record = state.backup.clone().unwrap_or_default();
-        let recorded_ms = cluster.backups.deltas.lock().until_ms;
-        let told = backup_report(&record, recorded_ms, uploads(wanted, &answers));
-        report.warnings.extend(upload_warnings((&told, wanted), &answers, now_ms));
-        report.backup = Some(told);
-        report.warnings.extend(backup_warnings(&record, wanted, when.1));
-        report.warnings.extend(recorder_warnings(&answers));
+        add_backups(&mut report, cluster, wanted, &answers).await;
+        report.warnings.extend(v2_warning(&spec, Some(&observation)));
     }
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));

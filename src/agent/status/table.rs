@@ -172,6 +172,12 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
         let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
         line.push_str(&format!("; what was written until {at} is recorded"));
     }
+    if let Some(range) = backup.restorable {
+        let since = UNIX_EPOCH + Duration::from_millis(range.first_ms);
+        let (first, last) = (range.first_revision, range.last_revision);
+        let since = humantime::format_rfc3339_seconds(since);
+        line.push_str(&format!("\nrestorable: revisions {first} ({since}) to {last}"));
+    }
     for store in &backup.uploads {
         let has = store.backup.as_ref().zip(store.uploaded_ms).map(|(id, at_ms)| {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));

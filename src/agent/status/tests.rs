@@ -108,6 +108,13 @@ pub(crate) fn report() -> StatusReport {
             verified: Some("20261223T021500Z-e1-r7".to_owned()),
             verified_ms: Some(4),
             recorded_ms: Some(1_798_000_500_000),
+            restorable: Some(RestorableReport {
+                epoch: 1,
+                first_revision: 7,
+                first_ms: 1_797_992_100_000,
+                last_revision: 12,
+                last_ms: 1_798_000_400_000,
+            }),
             failure: Some("a backup failed: no room".to_owned()),
         }),
         quorum: QuorumReport { voters: 2, healthy: 1, tolerance: -1 },

@@ -9,9 +9,9 @@ use std::{
 
 use disk::Open;
 
-use super::{NOT_READ_BACK, Store, if_found};
+use super::{NOT_READ_BACK, Store};
 use crate::{
-    chain::{chain, to_merge},
+    chain::to_merge,
     delta::{Delta, DeltaId, Position},
     id::BackupId,
     keyring::NO_KEY,
@@ -27,19 +27,8 @@ const BYTES_MAX: u64 = 1 << 30;
 const MERGED_BYTES_MAX: u64 = 16 << 20;
 /// In the place of `zst` or `age`: the delta does not lead to the next backup.
 const WRONG: &str = "wrong";
-/// If the look before was no longer ago, the time of what came is known well enough.
-const EXACT_MS: u64 = 5000;
-
-/// The state at a moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StateAt {
-    /// The last state that is known to be of that moment or of before.
-    pub state: BackupId,
-    /// Whether every further state is known to have come later.
-    pub is_exact: bool,
-    /// Nobody looked for a while: some of what came after that state, up to this one, may be of before the moment.
-    pub untimed: Option<BackupId>,
-}
+/// Appended to the name of a delta that fails its checksum.
+const DAMAGED: &str = ".damaged";
 
 /// The deltas among these files, the earliest state first.
 pub(crate) fn deltas_in(files: &BTreeMap<String, u64>) -> BTreeMap<DeltaId, u64> {
@@ -52,6 +41,11 @@ pub(crate) fn set_aside_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item 
     stems.filter_map(|stem| {
         ["zst", "age"].iter().find_map(|end| format!("{stem}{end}").parse().ok())
     })
+}
+
+/// Those that were found damaged.
+pub(crate) fn quarantined_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item = DeltaId> {
+    files.keys().filter_map(|name| name.strip_suffix(DAMAGED)?.parse().ok())
 }
 
 impl Store {
@@ -83,22 +77,18 @@ impl Store {
         Delta::decode(id, &content)
     }
 
-    /// Reads the deltas from a backup up to a revision. Of the first that is damaged: the last revision before it, and what is wrong.
-    ///
-    /// # Errors
-    /// The system's, or no key opens one.
-    pub fn damaged_delta(&self, from: BackupId, until: i64) -> io::Result<Option<(i64, String)>> {
-        let deltas: Vec<DeltaId> = deltas_in(&self.files()?).into_keys().collect();
-        for id in chain(from, &deltas, until) {
-            // A delta may have been merged or pruned since the listing.
-            match if_found(self.read_delta(id)) {
-                Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    return Ok(Some((id.after.max(from.revision), error.to_string())));
-                }
-                read => drop(read?),
-            }
+    /// Renames a damaged delta, so that no listing offers it any more.
+    pub(crate) fn quarantine_delta(&self, id: DeltaId) -> io::Result<()> {
+        let (name, new_name) = (id.to_string(), format!("{id}{DAMAGED}"));
+        if self.bucket.is_none() {
+            return self.disk.rename(&self.path(&name)?, &self.path(&new_name)?);
         }
-        Ok(None)
+        self.replace_file(&new_name, self.read_file(&name)?)?;
+        self.invalidate_file(&name)
+    }
+
+    pub(crate) fn remove_quarantined(&self, id: DeltaId) -> io::Result<()> {
+        self.remove_file(&format!("{id}{DAMAGED}"))
     }
 
     /// Adds what a delta has beyond those that are there; `host` tells the unfinished files of several writers apart.
@@ -192,8 +182,8 @@ impl Store {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
             if is_new && last.is_none_or(|last| id.end.revision > last) {
                 match other.read_delta(id) {
-                    // Of an earlier key: it must not keep the later ones out.
-                    Err(error) if error.kind() == NO_KEY => {}
+                    // One that is damaged or of an earlier key must not keep the later ones out.
+                    Err(error) if [NO_KEY, ErrorKind::InvalidData].contains(&error.kind()) => {}
                     delta => self.add_delta(delta?, epoch, host)?,
                 }
             }
@@ -298,37 +288,5 @@ impl Store {
             ends.retain(|(end, _)| end.epoch == id.epoch);
         }
         Ok(ends)
-    }
-
-    /// The state at a moment, as far as deltas tell.
-    ///
-    /// # Errors
-    /// The system's, or a delta is damaged.
-    pub fn state_at(&self, at_ms: u64) -> io::Result<Option<StateAt>> {
-        let deltas: Vec<DeltaId> = self.deltas()?.into_iter().map(|(id, _)| id).collect();
-        let before = |id: &&DeltaId| id.end.at_s * 1000 <= at_ms;
-        let mut state = deltas.iter().rev().find(before).map(|id| id.end);
-        // The one in which the moment is.
-        let next = match state {
-            Some(end) => deltas.iter().find(|id| {
-                let is_later = id.end.epoch == end.epoch && id.end.revision > end.revision;
-                is_later && id.after <= end.revision
-            }),
-            None => deltas.first(),
-        };
-        let Some(next) = next else {
-            return Ok(state.map(|state| StateAt { state, is_exact: false, untimed: None }));
-        };
-        let mut untimed = None;
-        for part in self.time_spans(*next)? {
-            let revision = part.last;
-            let end = BackupId { epoch: next.end.epoch, revision, at_s: part.at_ms / 1000 };
-            if part.at_ms <= at_ms {
-                state = state.max(Some(end));
-            } else if part.since_ms <= at_ms && part.at_ms > part.since_ms + EXACT_MS {
-                untimed = Some(end);
-            }
-        }
-        Ok(state.map(|state| StateAt { state, is_exact: untimed.is_none(), untimed }))
     }
 }

@@ -10,18 +10,18 @@ use bucket::Refusal;
 use bytes::Bytes;
 use disk::Open;
 
-use super::Store;
-use crate::packing::Sequential;
+use super::{PIECE_BYTES, Store, id_of, remote::Download};
+use crate::{delta::DeltaId, packing::Sequential};
 
 pub(crate) const NOT_READ_BACK: &str = "what was written is not what is read back";
 
 impl Store {
     /// The folder, for what cannot be done in an object store.
     pub(super) fn on_disk(&self) -> io::Result<&Path> {
-        match self.bucket {
-            Some(_) => Err(io::Error::new(ErrorKind::Unsupported, "it is no folder")),
-            None => Ok(&self.folder),
+        if self.is_local() {
+            return Ok(&self.folder);
         }
+        Err(io::Error::new(ErrorKind::Unsupported, "it is not a local directory"))
     }
 
     pub(super) fn path(&self, name: &str) -> io::Result<PathBuf> {
@@ -32,6 +32,9 @@ impl Store {
     pub(crate) fn files(&self) -> io::Result<BTreeMap<String, u64>> {
         if let Some(bucket) = &self.bucket {
             return Ok(bucket.list()?.objects);
+        }
+        if let Some(remote) = &self.remote {
+            return remote.list_deltas();
         }
         let items = if_found(self.disk.list(&self.folder))?.unwrap_or_default();
         Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
@@ -46,6 +49,11 @@ impl Store {
     }
 
     pub(super) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        if self.remote.is_some() {
+            let mut content = Vec::new();
+            self.reader(name)?.read_to_end(&mut content)?;
+            return Ok(content);
+        }
         match &self.bucket {
             Some(bucket) => bucket.objects().get(&bucket.key(name), None).map(Vec::from),
             None => disk::read(&*self.disk, &self.path(name)?),
@@ -54,10 +62,39 @@ impl Store {
 
     /// For a file of any length.
     pub(crate) fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
+        if let Some(remote) = &self.remote {
+            return Ok(Box::new(Download::open(remote.clone(), name)?));
+        }
         Ok(match &self.bucket {
             Some(bucket) => Box::new(bucket.reader(name)?),
             None => Box::new(Sequential::new(self.disk.open(&self.path(name)?, Open::Read)?)),
         })
+    }
+
+    /// Up to [`PIECE_BYTES`] of a snapshot or delta, for another host.
+    ///
+    /// # Errors
+    /// `InvalidInput` for any other name.
+    pub fn read_piece(&self, name: &str, offset: u64) -> io::Result<Bytes> {
+        if name.contains('/') || id_of(name).is_none() && name.parse::<DeltaId>().is_err() {
+            let text = format!("{name:?} is not the name of a backup file");
+            return Err(io::Error::new(ErrorKind::InvalidInput, text));
+        }
+        let size = self.file_size(name)?.ok_or(ErrorKind::NotFound)?;
+        let length = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let length = length.min(PIECE_BYTES);
+        match &self.bucket {
+            _ if length == 0 => Ok(Bytes::new()),
+            Some(bucket) => {
+                bucket.objects().get(&bucket.key(name), Some(offset..offset + length as u64))
+            }
+            None => {
+                let file = self.disk.open(&self.path(name)?, Open::Read)?;
+                let mut piece = vec![0; length];
+                Sequential::starting_at(file, offset).read_exact(&mut piece)?;
+                Ok(piece.into())
+            }
+        }
     }
 
     /// Writes a file whole or not at all. An object is read back.

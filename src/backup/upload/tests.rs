@@ -14,7 +14,6 @@ use crate::{
     Content, History, Keyring,
     fixture::{self, recorded},
     generate_key,
-    store::data_name,
 };
 
 #[derive(Debug, Default)]
@@ -291,7 +290,7 @@ fn what_arrives_damaged_is_no_backup_and_what_is_cut_later_is_sent_again() {
     assert_eq!(host.remote().list().unwrap(), []);
     host.state().flips = false;
     host.upload(&mut uploader).unwrap();
-    let key = format!("c-0e88c01b/{}", data_name(&host.first));
+    let key = format!("c-0e88c01b/{}", host.first.file_name());
     host.state().objects.get_mut(&key).unwrap().truncate(20);
     assert!(host.remote().list().unwrap()[0].manifest.is_err());
     uploader.refresh();
@@ -322,7 +321,7 @@ fn an_empty_or_rotten_folder_takes_nothing_from_the_store() {
     let before = host.state().objects.clone();
     host.folder.files().unwrap().keys().for_each(|name| host.folder.remove_file(name).unwrap());
     let rotten = host.back_up(8);
-    let file = host.disk.open(&host.folder.folder().join(data_name(&rotten)), Open::Write);
+    let file = host.disk.open(&host.folder.folder().join(rotten.file_name()), Open::Write);
     file.unwrap().write_at(b"rot", 30).unwrap();
     host.upload(&mut host.uploader()).unwrap();
     assert_eq!(host.state().objects, before);

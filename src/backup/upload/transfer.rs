@@ -17,7 +17,7 @@ use crate::{
     manifest::Manifest,
     packing::Hashed,
     snapshot::damaged,
-    store::{NOT_READ_BACK, Store, data_name, if_found},
+    store::{NOT_READ_BACK, Store, if_found},
 };
 
 /// Stores have many ways to say that they have dropped an upload. After so many failures in a row it is begun anew; while the store is
@@ -64,7 +64,7 @@ impl Transfer {
         manifest: Manifest,
         checkpoint: &Path,
     ) -> io::Result<Self> {
-        let (name, bucket) = (data_name(&manifest), to.bucket().ok_or(ErrorKind::Unsupported)?);
+        let (name, bucket) = (manifest.file_name(), to.bucket().ok_or(ErrorKind::Unsupported)?);
         let (file, key) = (from.open(&manifest)?, bucket.key(&name));
         let mut stored = Hashed::new(from.reader(&name)?);
         io::copy(&mut stored, &mut io::sink())?;

@@ -7,7 +7,9 @@ use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome a
 
 use super::Restore;
 use crate::{
-    connect, offline,
+    connect,
+    listed::is_workstation,
+    offline,
     options::{AgentOption, Environment},
     outcome::{Failure, Outcome, REFUSED},
     screen::{self, Screen},
@@ -16,19 +18,18 @@ use crate::{
 
 const HALF_FORMED: &str = "nothing was touched: an apply has begun to form a cluster, which may have served clients: finish that with `etcd-manager apply`, or `etcd-manager destroy` it, and then restore";
 
-/// Whether no cluster has served clients yet: as the agent of this machine says, else by its records.
+/// Whether no cluster has served clients yet: as an agent says, else by the records of this machine.
 pub(super) async fn is_new(
     (spec, reach): (&ClusterSpec, &AgentOption),
     environment: &Environment,
 ) -> Result<bool, Failure> {
-    let (awaits_restore, bootstrap) =
-        if let Ok(mut agent) = connect::running_agent_here(spec, reach).await {
-            let status = connect::status(&mut agent).await?;
-            (status.awaits_restore, status.bootstrap)
-        } else {
-            let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
-            (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
-        };
+    let (awaits_restore, bootstrap) = if let Ok(mut agent) = running_agent(spec, reach).await {
+        let status = connect::status(&mut agent).await?;
+        (status.awaits_restore, status.bootstrap)
+    } else {
+        let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
+        (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
+    };
     match bootstrap.as_deref().filter(|_| !awaits_restore) {
         Some("formed") => Ok(false),
         Some("started") => Err(Failure::new(REFUSED, HALF_FORMED)),
@@ -36,22 +37,45 @@ pub(super) async fn is_new(
     }
 }
 
-/// The agent of this machine. `is_dry_run`: none is started, and none is needed where there is no cluster that one would find.
+/// The agent that is named, or on a workstation any agent; otherwise that of this machine.
+async fn running_agent(
+    spec: &ClusterSpec,
+    reach: &AgentOption,
+) -> Result<AgentClient<Channel>, Failure> {
+    if is_remote(spec, reach) {
+        return connect::require_agent(spec, reach).await;
+    }
+    connect::running_agent_here(spec, reach).await.map_err(|mut failure| {
+        if !remote_hosts(spec).is_empty() {
+            failure.text += ", or name one with --agent";
+        }
+        failure
+    })
+}
+
+fn is_remote(spec: &ClusterSpec, reach: &AgentOption) -> bool {
+    reach.agent.is_some() || is_workstation(spec)
+}
+
+/// The agent that restores. `is_dry_run`: none is started, and none is needed where there is no cluster that one would find.
 pub(super) async fn find_agent(
     (spec, reach): (&ClusterSpec, &AgentOption),
     is_dry_run: bool,
     environment: &Environment,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
-    if !is_dry_run {
+    if !is_dry_run && !is_remote(spec, reach) && remote_hosts(spec).is_empty() {
         return connect::agent_here(spec, reach, environment).await.map(Some);
     }
-    let none = match connect::running_agent_here(spec, reach).await {
+    let none = match running_agent(spec, reach).await {
         Ok(agent) => return Ok(Some(agent)),
         Err(none) => none,
     };
     let means = reach.means.clone();
     let is_alone = remote_hosts(spec).is_empty();
-    if !is_alone || variables::lineage_on_record(spec, means, environment).await?.is_some() {
+    if !is_alone
+        || reach.agent.is_some()
+        || variables::lineage_on_record(spec, means, environment).await?.is_some()
+    {
         return Err(none);
     }
     is_possible(spec).map(|()| None)

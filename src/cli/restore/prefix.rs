@@ -19,11 +19,11 @@ use self::{
 };
 use super::Restore;
 use crate::{
-    exact::{self, Route, State},
+    exact::{self, State},
     key_text::{Prefix, escape},
     listed,
     meter::Meter,
-    options::{AgentOption, Environment},
+    options::Environment,
     outcome::{Failure, Outcome, USAGE},
     screen::Screen,
 };
@@ -37,14 +37,13 @@ pub(super) async fn restore(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let reach = AgentOption { agent: None, means: arguments.means.clone() };
-    let mut cluster = Cluster::connect(&arguments.place.spec.file, &reach, environment).await?;
-    let place = (&arguments.place, arguments.means.clone());
-    let listed = listed::listed_of_one(place, environment, screen).await?;
-    let state = exact::locate(&listed, &arguments.which, environment.clock.wall())?;
+    let place = &arguments.place;
+    let mut cluster = Cluster::connect(&place.spec.file, &place.reach, environment).await?;
+    let known = listed::listed_of_one(place, environment, screen).await?;
+    let mut state = exact::locate(&known, &arguments.which, environment.clock.wall())?;
     let scratch = exact::scratch(Some(&cluster.spec), state.bytes, environment)?;
     let mut meter = Meter::new(arguments.output, environment.clock.clone());
-    let (keys, route) = state.read(&prefix.0, &scratch, &mut meter)?;
+    let keys = state.read(&prefix.0, &scratch, &mut meter)?;
     let (summary, writes) =
         preview::preview(keys, arguments.overwrite, &mut cluster, &scratch, &mut meter).await?;
     if summary.keys() == 0 {
@@ -56,7 +55,7 @@ pub(super) async fn restore(
             ),
         ));
     }
-    let origin = origin(prefix, &state, route, &cluster);
+    let origin = origin(prefix, &state, &cluster);
     report::print_plan(&origin, &summary, &mut meter);
     if arguments.dry_run || summary.writes() == 0 {
         let ending = if summary.writes() == 0 { Ending::NothingToWrite } else { Ending::DryRun };
@@ -68,8 +67,8 @@ pub(super) async fn restore(
     Ok(report::print_end(&writer.into_report(), &ending, &mut meter))
 }
 
-fn origin(prefix: &Prefix, state: &State<'_>, route: Route<'_>, cluster: &Cluster) -> Origin {
-    let manifest = route.manifest;
+fn origin(prefix: &Prefix, state: &State<'_>, cluster: &Cluster) -> Origin {
+    let manifest = state.route.manifest;
     let mut notes: Vec<String> = state.note.iter().cloned().collect();
     if manifest.uuid != cluster.lineage.uuid.to_string() {
         notes.push(format!(
@@ -89,7 +88,7 @@ fn origin(prefix: &Prefix, state: &State<'_>, route: Route<'_>, cluster: &Cluste
         revision: state.revision,
         at_ms: state.at_ms,
         backup: manifest.id,
-        verified: route.is_verified,
+        verified: state.route.is_verified,
         notes,
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use backup::{
@@ -15,7 +16,7 @@ use supervise::child;
 
 use crate::{
     chosen::Chosen,
-    listed::{self, Listed},
+    listed::{Known, is_workstation},
     options::Environment,
     outcome::{Failure, USAGE},
 };
@@ -69,12 +70,12 @@ impl Source<'_> {
     /// As a file that the agent can read.
     pub(super) fn as_file(
         &self,
-        listed: &[Listed],
+        known: &Known,
         (spec, environment): (&ClusterSpec, &Environment),
     ) -> Result<Readable, Failure> {
         let made = match self {
             Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. } => {
-                return Ok(Readable { file: file.clone(), is_made: false });
+                return Ok(Readable { file: file.clone(), owner: None });
             }
             Self::File { file, bytes, form, .. } => in_scratch((spec, *bytes), environment, |to| {
                 let disk = &*environment.disk;
@@ -92,9 +93,20 @@ impl Source<'_> {
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
             }
-            Self::Backup(chosen) => unpack(listed, chosen, (spec, environment)),
+            Self::Backup(chosen) => {
+                // All of its history is compacted afterwards.
+                let target = (chosen.state.revision, History::Dropped);
+                in_scratch((spec, 2 * chosen.bytes), environment, |file| {
+                    Ok(known.catalog.unpack_at(
+                        &*environment.disk,
+                        chosen.manifest,
+                        target,
+                        file,
+                    )?)
+                })
+            }
         };
-        Ok(Readable { file: made?, is_made: true })
+        Ok(Readable { file: made?, owner: Some(environment.disk.clone()) })
     }
 
     pub(super) const fn bytes(&self) -> u64 {
@@ -123,32 +135,50 @@ fn image(folder: &Path, file: &Path, environment: &Environment) -> Result<(), Fa
 /// A snapshot that the agent reads.
 pub(super) struct Readable {
     pub(super) file: PathBuf,
-    /// Whether it was made for this command, and goes with it.
-    pub(super) is_made: bool,
+    /// Set if the file was made for this command. It is removed when this is dropped.
+    owner: Option<Arc<dyn Disk>>,
 }
 
 impl Readable {
-    pub(super) fn remove(&self, environment: &Environment) -> Result<(), Failure> {
-        if self.is_made { Ok(environment.disk.remove_file(&self.file)?) } else { Ok(()) }
+    /// Leaves the file in place, and returns it if it was made for this command.
+    pub(super) fn keep(mut self) -> Option<PathBuf> {
+        self.owner.take().map(|_| self.file.clone())
     }
+}
+
+impl Drop for Readable {
+    fn drop(&mut self) {
+        // The next restore removes a file that remains.
+        self.owner.iter().for_each(|disk| disk.remove_file(&self.file).unwrap_or_default());
+    }
+}
+
+/// Checks, without creating anything, that some scratch directory has room for the snapshot of a state.
+pub(super) fn check_room(
+    spec: &ClusterSpec,
+    chosen: &Chosen<'_>,
+    disk: &dyn Disk,
+) -> Result<(), Failure> {
+    let mut full = Vec::new();
+    for folder in scratch(spec) {
+        let folder = std::path::absolute(folder)?;
+        let existing = folder.ancestors().find(|it| it.exists()).unwrap_or(&folder);
+        match has_room(disk, existing, 2 * chosen.bytes) {
+            Ok(()) => return Ok(()),
+            Err(error) => full.push(error.to_string()),
+        }
+    }
+    Err(Failure::failed(format!("nothing was touched: {}", full.join("; "))))
 }
 
 /// Where an unpacked backup may be for a while: the first of these that has room.
 fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
+    if is_workstation(spec) {
+        return vec![std::env::temp_dir()];
+    }
     let Some(backup) = &spec.backup else { return vec![spec.dir.clone()] };
     let folders = || backup.to.iter().map(|to| to.join("scratch")).collect();
     backup.scratch.clone().map_or_else(folders, |folder| vec![folder])
-}
-
-/// Its snapshot as a file that the agent can read.
-fn unpack(
-    listed: &[Listed],
-    chosen: &Chosen<'_>,
-    (spec, environment): (&ClusterSpec, &Environment),
-) -> Result<PathBuf, Failure> {
-    // All of its history is compacted afterwards.
-    let what = (chosen.manifest.id, chosen.state.revision, History::Dropped);
-    in_scratch((spec, 2 * chosen.bytes), environment, |file| listed::unpack(listed, what, file))
 }
 
 /// Makes a file of so many bytes in the first folder that has room.

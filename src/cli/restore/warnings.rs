@@ -6,7 +6,7 @@ use wire::agentpb::EvidenceResponse;
 
 use super::{Restore, source::Source};
 use crate::{
-    listed::Listed,
+    listed::Known,
     outcome::{Failure, REFUSED},
     screen::Screen,
 };
@@ -67,9 +67,9 @@ pub(super) fn weaker_auth_than_cluster(
     source: &Source<'_>,
     found: &EvidenceResponse,
     lineage: Option<&Lineage>,
-    listed: &[Listed],
+    known: &Known,
 ) -> Option<&'static str> {
-    let warning = weaker_auth(source, Access::of_cluster(found, lineage), listed);
+    let warning = weaker_auth(source, Access::of_cluster(found, lineage), known);
     warning.or_else(|| (found.serves && found.auth_enabled.is_none()).then_some(UNREPORTED))
 }
 
@@ -77,9 +77,9 @@ pub(super) fn weaker_auth_than_cluster(
 pub(super) fn weaker_auth(
     source: &Source<'_>,
     current: Option<Access>,
-    listed: &[Listed],
+    known: &Known,
 ) -> Option<&'static str> {
-    let backups = listed.iter().flat_map(|listed| &listed.backups);
+    let backups = known.catalog.listed_backups();
     let latest = backups.filter_map(|backup| backup.manifest.as_ref().ok()).max_by_key(|it| it.id);
     let current = current.or_else(|| latest.map(Access::of_backup))?;
     compare(&current, &Access::of_source(source))

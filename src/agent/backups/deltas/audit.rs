@@ -1,5 +1,5 @@
 //! Checks that the files on this host still lead to the revision that the recorder reports as stored. Another program, such as a
-//! cleanup job, may have deleted some. A shortfall opens a gap, which triggers a backup.
+//! cleanup job, may have deleted some. A shortfall that is not refilled opens a gap, which triggers a backup.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::directories::coverage_of_each;
 use crate::{backups::places::Places, delta_state::Gap};
 
 const INTERVAL: Duration = Duration::from_secs(15);
-/// A shortfall must be seen again after this long: a listing can miss deltas that are being merged.
-const CONFIRM_AFTER: Duration = Duration::from_secs(2);
+/// A shortfall must be seen again after this long: it may be refilled, and a listing can miss deltas that are being merged.
+const CONFIRM_AFTER: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Default)]
 pub(super) struct Audit {
@@ -23,13 +23,17 @@ pub(super) struct Audit {
 impl Audit {
     /// Runs the check if it is due.
     pub(super) async fn step(&mut self, places: &Places) {
-        if self.due.is_some_and(|due| Instant::now() < due) {
+        let is_refilling = places.cluster.backups.turn.try_lock().is_err();
+        if is_refilling || self.due.is_some_and(|due| Instant::now() < due) {
             return;
         }
         let was_suspicious = std::mem::take(&mut self.is_suspicious);
         match shortfall(places).await {
             Some(gap) if was_suspicious => places.cluster.backups.deltas.lock().open_gap(gap),
-            Some(_) => self.is_suspicious = true,
+            Some(_) => {
+                self.is_suspicious = true;
+                places.cluster.backups.repair_now.notify_one();
+            }
             None => {}
         }
         self.due = Some(Instant::now() + if self.is_suspicious { CONFIRM_AFTER } else { INTERVAL });

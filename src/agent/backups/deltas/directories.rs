@@ -31,7 +31,7 @@ pub(super) async fn coverage_of_each(places: &Places) -> Vec<Result<Option<Cover
             Ok(listed.list()?.into_iter().find_map(|backup| {
                 let reach = backup.reach(&deltas);
                 let end = deltas.last().map_or(reach, |last| last.end.max(reach));
-                Some(Coverage { backup: backup.manifest.ok()?, reach, end })
+                Some(Coverage { backup: backup.whole()?.clone(), reach, end })
             }))
         })
     });

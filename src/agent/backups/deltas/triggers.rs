@@ -147,7 +147,7 @@ async fn announce_gap(cluster: &Cluster) {
 }
 
 /// Whether another host is working on a backup, or has finished one since `record` was read.
-async fn is_copy_coming(cluster: &Cluster, record: &BackupRecord) -> bool {
+pub(in crate::backups) async fn is_copy_coming(cluster: &Cluster, record: &BackupRecord) -> bool {
     let Ok(Some(spec)) = cluster.spec() else { return false };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     answers.iter().flat_map(|answer| &answer.facts).any(|facts| facts.takes_backup)

@@ -1,0 +1,187 @@
+//! Lists the backups of all hosts and object stores, for the [`Catalog`] that decides which states can be restored.
+
+mod local;
+mod remote;
+
+use std::{sync::Arc, time::Duration};
+
+use backup::{Catalog, Source};
+use futures::future::join_all;
+use tokio::{runtime::Handle, time::timeout};
+use tonic::{Code, Status, transport::Channel};
+use wire::agentpb::{
+    BackupLocation, ListBackupsRequest, ListBackupsResponse, ReadBackupFileRequest,
+    ReadBackupFileResponse, StoreListing, agent_client::AgentClient,
+};
+
+pub use self::remote::AgentFiles;
+use super::places::keyring;
+use crate::{
+    clocks::Reading,
+    cluster::Cluster,
+    connection::{self, Target},
+    progress::forwarded,
+};
+
+/// The longest wait for another host's listing. Its own wait for a directory is shorter.
+const LIST_MAX: Duration = Duration::from_secs(7);
+
+/// What is known of this cluster's backups.
+#[derive(Debug)]
+pub(crate) struct Gathered {
+    /// This host's directories come first, object stores last.
+    pub(crate) catalog: Catalog,
+    /// One sentence for each host, directory or store that could not be listed.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Lists all hosts. `StoreListing::Fresh` asks the object stores themselves, which may take long.
+pub(crate) async fn gather(cluster: &Cluster, stores: StoreListing) -> Gathered {
+    gather_from(cluster, &other_hosts(cluster), stores).await
+}
+
+/// Lists this host and the named others.
+pub(crate) async fn gather_from(
+    cluster: &Cluster,
+    hosts: &[String],
+    stores: StoreListing,
+) -> Gathered {
+    let (own, others) = tokio::join!(local::list(cluster, stores), ask(cluster, hosts, stores));
+    let (mut sources, mut problems) = own;
+    let spec = cluster.spec().ok().flatten();
+    let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
+        // A missing key is reported when a file is read.
+        Some(wanted) => keyring(cluster, wanted).await.unwrap_or_default(),
+        None => backup::Keyring::default(),
+    };
+    for answer in others {
+        problems.extend(answer.listing.problems);
+        let Some(agent) = answer.agent else { continue };
+        for location in &answer.listing.locations {
+            let disk = cluster.host.settings.disk.clone();
+            match AgentFiles::source(agent.clone(), Handle::current(), disk, location) {
+                Ok(source) => sources.push(source),
+                Err(error) => problems.push(format!("{}: {error}", location.location)),
+            }
+        }
+    }
+    let uuid = cluster.control.state().formed_lineage().map(|lineage| lineage.uuid.to_string());
+    let identity = spec.as_ref().zip(uuid.as_deref()).map(|(spec, uuid)| (&*spec.name, uuid));
+    sources.retain(|source| identity.is_some_and(|identity| source.store.is_of(identity)));
+    sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
+    let with_keys = |it: Source| Source { store: it.store.with_keyring(keys.clone()), ..it };
+    Gathered { catalog: Catalog::new(sources.into_iter().map(with_keys).collect()), problems }
+}
+
+/// Answers `ListBackups`, with the backups of all clusters that have this cluster's name.
+pub(crate) async fn list(
+    cluster: &Cluster,
+    request: ListBackupsRequest,
+) -> Result<ListBackupsResponse, Status> {
+    let (received_ms, stores) = (cluster.now_ms(), request.stores());
+    let own_name = cluster.host.name().unwrap_or_default();
+    let hosts = match request.host {
+        Some(host) if host != own_name => {
+            let request = forwarded(ListBackupsRequest { host: Some(host.clone()), ..request });
+            return Ok(agent_of(cluster, &host)?.list_backups(request).await?.into_inner());
+        }
+        Some(_) => Vec::new(),
+        None => other_hosts(cluster),
+    };
+    let (own, others) = tokio::join!(local::list(cluster, stores), ask(cluster, &hosts, stores));
+    let (sources, mut problems) = own;
+    let mut locations = Vec::new();
+    for Source { store, inventory } in &sources {
+        locations.push(BackupLocation {
+            host: own_name.to_owned(),
+            location: store.folder().display().to_string(),
+            is_store: !store.is_local(),
+            inventory: serde_json::to_string(inventory)
+                .map_err(|error| Status::internal(error.to_string()))?,
+        });
+    }
+    for answer in others {
+        locations.extend(answer.listing.locations);
+        problems.extend(answer.listing.problems);
+    }
+    let clock_warnings = cluster.clock_complaints();
+    let answered_ms = cluster.now_ms();
+    Ok(ListBackupsResponse { locations, problems, clock_warnings, received_ms, answered_ms })
+}
+
+/// Answers `ReadBackupFile`, for this host or by asking another.
+pub(crate) async fn read(
+    cluster: &Arc<Cluster>,
+    request: ReadBackupFileRequest,
+) -> Result<ReadBackupFileResponse, Status> {
+    if request.host == cluster.host.name().unwrap_or_default() {
+        return local::read(cluster, request)
+            .await
+            .map(|content| ReadBackupFileResponse { content });
+    }
+    let mut agent = agent_of(cluster, &request.host)?;
+    Ok(agent.read_backup_file(forwarded(request)).await?.into_inner())
+}
+
+/// The other hosts of the cluster.
+pub(super) fn other_hosts(cluster: &Cluster) -> Vec<String> {
+    let own = cluster.host.name().unwrap_or_default();
+    let spec = cluster.spec().ok().flatten().filter(|spec| spec.backup.is_some());
+    let hosts = spec.map(|spec| cluster.hosts(&spec)).unwrap_or_default();
+    hosts.into_iter().filter(|host| host != own).collect()
+}
+
+/// A client for another host of the cluster.
+pub(super) fn agent_of(cluster: &Cluster, host: &str) -> Result<AgentClient<Channel>, Status> {
+    let spec = cluster.spec().ok().flatten();
+    let is_known = other_hosts(cluster).iter().any(|it| it == host);
+    let address = cluster.host.address_of(host, spec.as_deref()).filter(|_| is_known);
+    let (group, address) =
+        cluster.group.as_ref().zip(address).ok_or_else(|| {
+            Status::unavailable(format!("the address of host {host:?} is not known"))
+        })?;
+    group.peers.agent(Target { host, address: &address }).map_err(Status::unavailable)
+}
+
+/// Why a call to another host's agent failed.
+pub(super) fn describe(status: &Status) -> String {
+    match status.code() {
+        Code::Unimplemented => "its agent is of an earlier build; upgrade it".to_owned(),
+        _ => connection::reason(status),
+    }
+}
+
+struct Answer {
+    /// `None` if the host did not answer.
+    agent: Option<AgentClient<Channel>>,
+    listing: ListBackupsResponse,
+}
+
+async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing) -> Vec<Answer> {
+    // Only the agent that was asked lists the object stores anew.
+    let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
+    let answers = hosts.iter().map(|host| async move {
+        ask_one(cluster, host, stores).await.unwrap_or_else(|status| {
+            let problem = format!("cannot list the backups on {host}: {}", describe(&status));
+            let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
+            Answer { agent: None, listing }
+        })
+    });
+    join_all(answers).await
+}
+
+async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing) -> Result<Answer, Status> {
+    let mut agent = agent_of(cluster, host)?;
+    let request = ListBackupsRequest { host: Some(host.to_owned()), stores: stores.into() };
+    let clock = &cluster.host.settings.clock;
+    let (asked_ms, begun) = (cluster.now_ms(), clock.now());
+    let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));
+    let listing =
+        timeout(LIST_MAX, agent.list_backups(forwarded(request))).await.map_err(late)??;
+    let listing = listing.into_inner();
+    let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
+    let took = clock.now().saturating_duration_since(begun);
+    let reading = Reading { asked_ms, took, received_ms, answered_ms };
+    cluster.clocks.note(host, clock.now(), reading.ahead_ms());
+    Ok(Answer { agent: Some(agent), listing })
+}

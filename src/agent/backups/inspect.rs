@@ -1,0 +1,173 @@
+//! `backup verify`: has every host and object store check its copies of a backup and of the later deltas, restores the backup into a test
+//! member, and then follows the deltas as a restore would.
+
+use std::{sync::Arc, time::Duration};
+
+use backup::{BackupId, Catalog, FileId, Source};
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::Status;
+use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing, progress::Outcome};
+
+use super::{
+    catalog::{self, Gathered},
+    places::Places,
+    remote,
+    repair::{refill, scrub},
+    verify::{Copies, verify},
+};
+use crate::{
+    cluster::Cluster,
+    progress::{ProgressSender, ProgressStream, forwarded, in_task},
+};
+
+/// The longest wait for another host to read and refill its files.
+const CHECK_MAX: Duration = Duration::from_secs(30 * 60);
+
+/// Verifies the backup whose name starts with `name`; the latest if that is empty.
+pub(crate) async fn inspect(cluster: Arc<Cluster>, name: String) -> Result<ProgressStream, Status> {
+    let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
+    let Gathered { catalog, .. } = catalog::gather(&cluster, StoreListing::Fresh).await;
+    let ids = || catalog.listed_backups().map(|backup| backup.id);
+    let id = match ids().max() {
+        None => return Err(Status::not_found("there is no backup yet")),
+        Some(latest) if name.is_empty() => latest,
+        Some(_) => backup::find(ids(), &name).map_err(Status::not_found)?,
+    };
+    Ok(in_task(move |progress| async move {
+        match run(&places, &catalog, id, &progress).await {
+            Ok(text) => progress.end(Outcome::Converged, text).await,
+            Err(reason) => progress.end(Outcome::Failed, reason).await,
+        }
+    }))
+}
+
+async fn run(
+    places: &Places,
+    catalog: &Catalog,
+    id: BackupId,
+    progress: &ProgressSender,
+) -> Result<String, String> {
+    let cluster = &places.cluster;
+    progress.step(format!("reads all copies of backup {id} and of the later deltas")).await;
+    let mut errors = Vec::new();
+    // The snapshots in object stores are read by the verification.
+    for source in catalog.sources().iter().filter(|source| source.store.bucket().is_some()) {
+        let report = scrub(places, source, later_deltas(source, id).collect()).await?;
+        for damage in report.damage {
+            progress.note(format!("warning: {damage}")).await;
+        }
+        let location = source.store.folder().display();
+        errors.extend(report.unreadable.values().map(|why| format!("{location}: {why}")));
+    }
+    for checked in check_everywhere(places, id).await {
+        for note in checked.notes {
+            progress.note(note).await;
+        }
+        errors.extend(checked.errors);
+    }
+    let verdict = verify(cluster, (Some(id), Copies::All), progress).await?;
+    let Gathered { catalog, .. } = catalog::gather(cluster, StoreListing::Fresh).await;
+    progress.note(remote::blocking(move || follow_deltas(&catalog, id)).await?).await;
+    if errors.is_empty() {
+        return Ok(verdict);
+    }
+    Err(format!("backup {id} restores, but some copies are not in order: {}", errors.join("; ")))
+}
+
+/// Follows the deltas after a backup, and describes how far they lead.
+///
+/// # Errors
+/// They end because of damage, or the latest recorded state cannot be restored from any backup.
+fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, String> {
+    let manifest = catalog.route_of(id).map(|route| route.manifest);
+    let start = manifest.and_then(backup::Manifest::position);
+    let until = catalog.reach_from(id).revision;
+    let reached =
+        start.map_or(id.revision, |it| catalog.check_deltas(id.epoch, it, until).0.revision);
+    let last = catalog.recorded_states().filter(|it| it.epoch == id.epoch).max().unwrap_or(id);
+    if reached >= last.revision {
+        return Ok(format!("the deltas after it are intact up to revision {reached}"));
+    }
+    let lost = catalog.sources().iter().flat_map(|source| &source.inventory.quarantined);
+    let damaged = lost.copied().find(|delta| delta.contains(id.epoch, reached + 1));
+    let cause = damaged.map(|delta| format!("{delta} is damaged and has no intact copy"));
+    let cause = cause.or_else(|| catalog.faults().first().map(ToString::to_string));
+    let later = catalog.route_to(id.epoch, last.revision).map(|route| route.manifest.id);
+    let summary = format!("it leads to revision {reached} only");
+    match (cause, later.filter(|later| *later != id)) {
+        (None, Some(later)) => Ok(format!("{summary}; backup {later} leads to the latest state")),
+        (Some(cause), Some(later)) => Err(format!(
+            "backup {id} is intact, but {summary}: {cause}. Backup {later} leads to the latest state"
+        )),
+        (cause, None) => Err(format!(
+            "backup {id} is intact, but {summary}: {}. Revision {} cannot be restored; run `etcd-manager backup create`",
+            cause.as_deref().unwrap_or("no reachable host or store has the next delta"),
+            last.revision
+        )),
+    }
+}
+
+fn later_deltas(source: &Source, id: BackupId) -> impl Iterator<Item = FileId> {
+    let deltas = source.inventory.deltas.iter().map(|(delta, _)| *delta);
+    let later = deltas.filter(move |it| it.end.epoch == id.epoch && it.end.revision > id.revision);
+    later.map(FileId::Delta)
+}
+
+/// A host that does not answer is a note, not an error: the verification is about the copies that a restore could use now.
+async fn check_everywhere(places: &Places, id: BackupId) -> Vec<CheckBackupsResponse> {
+    let cluster = &places.cluster;
+    let others = catalog::other_hosts(cluster).into_iter().map(|host| async move {
+        let checked = async {
+            let mut agent = catalog::agent_of(cluster, &host)?;
+            let request = forwarded(CheckBackupsRequest { id: id.to_string() });
+            let answer = timeout(CHECK_MAX, agent.check_backups(request)).await;
+            answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))?
+        };
+        checked.await.map_or_else(
+            |status| {
+                let reason = catalog::describe(&status);
+                let note = format!("warning: the copies on {host} were not checked: {reason}");
+                CheckBackupsResponse { notes: vec![note], errors: Vec::new() }
+            },
+            tonic::Response::into_inner,
+        )
+    });
+    let (own, mut all) = tokio::join!(check_here(places, id), join_all(others));
+    all.insert(0, own);
+    all
+}
+
+/// Answers `CheckBackups`.
+pub(crate) async fn check_files(
+    cluster: &Arc<Cluster>,
+    request: &CheckBackupsRequest,
+) -> Result<CheckBackupsResponse, Status> {
+    let id = request.id.parse().map_err(Status::invalid_argument)?;
+    let places = Places::of(cluster).await.map_err(Status::failed_precondition)?;
+    Ok(check_here(&places, id).await)
+}
+
+/// Reads this host's copies of a backup and the later deltas, and refills what is damaged or missing.
+async fn check_here(places: &Places, id: BackupId) -> CheckBackupsResponse {
+    let mut response = CheckBackupsResponse::default();
+    *places.cluster.backups.store_checks.lock() += 1;
+    for store in &places.stores {
+        let checked = async {
+            let listed = store.clone();
+            let source = places.work(store.folder(), move || Source::list(listed)).await?;
+            let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
+            let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));
+            let report = scrub(places, &source, backup.chain(later_deltas(&source, id)).collect());
+            let report = report.await?;
+            let (errors, summary) = refill(places, store, &[id].into()).await?;
+            let warnings = report.damage.iter().map(|damage| format!("warning: {damage}"));
+            response.notes.extend(warnings.chain(summary));
+            Ok::<_, String>(report.unreadable.into_values().chain(errors).collect())
+        };
+        let errors: Vec<String> = checked.await.unwrap_or_else(|why| vec![why]);
+        let location = format!("{}:{}", places.host, store.folder().display());
+        response.errors.extend(errors.iter().map(|why| format!("{location}: {why}")));
+    }
+    response
+}

@@ -1,0 +1,56 @@
+//! Warnings for `plan`, `apply`, `adopt` and `status`: about backups that a new cluster would ignore, and data that backups omit.
+
+use std::sync::Arc;
+
+use backup::{Catalog, Source, stores_at, stores_in};
+use base::flags::parse_bool;
+use bucket::Bucket;
+use disk::Disk;
+use plan::{Observation, Process};
+use spec::ClusterSpec;
+
+/// One line for each place that has backups of a cluster with this name, to be shown before an empty cluster is formed. It blocks.
+/// Places that cannot be listed are reported by the probes of `[backup]`.
+#[must_use]
+pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
+    let directories = spec.backup.iter().flat_map(|wanted| &wanted.to);
+    let directories = directories.flat_map(|to| stores_in(disk, to).unwrap_or_default());
+    let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
+    let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
+    let lines = stores.filter_map(|store| {
+        let location = store.folder().display().to_string();
+        let latest = Catalog::new(vec![Source::list(store).ok()?]).ranges().pop()?.last;
+        let time = humantime::format_rfc3339_seconds(latest.taken());
+        let is_plain = location.chars().all(|it| it.is_ascii_alphanumeric() || "/:._-".contains(it));
+        let word = if is_plain { location.clone() } else { format!("'{}'", location.replace('\'', r"'\''")) };
+        Some(format!(
+            "warning: {location} has backups of an earlier cluster named {}, up to revision {} of {time}. `apply` forms an EMPTY cluster. To get the keys back, run `etcd-manager restore --from {word}`\n",
+            spec.name, latest.revision
+        ))
+    });
+    lines.collect()
+}
+
+/// A warning if any node serves API v2, by the spec or as it runs.
+#[must_use]
+pub fn v2_warning(spec: &ClusterSpec, observation: Option<&Observation>) -> Option<String> {
+    let serving = spec.nodes.iter().filter(|node| {
+        let observed = observation.and_then(|it| it.nodes.iter().find(|it| it.name == node.name));
+        let running = match observed.and_then(|it| it.process.known()) {
+            Some(Process::Running(run)) => run.launch.environment.get("ETCD_ENABLE_V2"),
+            _ => None,
+        };
+        let settings = [running, node.flags.get("enable-v2")].map(|it| parse_bool(it?).ok());
+        // etcd 3.3 serves it by default.
+        let version = observed.and_then(|it| it.status.known()).map(|it| &it.version);
+        let is_default = version.is_some_and(|version| version.starts_with("3.3."));
+        settings.contains(&Some(true)) || is_default && !settings.contains(&Some(false))
+    });
+    let names: Vec<&str> = serving.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "API v2 is enabled on {}, but backups contain only v3 keys. Save any v2 keys separately, or set `enable-v2 = false` if there are none",
+            names.join(", ")
+        )
+    })
+}

@@ -1,0 +1,259 @@
+//! Keeps this host's backup directories intact: it finds damaged and missing files, and refills them from other copies.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use backup::{BackupId, Catalog, DeltaId, FileId, Refill, Refilled, Source, Store};
+use control::Entry;
+use tokio::time::{Instant, timeout};
+use wire::agentpb::StoreListing;
+
+use super::{
+    catalog,
+    places::Places,
+    scrub::{Scrub, stamps},
+    verify::{Copies, verify},
+};
+use crate::{cluster::Cluster, progress::ProgressSender};
+
+/// The interval at which the directories are listed.
+const PACE: Duration = Duration::from_secs(3);
+/// The other hosts are listed whenever a directory changes in a way that matters, and then at intervals that double between these.
+const COMPARE_MIN: Duration = Duration::from_secs(5);
+const COMPARE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The state of one directory.
+#[derive(Debug, Default)]
+struct Directory {
+    scrub: Scrub,
+    /// The intact backups and the holes at the last comparison.
+    compared: (BTreeSet<BackupId>, Vec<DeltaId>),
+    /// The time of the last comparison, and the pause after it.
+    paused: Option<(Instant, Duration)>,
+    /// Files that cannot be read, with the reason.
+    unreadable: BTreeMap<FileId, String>,
+    /// Why the last refill was incomplete.
+    refill_errors: Vec<String>,
+}
+
+/// Repairs whenever backups are wanted, for the agent's life.
+pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
+    let mut directories: BTreeMap<PathBuf, Directory> = BTreeMap::new();
+    loop {
+        // Either reason to wake up is as good.
+        timeout(PACE, cluster.backups.repair_now.notified()).await.unwrap_or_default();
+        let is_free = cluster.control.state().recovery.is_none() && cluster.superseded().is_none();
+        // Directories that cannot be used are reported by the backup schedule.
+        let places = if is_free { Places::of(&cluster).await.ok() } else { None };
+        let mut warnings = Vec::new();
+        if let Some(places) = &places {
+            for store in &places.stores {
+                let directory = directories.entry(store.folder().to_owned()).or_default();
+                let failure = directory.round(places, store).await.err();
+                let unreadable = directory.unreadable.values().take(1);
+                let all = failure.iter().chain(unreadable).chain(directory.refill_errors.first());
+                warnings.extend(all.map(|why| format!("{}: {why}", store.folder().display())));
+            }
+        }
+        *cluster.backups.repair_warnings.lock() = warnings;
+    }
+}
+
+impl Directory {
+    async fn round(&mut self, places: &Places, store: &Store) -> Result<(), String> {
+        let recorded = recorded(places);
+        let listed = store.clone();
+        let listing = places.work(store.folder(), move || {
+            let source = Source::list(listed)?;
+            Ok((stamps(&source)?, source))
+        });
+        let (stamps, source) =
+            listing.await.map_err(|why| format!("cannot check the backup files: {why}"))?;
+        self.unreadable.retain(|file, _| stamps.contains_key(file));
+        let mut due = self.scrub.due(&stamps, Instant::now());
+        due.extend(self.unreadable.keys().take(1));
+        let report = scrub(places, &source, due.clone()).await?;
+        self.unreadable.retain(|file, _| !due.contains(file));
+        self.unreadable.extend(report.unreadable);
+
+        let intact = source.inventory.backups.iter().filter_map(|it| Some(it.whole()?.id));
+        let now = (intact.collect(), source.holes(recorded_in(&source, recorded)));
+        let has_changed = now != self.compared || !report.damage.is_empty();
+        if !has_changed && self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
+            return Ok(());
+        }
+        let pause = self.paused.filter(|_| !has_changed).map(|(_, pause)| 2 * pause);
+        self.paused = Some((Instant::now(), pause.unwrap_or(COMPARE_MIN).min(COMPARE_MAX)));
+        let (mut had, _) = std::mem::replace(&mut self.compared, now);
+        had.extend(source.inventory.backups.iter().map(|backup| backup.id));
+        self.refill_errors = refill(places, store, &had).await?.0;
+        Ok(())
+    }
+}
+
+/// The last revision that the recorder has stored.
+fn recorded(places: &Places) -> i64 {
+    places.cluster.backups.deltas.lock().revision
+}
+
+fn recorded_in(source: &Source, revision: i64) -> Option<BackupId> {
+    source.inventory.backups.first().map(|latest| BackupId { revision, ..latest.id })
+}
+
+/// The result of reading some files.
+#[derive(Debug, Default)]
+pub(super) struct ScrubReport {
+    /// One sentence for each damaged file. Those files are out of use now.
+    pub(super) damage: Vec<String>,
+    pub(super) unreadable: BTreeMap<FileId, String>,
+}
+
+/// Reads files, takes the damaged ones out of use, and adds those to the events.
+pub(super) async fn scrub(
+    places: &Places,
+    source: &Source,
+    files: Vec<FileId>,
+) -> Result<ScrubReport, String> {
+    if files.is_empty() {
+        return Ok(ScrubReport::default());
+    }
+    let (read, now_ms) = (source.clone(), places.cluster.now_ms());
+    let report = places.work_on((source.store.folder(), total_bytes(source)), move || {
+        let mut report = ScrubReport::default();
+        for file in files {
+            match read.scrub(file, now_ms) {
+                Ok(damage) => report.damage.extend(damage),
+                // A missing key has its own warning.
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => {}
+                Err(error) => {
+                    report.unreadable.insert(file, format!("cannot read {file}: {error}"));
+                }
+            }
+        }
+        Ok(report)
+    });
+    let mut report = report.await?;
+    let location = location(places, &source.store);
+    report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
+    if let [first, more @ ..] = &*report.damage {
+        let more =
+            if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
+        announce(&places.cluster, format!("{first}{more}")).await;
+    }
+    Ok(report)
+}
+
+/// Copies what a directory lacks from the other copies. Returns the errors, and a description of what had been lost and is back.
+/// Backups other than those in `had` are new to the directory.
+pub(super) async fn refill(
+    places: &Places,
+    store: &Store,
+    had: &BTreeSet<BackupId>,
+) -> Result<(Vec<String>, Option<String>), String> {
+    let cluster = &places.cluster;
+    let catalog = Arc::new(catalog::gather(cluster, StoreListing::Cached).await.catalog);
+    if !with_refill(places, store, &catalog, |refill| refill.has_work()).await? {
+        return Ok((Vec::new(), None));
+    }
+    let turn = cluster.backups.turn.lock().await;
+    let Refilled { backups, revisions, errors } =
+        with_refill(places, store, &catalog, |refill| refill.run()).await?;
+    drop(turn);
+    if !backups.is_empty() {
+        places.remember(store).await;
+    }
+    forget_filled_gap(places, store, &revisions).await;
+    let lost = backups.iter().filter(|id| had.contains(id)).map(|id| format!("backup {id}"));
+    let revisions =
+        revisions.iter().map(|run| format!("revisions {} to {}", run.after + 1, run.end.revision));
+    let mut lost: Vec<String> = lost.chain(revisions).collect();
+    if lost.len() > 4 {
+        let more = lost.split_off(3).len();
+        lost.push(format!("{more} more"));
+    }
+    let summary = (!lost.is_empty()).then(|| {
+        format!("{}: refilled {} from other copies", location(places, store), lost.join(", "))
+    });
+    if let Some(summary) = &summary {
+        announce(cluster, summary.clone()).await;
+    }
+    verify_replaced(places, &backups).await;
+    Ok((errors, summary))
+}
+
+async fn with_refill<T: Send + 'static>(
+    places: &Places,
+    store: &Store,
+    catalog: &Arc<Catalog>,
+    work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
+) -> Result<T, String> {
+    let (listed, catalog, host) = (store.clone(), catalog.clone(), places.host.clone());
+    let (rules, revision) = (places.spec.for_folders(), recorded(places));
+    let now_s = places.cluster.now_ms() / 1000;
+    let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
+    let done = places.work_on((store.folder(), bytes), move || {
+        let target = Source::list(listed)?;
+        let recorded = recorded_in(&target, revision);
+        Ok(work(&Refill {
+            target: &target,
+            catalog: &catalog,
+            rules: &rules,
+            recorded,
+            host: &host,
+            now_s,
+        }))
+    });
+    done.await.map_err(|why| format!("cannot refill the backup files: {why}"))
+}
+
+/// Withdraws the recorder's warning about a gap whose revisions have all arrived.
+async fn forget_filled_gap(places: &Places, store: &Store, refilled: &[DeltaId]) {
+    let gap = places.cluster.backups.deltas.lock().gap.clone();
+    let is_refilled = |after: i64, epoch| refilled.iter().any(|run| run.contains(epoch, after + 1));
+    let Some(gap) = gap.filter(|gap| is_refilled(gap.after, gap.needs.epoch)) else { return };
+    let listed = store.clone();
+    let Ok(source) = places.work(store.folder(), move || Source::list(listed)).await else {
+        return;
+    };
+    let start = BackupId { revision: gap.after, ..gap.needs };
+    if Catalog::new(vec![source]).reach_from(start).revision >= gap.needs.revision {
+        let mut state = places.cluster.backups.deltas.lock();
+        state.gap.take_if(|now| (now.after, now.needs) == (gap.after, gap.needs));
+    }
+}
+
+/// Clears the cluster's record of a backup that failed its verification, if the new copy passes.
+async fn verify_replaced(places: &Places, copied: &[BackupId]) {
+    let record = places.cluster.control.state().backup.clone().unwrap_or_default();
+    let failed = record.failure.and_then(|failure| failure.id?.parse().ok());
+    if let Some(id) = failed.filter(|id| copied.contains(id))
+        && let Err(reason) =
+            verify(&places.cluster, (Some(id), Copies::InFolders), &ProgressSender::to_log()).await
+    {
+        tracing::warn!("backups: {reason}");
+    }
+}
+
+fn total_bytes(source: &Source) -> u64 {
+    let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
+    let deltas = source.inventory.deltas.iter().map(|(_, bytes)| *bytes);
+    backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
+}
+
+fn location(places: &Places, store: &Store) -> String {
+    let host = places.cluster.host.name().filter(|_| store.is_local());
+    format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.folder().display())
+}
+
+/// Logs the text, and adds it to the events if the agents have a quorum.
+async fn announce(cluster: &Cluster, text: String) {
+    tracing::warn!("{text}");
+    let entry = Entry::Happened { node: String::new(), text, restarts: 0, ended_run: None };
+    if let Err(error) = cluster.control.commit(entry).await {
+        tracing::warn!("cannot record that event: {}", base::ErrorChain(&error));
+    }
+}

@@ -1,0 +1,114 @@
+//! Decides which files of a directory to read next, in order to find damage before a restore does.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    time::{Duration, SystemTime},
+};
+
+use backup::{FileId, Source};
+use tokio::time::Instant;
+
+/// Every file is read at least this often, as far as the rate allows.
+const PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+/// The average rate of routine reads.
+const BYTES_PER_SECOND: u64 = 1 << 20;
+/// Routine reads of one round stop after this much.
+const ROUND_BYTES: u64 = 3 * BYTES_PER_SECOND;
+
+/// The size and modification time of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) bytes: u64,
+    modified: Option<SystemTime>,
+}
+
+/// The state of one directory.
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    /// The files, and when each was last read. `None` until the first listing.
+    files: Option<BTreeMap<FileId, (Stamp, Option<Instant>)>>,
+    paused_until: Option<Instant>,
+}
+
+/// The stamps of all files that are not known to be damaged.
+pub(super) fn stamps(source: &Source) -> io::Result<BTreeMap<FileId, Stamp>> {
+    let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
+    let backups = backups.map(|manifest| (FileId::Backup(manifest.id), manifest.file_name()));
+    let deltas = source.inventory.deltas.iter().map(|(id, _)| (FileId::Delta(*id), id.to_string()));
+    let mut stamps = BTreeMap::new();
+    for (file, name) in backups.chain(deltas) {
+        match fs::metadata(source.store.folder().join(name)) {
+            Ok(it) => stamps.insert(file, Stamp { bytes: it.len(), modified: it.modified().ok() }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(stamps)
+}
+
+impl Scrub {
+    /// Returns the files to read now, and counts them as read: all that were modified, and those whose turn it is. Files that appear
+    /// later than the first listing were read back by their writer.
+    pub(super) fn due(&mut self, stamps: &BTreeMap<FileId, Stamp>, now: Instant) -> Vec<FileId> {
+        let before = self.files.take();
+        let (mut files, mut due) = (BTreeMap::new(), Vec::new());
+        for (file, stamp) in stamps {
+            let read_at = match before.as_ref().map(|before| before.get(file)) {
+                None => None,
+                Some(Some((old, read_at))) if old == stamp => *read_at,
+                Some(known) => {
+                    due.extend(known.map(|_| *file));
+                    Some(now)
+                }
+            };
+            files.insert(*file, (*stamp, read_at));
+        }
+        if self.paused_until.is_none_or(|until| until <= now) {
+            let mut routine: Vec<_> = files.iter_mut().rev().collect();
+            routine.retain(|(_, (_, read_at))| read_at.is_none_or(|at| at + PERIOD <= now));
+            routine.sort_by_key(|(_, (_, read_at))| *read_at);
+            let mut bytes = 0;
+            for (file, (stamp, read_at)) in routine {
+                (bytes, *read_at) = (bytes + stamp.bytes, Some(now));
+                due.push(*file);
+                if bytes >= ROUND_BYTES {
+                    break;
+                }
+            }
+            self.paused_until = Some(now + Duration::from_secs(bytes / BYTES_PER_SECOND));
+        }
+        self.files = Some(files);
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::BackupId;
+
+    use super::*;
+
+    fn file(revision: i64) -> FileId {
+        FileId::Backup(BackupId { epoch: 1, revision, at_s: 0 })
+    }
+
+    fn stamp(mebibytes: u64) -> Stamp {
+        Stamp { bytes: mebibytes << 20, modified: None }
+    }
+
+    #[test]
+    fn routine_reads_are_paced_and_modified_files_are_read_at_once() {
+        let (mut scrub, start) = (Scrub::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut stamps = BTreeMap::from([(file(1), stamp(10)), (file(2), stamp(10))]);
+        assert_eq!(scrub.due(&stamps, at(0)), [file(2)]);
+        stamps.insert(file(3), stamp(1));
+        assert_eq!(scrub.due(&stamps, at(5)), []);
+        stamps.insert(file(3), stamp(2));
+        assert_eq!(scrub.due(&stamps, at(6)), [file(3)]);
+        assert_eq!(scrub.due(&stamps, at(10)), [file(1)]);
+        assert_eq!(scrub.due(&stamps, at(1000)), []);
+        assert_eq!(scrub.due(&stamps, start + PERIOD), [file(2)]);
+    }
+}

@@ -1,0 +1,59 @@
+//! What `status` reports about the states that can be restored. Pure.
+
+use backup::{BackupId, Catalog};
+use control::BackupRecord;
+
+use crate::status::{BackupReport, RestorableReport};
+
+/// Adds the latest restorable range to the report, and withdraws the recorder's claim if no files support it. Returns warnings.
+/// `recorded` is the last revision that this host's recorder has stored; `is_complete` is false if some place was not listed.
+pub(crate) fn add_restorable(
+    report: &mut BackupReport,
+    record: &BackupRecord,
+    catalog: &Catalog,
+    recorded: i64,
+    is_complete: bool,
+) -> Vec<String> {
+    let range = catalog.ranges().pop();
+    report.restorable = range.map(|range| RestorableReport {
+        epoch: range.first.epoch,
+        first_revision: range.first.revision,
+        first_ms: base::unix_ms(range.first.taken()),
+        last_revision: range.last.revision,
+        last_ms: base::unix_ms(range.last.taken()),
+    });
+    let latest = record.taken.as_ref().and_then(|(taken, _)| taken.id.parse::<BackupId>().ok());
+    let reach = range.map(|range| (range.last.epoch, range.last.revision));
+    let is_claim_met = reach.is_some_and(|(epoch, revision)| {
+        revision >= recorded && latest.is_none_or(|latest| epoch >= latest.epoch)
+    });
+    let is_claim_false = !is_claim_met && report.recorded_ms.take().is_some();
+    let scope = if is_complete { "" } else { " from the hosts and stores that answer" };
+    let advice = "Run `etcd-manager backup create`";
+    let mut warnings = Vec::new();
+    let claim = latest.filter(|_| is_claim_false).map(|it| BackupId { revision: recorded, ..it });
+    let last = catalog.last_recorded().max(claim).map(|last| (last.epoch, last.revision));
+    match (reach, last) {
+        (Some(reach), Some(last)) if last > reach => warnings.push(format!(
+            "revision {} was recorded, but only revision {} can be restored{scope}: files are missing or damaged. {advice}",
+            last.1, reach.1
+        )),
+        (None, _) if latest.is_some() => {
+            warnings.push(format!("no backup can be restored{scope}. {advice}"));
+        }
+        _ => {}
+    }
+    let Some(latest) = latest else { return warnings };
+    for source in catalog.sources() {
+        let copy = source.inventory.backups.iter().find(|backup| backup.id == latest);
+        let damage = copy.and_then(|copy| copy.manifest.as_ref().err().or(copy.fault.as_ref()));
+        let location = source.store.folder().display();
+        warnings
+            .extend(damage.map(|why| format!("the last backup is damaged in {location}: {why}")));
+    }
+    if is_complete && catalog.routes().iter().all(|route| route.manifest.id != latest) {
+        report.verified.take_if(|verified| Some(&*verified) == report.id.as_ref());
+        warnings.extend(reach.map(|_| format!("backup {latest} has no intact copy. {advice}")));
+    }
+    warnings
+}

@@ -1,0 +1,326 @@
+//! Decides which states can be restored, from the backups and deltas of one cluster in all known places.
+//!
+//! A state is restorable if an intact backup precedes it and intact deltas cover every revision in between. Each of those files may come
+//! from a different place. The catalog starts from listings. Whenever it reads a file that turns out to be unusable, it remembers that,
+//! tries the other copies, and no longer offers states that depend on the file.
+
+mod check;
+mod reading;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::reading::is_out_of_space;
+pub use self::timeline::{Certainty, ClockReading, Moment, TimeError};
+use crate::{
+    chain::{chain_bytes, reach},
+    delta::{DeltaId, Position},
+    id::BackupId,
+    inventory::Source,
+    manifest::Manifest,
+    store::Backup,
+};
+
+/// The backups and deltas of one cluster.
+#[derive(Debug)]
+pub struct Catalog {
+    /// In order of preference.
+    sources: Vec<Source>,
+    findings: Mutex<Findings>,
+}
+
+/// What reading has shown. Sources are identified by their index.
+#[derive(Debug, Default)]
+struct Findings {
+    /// The current deltas of each source. Merging replaces them while they are being read.
+    deltas: Vec<BTreeMap<DeltaId, u64>>,
+    unusable: BTreeSet<(usize, FileId)>,
+    /// Sources that have stopped answering.
+    offline: BTreeSet<usize>,
+    /// Intact deltas that do not continue from this position, because they record a different history.
+    foreign: BTreeSet<(usize, DeltaId, Position)>,
+    /// The revision at which a chain from this backup has ended early.
+    dead_ends: BTreeMap<BackupId, i64>,
+    faults: Vec<Fault>,
+}
+
+/// A backup or a delta.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileId {
+    /// The snapshot of a backup.
+    Backup(BackupId),
+    /// A delta.
+    Delta(DeltaId),
+}
+
+/// A copy of a file that could not be used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fault {
+    /// The directory or URL.
+    pub location: PathBuf,
+    /// The file.
+    pub file: FileId,
+    /// Whether the content is wrong. Otherwise the file could not be read or decrypted, and may be intact.
+    pub is_damage: bool,
+    /// The error. It names the file.
+    pub reason: String,
+}
+
+/// Consecutive revisions of one epoch, all of which can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateRange {
+    /// The backup that it starts with.
+    pub first: BackupId,
+    /// The last state, with the time by which it was written.
+    pub last: BackupId,
+}
+
+/// A state, and the backup from which it is restored.
+#[derive(Debug, Clone, Copy)]
+pub struct Route<'a> {
+    /// The backup.
+    pub manifest: &'a Manifest,
+    /// Whether any copy of the backup has been verified.
+    pub is_verified: bool,
+    /// The state. Its time is an upper bound.
+    pub state: BackupId,
+}
+
+impl Catalog {
+    /// The sources must belong to one cluster. Earlier ones are read first.
+    #[must_use]
+    pub fn new(sources: Vec<Source>) -> Self {
+        let deltas = sources.iter().map(|it| it.inventory.deltas.iter().copied().collect());
+        let findings = Findings { deltas: deltas.collect(), ..Findings::default() };
+        Self { sources, findings: Mutex::new(findings) }
+    }
+
+    /// The places and their original listings.
+    #[must_use]
+    pub fn sources(&self) -> &[Source] {
+        &self.sources
+    }
+
+    /// The files that failed when they were read.
+    #[must_use]
+    pub fn faults(&self) -> Vec<Fault> {
+        self.findings.lock().faults.clone()
+    }
+
+    /// A number that grows whenever reading has ruled out a file or a chain. Repeating a failed selection is useful only then.
+    #[must_use]
+    pub fn findings_count(&self) -> usize {
+        let findings = self.findings.lock();
+        findings.unusable.len() + findings.foreign.len() + findings.dead_ends.len()
+    }
+
+    /// All restorable states, in ascending order.
+    #[must_use]
+    pub fn ranges(&self) -> Vec<StateRange> {
+        let mut ranges: Vec<StateRange> = Vec::new();
+        for Route { manifest, state, .. } in self.routes().into_iter().rev() {
+            let first = manifest.id;
+            match ranges.last_mut() {
+                Some(range) if range.contains(first) => range.last = range.last.max(state),
+                _ => ranges.push(StateRange { first, last: state }),
+            }
+        }
+        ranges
+    }
+
+    /// Each usable backup with the last state that it leads to, the latest backup first.
+    #[must_use]
+    pub fn routes(&self) -> Vec<Route<'_>> {
+        let ids: BTreeSet<BackupId> = self.listed_backups().map(|backup| backup.id).collect();
+        let deltas = self.usable_deltas();
+        let route = |id| {
+            let copies = self.copies(id);
+            let backups = self.listed_backups().filter(|backup| backup.id == id);
+            // A snapshot that differs from the cluster does so in every copy.
+            if backups.clone().any(Backup::differs_from_cluster) {
+                return None;
+            }
+            let manifest = copies.iter().find_map(|(_, backup)| backup.whole())?;
+            let is_verified = backups.clone().any(|backup| backup.verified.is_some());
+            Some(Route { manifest, is_verified, state: self.reach(manifest, &deltas) })
+        };
+        ids.into_iter().rev().filter_map(route).collect()
+    }
+
+    /// The best route to exactly this revision: from a verified backup if possible, then from the latest.
+    #[must_use]
+    pub fn route_to(&self, epoch: u64, revision: i64) -> Option<Route<'_>> {
+        let leads_there = |route: &Route<'_>| {
+            route.state.epoch == epoch
+                && (route.manifest.id.revision..=route.state.revision).contains(&revision)
+        };
+        let routes = self.routes().into_iter().filter(leads_there);
+        let best = routes.max_by_key(|route| (route.is_verified, route.manifest.id))?;
+        let state =
+            if revision == best.manifest.id.revision { best.manifest.id } else { best.state };
+        Some(Route { state: BackupId { revision, ..state }, ..best })
+    }
+
+    /// The route to the state of one backup, even if that has failed its verification.
+    #[must_use]
+    pub fn route_of(&self, id: BackupId) -> Option<Route<'_>> {
+        let copies = self.copies(id);
+        let manifest = copies.first()?.1.manifest.as_ref().ok()?;
+        let is_verified = self.routes().iter().any(|it| it.manifest.id == id && it.is_verified);
+        Some(Route { manifest, is_verified, state: id })
+    }
+
+    /// The latest state that any file name mentions, restorable or not.
+    #[must_use]
+    pub fn last_recorded(&self) -> Option<BackupId> {
+        self.recorded_states().max()
+    }
+
+    /// The states that file names mention, including those of damaged files.
+    pub fn recorded_states(&self) -> impl Iterator<Item = BackupId> + '_ {
+        let backups = self.listed_backups().map(|backup| backup.id);
+        backups.chain(self.listed_deltas().map(|id| id.end))
+    }
+
+    /// The last state to which deltas lead from a revision, judging by their names.
+    #[must_use]
+    pub fn reach_from(&self, start: BackupId) -> BackupId {
+        reach(start, &self.usable_deltas())
+    }
+
+    /// The estimated size of the snapshot at the end of a route.
+    #[must_use]
+    pub fn snapshot_bytes(&self, route: &Route<'_>) -> u64 {
+        let deltas: Vec<_> = self.findings.lock().deltas.iter().flatten().map(copied).collect();
+        let deltas: Vec<_> = BTreeMap::from_iter(deltas).into_iter().collect();
+        route.manifest.snapshot.bytes
+            + chain_bytes(route.manifest.id, &deltas, route.state.revision)
+    }
+
+    /// Every listed copy of every backup.
+    pub fn listed_backups(&self) -> impl Iterator<Item = &Backup> + Clone {
+        self.sources.iter().flat_map(|source| &source.inventory.backups)
+    }
+
+    fn listed_deltas(&self) -> impl Iterator<Item = DeltaId> + '_ {
+        self.sources.iter().flat_map(|Source { inventory, .. }| {
+            inventory.deltas.iter().map(|(id, _)| *id).chain(inventory.quarantined.iter().copied())
+        })
+    }
+
+    fn reach(&self, manifest: &Manifest, deltas: &[DeltaId]) -> BackupId {
+        // Backups of builds without deltas lack the checksum that deltas continue from.
+        if manifest.facts.puts.is_none() {
+            return manifest.id;
+        }
+        let state = reach(manifest.id, deltas);
+        match self.findings.lock().dead_ends.get(&manifest.id) {
+            Some(revision) if *revision < state.revision => {
+                let ends = deltas.iter().map(|id| id.end).chain([manifest.id]);
+                let mut ends = ends.filter(|end| end.epoch == state.epoch);
+                let end = ends.find(|end| end.revision == *revision);
+                end.unwrap_or(BackupId { revision: *revision, ..state })
+            }
+            _ => state,
+        }
+    }
+
+    /// The copies of a backup that may be readable. Those that have failed a verification come last.
+    fn copies(&self, id: BackupId) -> Vec<(usize, &Backup)> {
+        let findings = self.findings.lock();
+        let sources = self.sources.iter().enumerate();
+        let mut copies: Vec<_> = sources
+            .filter(|(index, _)| findings.is_usable(*index, FileId::Backup(id)))
+            .filter_map(|(index, source)| {
+                let copy = source.inventory.backups.iter().find(|backup| backup.id == id)?;
+                copy.manifest.is_ok().then_some((index, copy))
+            })
+            .collect();
+        copies.sort_by_key(|(_, copy)| copy.fault.is_some());
+        copies
+    }
+
+    fn usable_deltas(&self) -> Vec<DeltaId> {
+        self.findings.lock().usable_deltas().map(|(_, id)| id).collect()
+    }
+
+    /// The first revision after `after` that a usable delta continues from.
+    pub(crate) fn next_delta_start(&self, epoch: u64, after: i64) -> Option<i64> {
+        let deltas = self.usable_deltas().into_iter().filter(|id| id.end.epoch == epoch);
+        deltas.map(|id| id.after).filter(|start| *start > after).min()
+    }
+
+    /// The usable deltas that contain a revision, in order of preference.
+    fn deltas_with(&self, epoch: u64, revision: i64) -> Vec<(usize, DeltaId)> {
+        let findings = self.findings.lock();
+        let mut found: Vec<_> =
+            findings.usable_deltas().filter(|(_, id)| id.contains(epoch, revision)).collect();
+        found.sort_by_key(|(index, id)| (*index, Reverse(id.end.revision)));
+        found
+    }
+}
+
+impl Findings {
+    fn is_usable(&self, source: usize, file: FileId) -> bool {
+        !self.offline.contains(&source) && !self.unusable.contains(&(source, file))
+    }
+
+    fn usable_deltas(&self) -> impl Iterator<Item = (usize, DeltaId)> + '_ {
+        self.deltas.iter().enumerate().flat_map(move |(index, deltas)| {
+            let usable = deltas.iter().filter(move |(id, bytes)| {
+                **bytes > 0 && self.is_usable(index, FileId::Delta(**id))
+            });
+            usable.map(move |(id, _)| (index, *id))
+        })
+    }
+}
+
+impl StateRange {
+    /// Whether a state is in the range. Times are ignored.
+    #[must_use]
+    pub fn contains(&self, state: BackupId) -> bool {
+        state.epoch == self.first.epoch
+            && (self.first.revision..=self.last.revision).contains(&state.revision)
+    }
+}
+
+impl fmt::Display for StateRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { first, last } = self;
+        let time = |state: &BackupId| humantime::format_rfc3339_seconds(state.taken());
+        write!(f, "epoch {}, revision {} of {}", first.epoch, first.revision, time(first))?;
+        if last.revision > first.revision {
+            write!(f, " up to revision {} of {}", last.revision, time(last))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for FileId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backup(id) => write!(f, "backup {id}"),
+            Self::Delta(id) => write!(f, "delta {id}"),
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.location.display(), self.reason)
+    }
+}
+
+const fn copied((id, bytes): (&DeltaId, &u64)) -> (DeltaId, u64) {
+    (*id, *bytes)
+}

@@ -1,0 +1,121 @@
+//! Reads a backup or a delta from the first copy that works, and records the copies that do not.
+
+use std::io::{self, ErrorKind};
+
+use bucket::{Refusal, StoreError};
+use disk::DiskFile;
+
+use super::{Catalog, Fault, FileId};
+use crate::{
+    delta::{DeltaId, Position},
+    id::BackupId,
+    manifest::Manifest,
+    packing::unpack,
+    snapshot::damaged,
+    store::Store,
+};
+
+impl Catalog {
+    /// Reads the snapshot of a backup and compares it with its manifest. Writes it to `to`, if given.
+    pub(crate) fn read_snapshot(&self, id: BackupId, to: Option<&dyn DiskFile>) -> io::Result<()> {
+        self.read_backup(id, |store, manifest| {
+            to.map_or(Ok(()), |to| to.set_len(0))?;
+            unpack(store.reader(&manifest.file_name())?, (manifest, store.keyring()), to)
+        })
+    }
+
+    /// Calls `read` for each copy of a backup until it succeeds. A full disk is blamed on the destination.
+    pub(crate) fn read_backup<T>(
+        &self,
+        id: BackupId,
+        mut read: impl FnMut(&Store, &Manifest) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut cause = damaged(format!("backup {id} has no intact copy"));
+        for (index, copy) in self.copies(id) {
+            let Ok(manifest) = &copy.manifest else { continue };
+            match read(&self.sources[index].store, manifest) {
+                Err(error) if !is_out_of_space(&error) => {
+                    self.note_fault(index, FileId::Backup(id), &error);
+                    cause = error;
+                }
+                result => return result,
+            }
+        }
+        Err(cause)
+    }
+
+    /// Calls `read` for each delta with the revision after `from` until one continues from there. `read` returns `None` for a delta of
+    /// a different history.
+    pub(crate) fn read_next<T>(
+        &self,
+        epoch: u64,
+        from: Position,
+        mut read: impl FnMut(&Store, DeltaId) -> io::Result<Option<T>>,
+    ) -> io::Result<T> {
+        let revision = from.revision;
+        let mut cause = damaged(format!("no intact delta has revision {}", revision + 1));
+        loop {
+            let mut candidates = self.deltas_with(epoch, revision + 1).into_iter();
+            let is_untried = |(index, id): &(usize, DeltaId)| {
+                !self.findings.lock().foreign.contains(&(*index, *id, from))
+            };
+            let Some((index, id)) = candidates.find(is_untried) else { return Err(cause) };
+            match read(&self.sources[index].store, id) {
+                Ok(Some(result)) => return Ok(result),
+                Ok(None) => {
+                    cause = damaged(format!(
+                        "{id} belongs to a different history: its revision {revision} has other writes"
+                    ));
+                    let fault = self.fault(index, FileId::Delta(id), &cause);
+                    let mut findings = self.findings.lock();
+                    findings.foreign.insert((index, id, from));
+                    findings.faults.push(Fault { is_damage: false, ..fault });
+                }
+                Err(error) => {
+                    if self.note_fault(index, FileId::Delta(id), &error) {
+                        cause = error;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Stops using a copy. Returns `false` for a delta that was merged or pruned since the listing, which is not a fault.
+    pub(crate) fn note_fault(&self, index: usize, file: FileId, error: &io::Error) -> bool {
+        self.findings.lock().unusable.insert((index, file));
+        let is_missing = error.kind() == ErrorKind::NotFound;
+        if is_missing && matches!(file, FileId::Delta(_)) {
+            if let Ok(deltas) = self.sources[index].store.deltas() {
+                self.findings.lock().deltas[index] = deltas.into_iter().collect();
+            }
+            return false;
+        }
+        let fault = self.fault(index, file, error);
+        let mut findings = self.findings.lock();
+        // Every further call to a source that does not answer would wait for its own timeout.
+        if !is_missing && StoreError::caused(error) && Refusal::of(error).is_none() {
+            findings.offline.insert(index);
+        }
+        findings.faults.push(fault);
+        true
+    }
+
+    /// Records that the deltas after a backup end at this revision.
+    pub(crate) fn note_dead_end(&self, backup: BackupId, revision: i64) {
+        self.findings.lock().dead_ends.insert(backup, revision);
+    }
+
+    fn fault(&self, index: usize, file: FileId, error: &io::Error) -> Fault {
+        let is_damage = error.kind() == ErrorKind::InvalidData && !StoreError::caused(error);
+        let reason =
+            if is_damage { error.to_string() } else { format!("cannot read {file}: {error}") };
+        Fault { location: self.sources[index].store.folder().to_owned(), file, is_damage, reason }
+    }
+}
+
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge
+    )
+}

@@ -1,0 +1,274 @@
+//! Takes damaged files out of use, and refills a directory from the other copies in a catalog.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind, Write as _},
+};
+
+use disk::Open;
+use spec::BackupSpec;
+
+use crate::{
+    catalog::{Catalog, FileId},
+    chain::holes,
+    delta::{Delta, DeltaId, Position},
+    id::BackupId,
+    inventory::Source,
+    manifest::{Manifest, Verified},
+    packing::{Hashed, Sequential},
+    retention::{Verdict, judge},
+    room::has_room,
+    snapshot::damaged,
+    store::{Backup, Store, if_found, set_aside_in},
+};
+
+/// Refills one directory.
+#[derive(Debug, Clone, Copy)]
+pub struct Refill<'a> {
+    /// The directory.
+    pub target: &'a Source,
+    /// All copies. It may include the target.
+    pub catalog: &'a Catalog,
+    /// The retention rules of the directory. What they would prune is not fetched.
+    pub rules: &'a BackupSpec,
+    /// The state that this host's recorder has stored. Later deltas are left to the recorder.
+    pub recorded: Option<BackupId>,
+    /// Distinguishes the temporary files of hosts that share the directory.
+    pub host: &'a str,
+    /// The Unix time.
+    pub now_s: u64,
+}
+
+/// The result of a refill.
+#[derive(Debug, Default)]
+pub struct Refilled {
+    /// The backups that were copied.
+    pub backups: Vec<BackupId>,
+    /// The revisions that were copied, one entry for each hole.
+    pub revisions: Vec<DeltaId>,
+    /// Why others were not.
+    pub errors: Vec<String>,
+}
+
+impl Source {
+    /// Reads a listed file and verifies its checksums.
+    ///
+    /// # Errors
+    /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
+    pub fn check(&self, file: FileId) -> io::Result<()> {
+        match file {
+            FileId::Delta(id) => self.store.time_spans(id).map(drop),
+            FileId::Backup(id) => {
+                let backup = self.inventory.backups.iter().find(|backup| backup.id == id);
+                let manifest = &backup.ok_or(ErrorKind::NotFound)?.manifest;
+                self.store.check(manifest.as_ref().map_err(|why| damaged(why.clone()))?)
+            }
+        }
+    }
+
+    /// Reads a file, and takes it out of use if it is damaged. Returns the damage.
+    ///
+    /// # Errors
+    /// The file cannot be read, or the finding cannot be stored.
+    pub fn scrub(&self, file: FileId, now_ms: u64) -> io::Result<Option<String>> {
+        let damage = match if_found(self.check(file)) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => error.to_string(),
+            other => return other.map(|_| None),
+        };
+        match file {
+            FileId::Delta(id) => drop(if_found(self.store.quarantine_delta(id))?),
+            FileId::Backup(id) if self.store.find(id)?.is_some() => {
+                self.store.note_verified(id, &Verified::damaged(now_ms, damage.clone()))?;
+            }
+            // It was pruned while it was being read.
+            FileId::Backup(_) => return Ok(None),
+        }
+        Ok(Some(damage))
+    }
+
+    /// The revisions that no delta here has, from the first backup of each epoch up to its last state or `recorded`.
+    #[must_use]
+    pub fn holes(&self, recorded: Option<BackupId>) -> Vec<DeltaId> {
+        let inventory = &self.inventory;
+        let deltas = inventory.deltas.iter().filter(|(_, bytes)| *bytes > 0).map(|(id, _)| *id);
+        let backups: Vec<BackupId> = inventory.backups.iter().map(|backup| backup.id).collect();
+        let lost = inventory.quarantined.iter().map(|id| id.end);
+        holes(&backups, &deltas.collect::<Vec<_>>(), &lost.chain(recorded).collect::<Vec<_>>())
+    }
+}
+
+impl Refill<'_> {
+    /// Copies what is missing or damaged, as far as other copies exist.
+    #[must_use]
+    pub fn run(&self) -> Refilled {
+        let mut refilled = Refilled::default();
+        for id in self.missing_backups() {
+            match self.copy_backup(id) {
+                Ok(()) => refilled.backups.push(id),
+                Err(error) => refilled.errors.push(format!("cannot copy backup {id}: {error}")),
+            }
+        }
+        if let Err(error) = self.refill_deltas(&mut refilled.revisions) {
+            refilled.errors.push(format!("cannot copy deltas: {error}"));
+        }
+        refilled
+    }
+
+    /// Whether [`Refill::run`] has anything to do, judging by the listings.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        let mut holes = self.target.holes(self.recorded).into_iter();
+        !self.missing_backups().is_empty()
+            || !self.target.inventory.quarantined.is_empty()
+            || holes.any(|hole| !self.available(self.target, hole).is_empty())
+    }
+
+    /// The backups that another source has intact and the retention rules would keep here, the latest first.
+    fn missing_backups(&self) -> Vec<BackupId> {
+        let (own, keyring) = (&self.target.inventory, self.target.store.keyring());
+        let mut all: Vec<Backup> =
+            own.backups.iter().filter(|backup| backup.whole().is_some()).cloned().collect();
+        let mut missing = BTreeSet::new();
+        for route in self.catalog.routes() {
+            let id = route.manifest.id;
+            // What was taken before encryption was enabled does not spread.
+            let may_spread = !keyring.encrypts()
+                || !route.manifest.recipients.is_empty()
+                || own.backups.iter().any(|backup| backup.id == id);
+            if may_spread && all.iter().all(|backup| backup.id != id) {
+                let verified = route.is_verified.then(|| Verified::new(0));
+                all.push(Backup {
+                    id,
+                    manifest: Ok(route.manifest.clone()),
+                    verified,
+                    fault: None,
+                });
+                missing.insert(id);
+            }
+        }
+        let judged = judge((&all, &own.deltas), self.rules, self.now_s).backups.into_iter();
+        let kept = judged.filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+        kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
+    }
+
+    fn copy_backup(&self, id: BackupId) -> io::Result<()> {
+        let to = &self.target.store;
+        let part = to.begin(id, self.host)?;
+        let bytes = self.catalog.route_of(id).map_or(0, |route| route.manifest.stored.bytes);
+        has_room(&*to.disk, to.folder(), bytes)?;
+        let copied = self.catalog.read_backup(id, |from, manifest| {
+            let file = to.disk.open(&part, Open::Create)?;
+            file.set_len(0)?;
+            let mut written = Hashed::new(Sequential::new(file));
+            let mut buffered = io::BufWriter::with_capacity(1 << 20, &mut written);
+            io::copy(&mut from.reader(&manifest.file_name())?, &mut buffered)?;
+            buffered.flush()?;
+            drop(buffered);
+            if written.content() != manifest.stored {
+                return Err(damaged(format!("{id} is damaged: it is not what was stored")));
+            }
+            to.disk.open(&part, Open::Write)?.sync()?;
+            Ok(manifest.clone())
+        });
+        let manifest = copied.inspect_err(|_| to.disk.remove_file(&part).unwrap_or_default())?;
+        to.finish(&part, &manifest)?;
+        match self.verification_of(&manifest) {
+            Some(verified) => to.note_verified(id, verified),
+            None => to.forget_verified(id),
+        }
+    }
+
+    /// A verification holds for every copy of the same snapshot.
+    fn verification_of(&self, manifest: &Manifest) -> Option<&Verified> {
+        let is_same = |backup: &&Backup| {
+            backup.id == manifest.id
+                && backup.manifest.as_ref().is_ok_and(|it| it.snapshot == manifest.snapshot)
+        };
+        self.catalog.listed_backups().filter(is_same).find_map(|backup| backup.verified.as_ref())
+    }
+
+    fn refill_deltas(&self, refilled: &mut Vec<DeltaId>) -> io::Result<()> {
+        let target = Source::list(self.target.store.clone())?;
+        // Deltas that were set aside did not lead to the next backup. Other copies of them are no better.
+        let rejected: Vec<DeltaId> = set_aside_in(&target.store.files()?).collect();
+        for hole in target.holes(self.recorded).into_iter().rev() {
+            if rejected.iter().any(|id| id.overlaps(&hole)) {
+                continue;
+            }
+            for run in self.available(&target, hole) {
+                let copied = self.copy_revisions(run)?;
+                refilled.extend(copied);
+            }
+        }
+        self.clear_quarantine()
+    }
+
+    /// The parts of a hole that other sources have and that the retention rules would keep.
+    fn available(&self, target: &Source, hole: DeltaId) -> Vec<DeltaId> {
+        let offered = self.catalog.sources().iter().flat_map(|source| &source.inventory.deltas);
+        let mut offered: Vec<(DeltaId, u64)> =
+            offered.filter(|(id, _)| id.overlaps(&hole)).copied().collect();
+        offered.sort_by_key(|(id, _)| (id.after, std::cmp::Reverse(id.end.revision)));
+        let (mut reached, mut pieces) = (hole.after, Vec::new());
+        for (id, bytes) in offered {
+            let revision = id.end.revision.min(hole.end.revision);
+            if revision > reached {
+                let end = BackupId { revision, ..id.end };
+                pieces.push((DeltaId { end, after: id.after.max(reached), ..id }, bytes));
+                reached = revision;
+            }
+        }
+        let mut all = [&target.inventory.deltas[..], &pieces].concat();
+        all.sort_unstable();
+        let pruned = judge((&target.inventory.backups, &all), self.rules, self.now_s).deltas;
+        let mut runs: Vec<DeltaId> = Vec::new();
+        for (piece, _) in pieces.into_iter().filter(|(it, _)| pruned.iter().all(|(id, _)| id != it))
+        {
+            match runs.last_mut() {
+                Some(run) if run.end.revision == piece.after => run.end = piece.end,
+                _ => runs.push(piece),
+            }
+        }
+        runs
+    }
+
+    /// Copies a run of revisions, skipping those of which no copy is readable. Returns the parts that were copied.
+    fn copy_revisions(&self, run: DeltaId) -> io::Result<Vec<DeltaId>> {
+        let (to, epoch) = (&self.target.store, run.end.epoch);
+        let (mut after, mut copied) = (run.after, Vec::<DeltaId>::new());
+        while after < run.end.revision {
+            // Whether a delta continues this history is checked whenever a chain is read.
+            let from = Position { revision: after, puts: 0 };
+            let read =
+                self.catalog.read_next(epoch, from, |store, id| store.read_delta(id).map(Some));
+            let delta = read.ok().and_then(|it| it.since(after)?.until(run.end.revision));
+            let Some(delta) = delta else {
+                after = self.catalog.next_delta_start(epoch, after).unwrap_or(run.end.revision);
+                continue;
+            };
+            let id = write(to, &delta, epoch, self.host)?;
+            match copied.last_mut() {
+                Some(last) if last.end.revision == id.after => last.end = id.end,
+                _ => copied.push(id),
+            }
+            after = id.end.revision;
+        }
+        Ok(copied)
+    }
+
+    /// Deletes the damaged deltas that have been replaced, or that no backup here precedes any more.
+    fn clear_quarantine(&self) -> io::Result<()> {
+        let target = Source::list(self.target.store.clone())?;
+        let holes = target.holes(None);
+        let oldest_s = self.now_s.saturating_sub(self.rules.keep.deltas.as_secs());
+        let is_needed =
+            |id: &DeltaId| id.end.at_s >= oldest_s && holes.iter().any(|hole| hole.overlaps(id));
+        let mut obsolete = target.inventory.quarantined.iter().filter(|id| !is_needed(id));
+        obsolete.try_for_each(|id| target.store.remove_quarantined(*id))
+    }
+}
+
+fn write(to: &Store, delta: &Delta, epoch: u64, host: &str) -> io::Result<DeltaId> {
+    has_room(&*to.disk, to.folder(), delta.bytes())?;
+    to.write_delta(delta, epoch, host).map(|(id, _)| id)
+}

@@ -1,0 +1,69 @@
+//! Read-only access to a directory or object store through an agent.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    io::{self, Read},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+/// Files are transferred in pieces of this size. A shorter piece is the last one.
+pub const PIECE_BYTES: usize = 4 << 20;
+
+/// Fetches the files of one cluster's directory. All errors must be made by [`bucket::StoreError::io`], because they say nothing about
+/// damage; `NotFound` is for a missing file.
+pub trait RemoteFiles: Debug + Send + Sync {
+    /// The host that has the directory; `None` for an object store.
+    fn host(&self) -> Option<&str>;
+
+    /// The names and sizes of the deltas.
+    ///
+    /// # Errors
+    /// The agent does not answer.
+    fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>>;
+
+    /// Up to [`PIECE_BYTES`] of a file.
+    ///
+    /// # Errors
+    /// The agent does not answer, or cannot read the file.
+    fn read(&self, name: &str, offset: u64) -> io::Result<Bytes>;
+}
+
+pub(super) struct Download {
+    files: Arc<dyn RemoteFiles>,
+    name: String,
+    /// The offset of the next piece, unless the last one has arrived.
+    next: Option<u64>,
+    piece: Bytes,
+}
+
+impl Download {
+    /// Fetches the first piece, so that a missing file fails here.
+    pub(super) fn open(files: Arc<dyn RemoteFiles>, name: &str) -> io::Result<Self> {
+        let mut download =
+            Self { files, name: name.to_owned(), next: Some(0), piece: Bytes::new() };
+        download.fetch()?;
+        Ok(download)
+    }
+
+    fn fetch(&mut self) -> io::Result<()> {
+        if let Some(offset) = self.next {
+            self.piece = self.files.read(&self.name, offset)?;
+            self.next = (self.piece.len() >= PIECE_BYTES).then(|| offset + self.piece.len() as u64);
+        }
+        Ok(())
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() {
+            self.fetch()?;
+        }
+        let piece = self.piece.split_to(buffer.len().min(self.piece.len()));
+        buffer[..piece.len()].copy_from_slice(&piece);
+        Ok(piece.len())
+    }
+}

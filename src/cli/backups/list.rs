@@ -1,0 +1,190 @@
+//! `backup list`: the backups in all places, and the states that they restore together.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use backup::{Backup, BackupId, Catalog, FileId, Source};
+use base::shown_bytes;
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    listed::{Where, listed},
+    options::{Environment, Output},
+    outcome::{Failure, Outcome},
+    screen::Screen,
+};
+
+const COLUMNS: [&str; 8] =
+    ["BACKUP", "REVISION", "KEYS", "SIZE", "AGE", "VERIFIED", "NODE", "COPIES"];
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// Read every file first, and exit with 1 if any is unusable. Otherwise only damage that has been found before is shown
+    #[arg(long)]
+    read_data: bool,
+    /// Form of the list; docs/backups.md describes the JSON
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    place: Where,
+}
+
+/// A copy of a backup in `--output json`.
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    id: BackupId,
+    folder: &'a Path,
+    host: Option<&'a str>,
+    at_ms: u64,
+    epoch: u64,
+    revision: i64,
+    cluster: Option<&'a str>,
+    uuid: Option<&'a str>,
+    node: Option<&'a str>,
+    keys: Option<u64>,
+    leases: Option<u64>,
+    bytes: Option<u64>,
+    snapshot_bytes: Option<u64>,
+    recipients: Option<&'a [String]>,
+    reaches_revision: i64,
+    reaches_ms: u64,
+    verified_ms: Option<u64>,
+    damage: Option<String>,
+}
+
+pub(super) async fn list(
+    list: &List,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let mut clusters: BTreeMap<_, Vec<Source>> = BTreeMap::new();
+    for source in listed(&list.place, environment, screen).await?.sources {
+        let name = source.store.folder().file_name().map(ToOwned::to_owned);
+        clusters.entry(name).or_default().push(source);
+    }
+    let catalogs: Vec<Catalog> = clusters.into_values().map(Catalog::new).collect();
+    if list.read_data {
+        catalogs.iter().for_each(Catalog::check_all);
+    }
+    if list.output == Output::Json {
+        let text =
+            serde_json::to_string_pretty(&catalogs.iter().flat_map(rows).collect::<Vec<_>>());
+        screen.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+    } else {
+        if catalogs.iter().all(|catalog| catalog.listed_backups().next().is_none()) {
+            screen.line("no backups");
+        }
+        let now_ms = base::unix_ms(environment.clock.wall());
+        catalogs.iter().for_each(|catalog| print(catalog, now_ms, screen));
+    }
+    let faults = catalogs.iter().flat_map(Catalog::faults).map(|fault| fault.to_string());
+    let faults: Vec<String> = faults.collect();
+    if faults.is_empty() { Ok(Outcome::Done) } else { Err(Failure::failed(faults.join("\n"))) }
+}
+
+fn rows(catalog: &Catalog) -> Vec<Row<'_>> {
+    let (routes, faults) = (catalog.routes(), catalog.faults());
+    let mut rows = Vec::new();
+    for source in catalog.sources() {
+        for backup in &source.inventory.backups {
+            let route = routes.iter().find(|route| route.manifest.id == backup.id);
+            let mut row = row(source, backup, route.map_or(backup.id, |route| route.state));
+            let fault = faults.iter().find(|fault| {
+                fault.is_damage
+                    && fault.file == FileId::Backup(backup.id)
+                    && fault.location == source.store.folder()
+            });
+            row.damage = row.damage.or_else(|| Some(fault?.reason.clone()));
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
+    let manifest = backup.manifest.as_ref();
+    let whole = manifest.ok();
+    Row {
+        id: backup.id,
+        folder: source.store.folder(),
+        host: source.store.host(),
+        at_ms: base::unix_ms(backup.id.taken()),
+        epoch: backup.id.epoch,
+        revision: backup.id.revision,
+        cluster: whole.map(|it| it.cluster.as_str()),
+        uuid: whole.map(|it| it.uuid.as_str()),
+        node: whole.map(|it| it.node.as_str()),
+        keys: whole.and_then(|it| it.keys),
+        leases: whole.map(|it| it.facts.leases),
+        bytes: whole.map(|it| it.stored.bytes),
+        snapshot_bytes: whole.map(|it| it.snapshot.bytes),
+        recipients: whole.map(|it| &*it.recipients),
+        reaches_revision: reach.revision,
+        reaches_ms: base::unix_ms(reach.taken()),
+        verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
+        damage: manifest.err().or(backup.fault.as_ref()).cloned(),
+    }
+}
+
+/// Prints the places of one cluster, one line for each backup, the damaged copies and the restorable states.
+fn print(catalog: &Catalog, now_ms: u64, screen: &mut Screen) {
+    let places = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
+    screen.line(&format!("{}:", places.collect::<Vec<_>>().join("\n")));
+    let (mut rows, routes) = (rows(catalog), catalog.routes());
+    rows.sort_by_key(|row| (std::cmp::Reverse(row.id), row.damage.is_some()));
+    let backups: Vec<&[Row<'_>]> = rows.chunk_by(|one, other| one.id == other.id).collect();
+    let mut table = vec![COLUMNS.map(str::to_owned).to_vec()];
+    table.extend(backups.iter().map(|copies| {
+        cells(copies, routes.iter().any(|route| route.manifest.id == copies[0].id), now_ms)
+    }));
+    screen.print(&base::table(&table));
+    let encrypted = backups.iter().filter(|it| it[0].recipients.is_some_and(|it| !it.is_empty()));
+    if let count @ 1.. = encrypted.count() {
+        screen.line(&format!("{count} of {} encrypted", backups.len()));
+    }
+    for Row { id, folder, damage, .. } in &rows {
+        if let Some(damage) = damage {
+            screen.line(&format!("DAMAGED: {damage} ({id} in {})", folder.display()));
+        }
+    }
+    let ranges = catalog.ranges();
+    // Single states are in the table.
+    for range in ranges.iter().filter(|range| range.last.revision > range.first.revision) {
+        screen.line(&format!("restorable: {range}"));
+    }
+    let reach = ranges.last().map(|range| (range.last.epoch, range.last.revision));
+    if let Some(last) = catalog.last_recorded().filter(|it| Some((it.epoch, it.revision)) > reach) {
+        screen.line(&format!(
+            "NOT restorable: later states, up to revision {} of epoch {}. Files are missing or damaged.",
+            last.revision, last.epoch
+        ));
+    }
+}
+
+/// `copies` has the intact ones first.
+fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
+    let row = &copies[0];
+    let intact = || copies.iter().filter(|copy| is_usable && copy.damage.is_none());
+    let unknown = || "-".to_owned();
+    vec![
+        row.id.to_string(),
+        row.revision.to_string(),
+        row.keys.map_or_else(unknown, |keys| keys.to_string()),
+        row.bytes.map_or_else(unknown, shown_bytes),
+        age(row.at_ms, now_ms),
+        match intact().filter_map(|copy| copy.verified_ms).max() {
+            Some(at_ms) => format!("{} ago", age(at_ms, now_ms)),
+            None if is_usable => "no".to_owned(),
+            None if copies.iter().any(|copy| copy.damage.is_some()) => "DAMAGED".to_owned(),
+            None => "UNREADABLE".to_owned(),
+        },
+        row.node.map_or_else(unknown, str::to_owned),
+        intact().count().to_string(),
+    ]
+}
+
+fn age(at_ms: u64, now_ms: u64) -> String {
+    let seconds = now_ms.saturating_sub(at_ms) / 1000;
+    let unit = if seconds < 3600 { 1 } else { 60 };
+    humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
+}

@@ -1,0 +1,80 @@
+//! Describes a restore before it is confirmed.
+
+use std::{
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use backup::{Manifest, SnapshotFacts};
+use spec::ClusterSpec;
+
+use super::source::Source;
+use crate::{chosen::Chosen, options::Environment};
+
+/// What is restored, and what that costs.
+pub(super) fn announcement(
+    source: &Source<'_>,
+    (spec, is_new, no_backup): (&ClusterSpec, bool, bool),
+    environment: &Environment,
+) -> Vec<String> {
+    let (mut lines, since) = match source {
+        Source::File { file, facts, .. } => {
+            (vec![what_is_in(file, facts)], "since that snapshot".to_owned())
+        }
+        Source::Folder { folder, saved, .. } => {
+            let line = match &saved.facts {
+                Some(facts) => what_is_in(folder, facts),
+                None => format!("{}: all that its member had", folder.display()),
+            };
+            let more = if saved.has_log { ", and what its log has since" } else { "" };
+            (vec![line + more], "since that was saved".to_owned())
+        }
+        Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
+    };
+    if is_new {
+        let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+        let (name, nodes) = (&spec.name, nodes.join(", "));
+        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, with a UUID and a cluster ID of its own, and serves clients once the keys are there."));
+        return lines;
+    }
+    lines.push(
+        "The cluster keeps its name and UUID, and gets a new epoch, cluster ID and member IDs."
+            .to_owned(),
+    );
+    let before = if spec.backup.is_some() && !no_backup {
+        "; if the cluster serves, a backup of now is taken first"
+    } else {
+        ""
+    };
+    lines.push(format!(
+        "All nodes of cluster {} will be stopped, and what was written {since} is gone from it. The old data dirs go to the archives{before}.",
+        spec.name
+    ));
+    lines
+}
+
+fn what_is_in(file: &Path, facts: &SnapshotFacts) -> String {
+    let SnapshotFacts { revision, leases, .. } = facts;
+    format!("{}: revision {revision}, {leases} leases", file.display())
+}
+
+/// Which state that is, and since when all is lost.
+fn what_and_since(chosen: &Chosen<'_>, now: SystemTime) -> (Vec<String>, String) {
+    let Manifest { id, cluster, facts, .. } = chosen.manifest;
+    let (state, leases) = (chosen.state, facts.leases);
+    let age = now.duration_since(id.taken()).unwrap_or_default();
+    let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
+    let verified = if chosen.is_verified { "verified" } else { "NOT verified" };
+    let what = format!("backup {id} of cluster {cluster}, taken {age} ago, {verified}");
+    let mut lines = vec![format!("{what}: revision {}, {leases} leases", id.revision)];
+    if state.revision > id.revision {
+        lines.push(format!("with what was written since, up to revision {}", state.revision));
+    }
+    lines.extend(chosen.note.clone());
+    let mut since = format!("after revision {}", state.revision);
+    // The time of a revision in the middle of a delta is not looked up.
+    if chosen.is_timed {
+        since.push_str(&format!(" of {}", humantime::format_rfc3339_seconds(state.taken())));
+    }
+    (lines, since)
+}
