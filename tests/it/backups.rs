@@ -276,19 +276,25 @@ fn a_damaged_backup_is_named_and_never_given_out() -> Result<()> {
     let copies: Vec<Value> = list(&managed)?.into_iter().filter(|it| it["keys"] == 50).collect();
     assert_eq!(copies.len(), 2, "{copies:#?}");
     damage(&copies[0])?;
-    let said = managed.ended(&["backup", "verify"], 1)?;
+    managed.ended(&["backup", "verify"], 0)?;
+    assert_eq!(fs::read(packed(&copies[0]))?, fs::read(packed(&copies[1]))?, "it was refilled");
+
+    managed.ended(&["stop", "--agent"], 0)?;
+    damage(&copies[0])?;
+    let id = copies[1]["id"].as_str().context("a name")?;
+    let said = managed.ended(&["backup", "export", "out.db", "--id", id], 0)?;
+    ensure!(said.contains("used other files because of") && said.contains("one/it-"), "{said}");
+    damage(&copies[1])?;
+    let said = managed.ended(&["backup", "export", "none.db", "--id", id], 1)?;
+    ensure!(said.contains("is damaged") && !managed.root().join("none.db").exists(), "{said}");
+    ensure!(managed.ended(&["backup", "list", "--read-data"], 1)?.contains("DAMAGED: "));
+
+    managed.ended(&["apply"], 0)?;
+    let said = managed.ended(&["backup", "verify", id], 1)?;
     ensure!(said.contains("one/it-") && said.contains("does not restore"), "{said}");
     let warned = managed.status()?["warnings"].to_string();
     ensure!(warned.contains("does not restore"), "{warned}");
-    let shown = managed.ended(&["backup", "list"], 0)?;
-    ensure!(shown.contains("DAMAGED: "), "{shown}");
-    // The other folder has it whole.
-    managed.ended(&["backup", "export", "out.db"], 0)?;
-    damage(&copies[1])?;
-    // By its name: where nobody says which one, an earlier one takes its place once the agent has seen that too.
-    let id = copies[1]["id"].as_str().context("a name")?;
-    let said = managed.ended(&["backup", "export", "none.db", "--id", id], 1)?;
-    ensure!(said.contains("is damaged") && !managed.root().join("none.db").exists(), "{said}");
+    ensure!(managed.ended(&["backup", "list"], 0)?.contains("DAMAGED: "));
     OpenOptions::new().write(true).open(packed(&copies[0]))?.set_len(100)?;
     let shown = managed.ended(&["backup", "list"], 0)?;
     ensure!(shown.contains("DAMAGED: 100 of its"), "{shown}");
@@ -468,15 +474,15 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
     let last =
         files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(".delta.zst")).max();
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
-    let said = managed.ended(&["backup", "verify"], 1)?;
+    let id = backup["id"].as_str().context("an id")?;
+    let said = managed.ended(&["backup", "verify", id], 1)?;
     ensure!(said.contains("leads to revision 2 only"), "{said}");
-    ensure!(managed.status()?["warnings"].to_string().contains(".delta.zst is damaged"));
-    let said = managed.ended(&["backup", "export", "out.db"], 1)?;
-    ensure!(said.contains("`--revision 2`"), "{said}");
+    ensure!(managed.ended(&["events"], 0)?.contains(".delta.zst is damaged"));
+    ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
-    let said = managed.ended(&["backup", "create"], 1)?;
-    ensure!(said.contains("-r3 is verified, but the deltas"), "{said}");
-    managed.ended(&["backup", "verify", backup["id"].as_str().context("an id")?], 1)?;
+    managed.ended(&["backup", "create"], 0)?;
+    let said = managed.ended(&["backup", "verify", id], 1)?;
+    ensure!(said.contains("-r3 leads to the latest state"), "{said}");
     let status = managed.status()?;
     ensure!(
         status["backup"]["verified"] == status["backup"]["id"],

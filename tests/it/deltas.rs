@@ -275,9 +275,9 @@ async fn a_gap_is_ended_by_another_backup() -> Result<()> {
     await_warning(&managed, "was compacted before it was recorded")?;
     let events = managed.ended(&["events"], 0)?;
     ensure!(events.matches("have a gap after revision").count() == 1, "{events}");
-    // In the place of one in the gap comes the last before it.
     let named = lost[5].to_string();
-    let said = managed.ended(&["backup", "export", "other.db", "--revision", &named], 0)?;
-    ensure!(said.contains(&format!("revision {named} is not recorded: ")), "{said}");
+    let said = managed.ended(&["backup", "export", "other.db", "--revision", &named], 2)?;
+    ensure!(said.contains(&format!("revision {named} cannot be reached")), "{said}");
+    ensure!(said.contains("Nearest earlier state: --revision"), "{said}");
     Ok(())
 }

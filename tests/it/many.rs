@@ -25,6 +25,7 @@ mod matrix;
 mod pause;
 mod places;
 mod relayed;
+mod restorable;
 mod secured;
 mod space;
 mod succession;

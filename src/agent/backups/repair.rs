@@ -149,6 +149,7 @@ pub(super) async fn scrub(
 
 /// Copies what a directory lacks from the other copies. Returns the errors, and a description of what had been lost and is back.
 /// Backups other than those in `had` are new to the directory.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
 pub(super) async fn refill(
     places: &Places,
     store: &Store,

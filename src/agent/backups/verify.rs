@@ -15,6 +15,9 @@ use crate::{cluster::Cluster, progress::ProgressSender};
 /// Longest wait for the deltas up to a backup that was just taken.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
 
+/// The compaction revision that etcd reports with the hash of a store that was never compacted.
+const NOT_COMPACTED: i64 = -1;
+
 /// Which copies of a backup are verified.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Copies {
@@ -180,7 +183,7 @@ async fn verify_deltas(
     }
     let Some((store, (this, base))) = found else { return Ok(()) };
     progress.step(format!("verifies the deltas from backup {} to {id}", base.id)).await;
-    let compacted = this.hash.map_or(0, |hash| hash.compact_revision);
+    let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
     let restored = restored(places, (store, &base), (id.revision, compacted)).await;
     let why = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
@@ -239,7 +242,7 @@ async fn compare(
     (store, manifest): (&Store, &Manifest),
     progress: &ProgressSender,
 ) -> Result<bool, Fault> {
-    let restored = restored(places, (store, manifest), (manifest.facts.revision, 0)).await?;
+    let restored = restored(places, (store, manifest), (manifest.facts.revision, NOT_COMPACTED)).await?;
     if let Err(error) = &restored.keys {
         // Who the manager is may have changed since.
         progress.note(format!("its keys are not compared: {error}")).await;

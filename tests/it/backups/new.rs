@@ -196,3 +196,43 @@ async fn a_restore_comes_to_its_end_though_the_manager_is_no_user_of_the_backup(
     ensure!(kept(&new).is_err(), "authentication is on");
     Ok(())
 }
+
+#[test]
+fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
+    let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
+    old.ended(&["apply"], 0)?;
+    put(&old, 0..3)?;
+    old.ended(&["backup", "create"], 0)?;
+    ensure!(!old.ended(&["plan"], 0)?.contains("earlier cluster"));
+    old.ended(&["stop", "--agent"], 0)?;
+    let shared = format!("[backup]\nto = \"{}\"\n", old.root().join("backups").display());
+    let new = Managed::new(1, &shared)?;
+    let advice = |output: &str| {
+        let command = output.split("run `etcd-manager ").nth(1).and_then(|it| it.split('`').next());
+        command.map(str::to_owned).with_context(|| format!("a restore command in {output}"))
+    };
+    let planned = advice(&new.ended(&["plan"], 0)?)?;
+    assert_eq!(advice(&new.ended(&["apply"], 0)?)?, planned);
+    new.ended(&[planned.split(' ').collect(), vec!["--confirm", "it"]].concat(), 0)?;
+    assert_eq!(kept(&new)?, 3);
+    Ok(())
+}
+
+#[test]
+fn api_v2_is_a_warning_because_backups_lack_its_keys() -> Result<()> {
+    let binary = crate::harness::oracle::server(Kind::Real35)?.display().to_string();
+    let spec = |is_on: bool| {
+        format!(
+            "[defaults]\nbinary = \"{binary}\"\nflags = {{ enable-v2 = {is_on} }}\n[backup]\nto = \"b\"\n"
+        )
+    };
+    let managed = Managed::new(1, &spec(true))?;
+    let warns = |command: &[&str]| anyhow::Ok(managed.ended(command, 0)?.contains("only v3 keys"));
+    ensure!(warns(&["plan"])?, "without an agent");
+    managed.ended(&["apply"], 0)?;
+    ensure!(warns(&["plan"])? && warns(&["status"])? && warns(&["backup", "create"])?);
+    managed.write_spec(&spec(false))?;
+    managed.ended(&["apply"], 0)?;
+    ensure!(!warns(&["status"])?);
+    Ok(())
+}

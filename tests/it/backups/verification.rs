@@ -29,6 +29,8 @@ fn verifies_and_restores(kind: Kind) -> Result<()> {
     let old = Managed::new(1, &format!("[defaults]\nbinary = '{}'\n{BACKUP}", binary.display()))?;
     old.ended(&["apply"], 0)?;
     put(&old, 0..4)?;
+    let said = old.ended(&["backup", "create"], 0)?;
+    ensure!(said.contains("has the same keys as the cluster had"), "never compacted: {said}");
     // The hash treats a deletion at the compacted revision specially.
     ctl::ok(Version::V35, &old.endpoints(), &["del", "k3"])?;
     ctl::ok(Version::V35, &old.endpoints(), &["compaction", "--physical", "6"])?;

@@ -1,0 +1,179 @@
+//! The files of all hosts together decide what can be restored, from any machine. Each host refills what it has lost.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use base::{Clock as _, SystemClock};
+use disk::RealDisk;
+use serde_json::Value;
+
+use super::{SOON, disaster::wipe, etcdctl, flags};
+use crate::harness::{
+    hosts::{Hosts, joined},
+    oracle, wait,
+};
+
+fn spec(rest: &str) -> String {
+    format!("{}[backup]\nto = \"data/backups\"\ndelta-every = \"1s\"\n{rest}", flags(5000))
+}
+
+/// The files on a host whose names end like this, in order.
+fn files(hosts: &Hosts, number: u8, ending: &str) -> Result<Vec<PathBuf>> {
+    let clusters = fs::read_dir(hosts.disk_of(number).join("backups"))?.flatten();
+    let files = clusters.flat_map(|it| fs::read_dir(it.path())).flatten().flatten();
+    let mut files: Vec<_> =
+        files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(ending)).collect();
+    files.sort();
+    Ok(files)
+}
+
+/// Waits until the files of one host alone are intact and lead from a verified backup of revision 1 to this revision.
+fn await_reach(hosts: &Hosts, number: u8, revision: usize) -> Result<()> {
+    let directory = hosts.disk_of(number).join("backups").display().to_string();
+    wait::until_blocking(SOON, "the host has every revision", || {
+        let said = hosts.run(&[
+            "backup",
+            "list",
+            "--read-data",
+            "--output",
+            "json",
+            "--from",
+            &directory,
+        ])?;
+        ensure!(said.code == 0, "{said:?}");
+        let first = serde_json::from_str::<Vec<Value>>(&said.out)?.pop().context("a backup")?;
+        ensure!(first["revision"] == 1 && first["verified_ms"].is_u64(), "{first:#}");
+        ensure!(first["reaches_revision"] == revision, "host {number}: {first:#}");
+        Ok(())
+    })
+}
+
+/// Writes revisions 2 to `last`, each in a delta of its own on every host. Returns a time after each.
+fn write(hosts: &Hosts, last: usize) -> Result<Vec<String>> {
+    let mut times = Vec::new();
+    for revision in 1..=last {
+        if revision > 1 {
+            etcdctl(hosts, &["put", &format!("k{revision}"), "kept"])?;
+        }
+        hosts.numbers.iter().try_for_each(|number| await_reach(hosts, *number, revision))?;
+        times.push(humantime::format_rfc3339_millis(SystemClock.wall()).to_string());
+    }
+    Ok(times)
+}
+
+fn ended(hosts: &Hosts, arguments: &[&str], code: i32) -> Result<String> {
+    let said = hosts.run(arguments)?;
+    ensure!(said.code == code, "{arguments:?}: {said:?}");
+    Ok(said.out + &said.err)
+}
+
+#[test]
+fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    write(&hosts, 5)?;
+    // No host keeps a complete chain.
+    fs::remove_file(&files(&hosts, 15, ".delta.zst")?[1])?;
+    disk::replace(&RealDisk, &files(&hosts, 16, ".delta.zst")?[2], b"damage")?;
+    let snapshot = &files(&hosts, 17, ".db.zst")?[0];
+    disk::replace(&RealDisk, snapshot, &vec![0; fs::read(snapshot)?.len()])?;
+    hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 5))?;
+    wait::until_blocking(SOON, "the repairs are events, and no warning remains", || {
+        let events = ended(&hosts, &["events"], 0)?;
+        ensure!(events.matches("refilled").count() == 3, "{events}");
+        let status = hosts.status_of(15)?;
+        ensure!(status["backup"]["restorable"]["last_revision"] == 5, "{status:#}");
+        ensure!(status["warnings"].as_array().is_some_and(Vec::is_empty), "{status:#}");
+        Ok(())
+    })?;
+
+    let listed = ended(&hosts, &["backup", "list"], 0)?;
+    ensure!(listed.contains("10.0.34.17:/") && listed.contains("up to revision 5 "), "{listed}");
+    ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains("intact up to revision 5"));
+    hosts.kill_agent(15);
+    let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];
+    let said = ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)?;
+    ensure!(said.contains("cannot list the backups on 10.0.34.15"), "{said}");
+    hosts.start_agent(15)?;
+    hosts.await_converged(15)?;
+    ensure!(ended(&hosts, &restore, 0)?.contains("sending the snapshot to 10.0.34.15"));
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);
+    ensure!(files(&hosts, 15, ".db")?.iter().all(|it| !it.to_string_lossy().contains("upload-")));
+    Ok(())
+}
+
+#[test]
+fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    write(&hosts, 5)?;
+    for number in hosts.numbers.clone() {
+        hosts.power_off(number)?;
+        wipe(&hosts.data_dir(number))?;
+    }
+    for (at, number) in hosts.numbers.clone().into_iter().enumerate() {
+        fs::remove_file(&files(&hosts, number, ".delta.zst")?[at])?;
+        fs::remove_file(files(&hosts, number, ".delta.zst")?.last().context("a delta")?)?;
+    }
+    // The last revision is known to have existed, and no copy of it is intact.
+    let last = files(&hosts, 15, ".delta.zst")?.pop().context("a delta")?;
+    let name = last.to_string_lossy().replace("-r4.after-3.", "-r5.after-4.");
+    disk::replace(&RealDisk, name.as_ref(), b"damage")?;
+    for number in hosts.numbers.clone() {
+        hosts.start_agent(number)?;
+    }
+    hosts.leader()?;
+    let restore = |options: &[&str]| {
+        let arguments = [&["restore", "--confirm", "many", "--timeout", "90s"], options].concat();
+        joined(hosts.run_on(15, oracle::manager(), &arguments))
+    };
+    wait::until_blocking(SOON, "status admits the loss", || {
+        let warnings = hosts.status_of(16)?["warnings"].to_string();
+        ensure!(warnings.contains("5 was recorded, but only revision 4 can be"), "{warnings}");
+        Ok(())
+    })?;
+    let said = restore(&[])?;
+    ensure!(said.code == 2 && said.err.contains("Nearest earlier state: --revision 4"), "{said:?}");
+    let said = restore(&["--revision", "4"])?;
+    ensure!(said.code == 0, "{said:?}");
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);
+    Ok(())
+}
+
+#[test]
+fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
+    let mut hosts = Hosts::apart(3, 0)?;
+    hosts.write_spec(&spec(""))?;
+    hosts.wrong_clock = Some((16, -7200));
+    for number in hosts.numbers.clone() {
+        hosts.start_agent(number)?;
+    }
+    hosts.apply()?;
+    let times = write(&hosts, 4)?;
+    let said = ended(&hosts, &["restore", "--dry-run", "--at", &times[1]], 2)?;
+    let reading = |host| said.lines().rfind(|line| line.contains(&format!("clock of {host}:")));
+    ensure!(reading("10.0.34.15").is_some_and(|it| it.ends_with("--revision 2")), "{said}");
+    ensure!(reading("10.0.34.16").is_some_and(|it| it.ends_with("--revision 4")), "{said}");
+    Ok(())
+}
+
+#[test]
+fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
+    let hosts = Hosts::formed_apart(3, 0, &spec("every = \"3s\"\n"))?;
+    write(&hosts, 1)?;
+    let leader = hosts.leader()?;
+    // A file in place of the directory fails for root too.
+    let directory = hosts.disk_of(leader).join("backups");
+    wait::until_blocking(SOON, "the directory is replaced", || {
+        wipe(&directory)?;
+        anyhow::Ok(disk::replace(&RealDisk, &directory, b"")?)
+    })?;
+    etcdctl(&hosts, &["put", "later", "yes"])?;
+    wait::until_blocking(SOON, "a follower has taken and verified one", || {
+        let status = hosts.status_of(leader)?;
+        let backup = &status["backup"];
+        ensure!(backup["revision"] == 2 && backup["verified"] == backup["id"], "{status:#}");
+        ensure!(backup["host"] != hosts.host(leader), "{status:#}");
+        Ok(())
+    })?;
+    assert_eq!(hosts.leader()?, leader);
+    Ok(())
+}
