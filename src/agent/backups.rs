@@ -4,6 +4,7 @@
 pub(crate) mod catalog;
 mod check;
 mod copy;
+mod delegate;
 mod deltas;
 mod inspect;
 pub(crate) mod notes;
@@ -33,6 +34,7 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     backups::{
+        delegate::{Job, delegate},
         deltas::Triggers,
         places::Places,
         standby::{Duty, Situation, Standby},
@@ -288,10 +290,16 @@ pub(crate) async fn take_first(
         return Ok(());
     }
     cluster.watchdog.extend(FIRST_MAX);
-    let taken = timeout(FIRST_MAX, take::take(cluster, true, progress)).await;
+    let taken = timeout(FIRST_MAX, async {
+        match take::take(cluster, true, progress).await {
+            Ok(taken) => Ok(taken.somewhere()),
+            Err(cause) => Box::pin(delegate(cluster, Job::Create, cause, progress)).await,
+        }
+    });
+    let taken = taken.await;
     let taken =
         taken.unwrap_or_else(|_elapsed| Err(format!("it is not there after {FIRST_MAX:?}")));
-    progress.note(taken?.somewhere()).await;
+    progress.note(taken?).await;
     Ok(())
 }
 
@@ -305,9 +313,17 @@ pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
     }
 }
 
-/// Takes one now, for an operator.
-pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Status> {
-    let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
+/// Takes one now, for an operator. `may_delegate`: if this host cannot, another is asked.
+pub(crate) async fn create(
+    cluster: Arc<Cluster>,
+    may_delegate: bool,
+) -> Result<ProgressStream, Status> {
+    let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
+    let verifies = match Places::of(&cluster).await {
+        Ok(places) => places.spec.verify,
+        Err(_) if may_delegate && cluster.control.state().serving_lineage().is_some() => false,
+        Err(reason) => return Err(Status::failed_precondition(reason)),
+    };
     Ok(in_task(move |progress| async move {
         if let Ok(Some(spec)) = cluster.spec()
             && let Some(warning) =
@@ -315,7 +331,15 @@ pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Stat
         {
             progress.note(format!("warning: {warning}")).await;
         }
-        let taken = match take::take(&cluster, true, &progress).await.and_then(Taken::everywhere) {
+        let taken = match take::take(&cluster, true, &progress).await {
+            Err(cause) if may_delegate => {
+                return progress
+                    .finish(delegate(&cluster, Job::Create, cause, &progress).await)
+                    .await;
+            }
+            taken => taken.and_then(Taken::everywhere),
+        };
+        let taken = match taken {
             Ok(text) => text,
             Err(reason) => {
                 note_failure(&cluster, None, reason.clone()).await;
@@ -325,17 +349,14 @@ pub(crate) async fn create(cluster: Arc<Cluster>) -> Result<ProgressStream, Stat
         let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
         let done = async {
             let mut text = taken;
-            if let Some((last, _)) = record.filter(|_| places.spec.verify) {
+            if let Some((last, _)) = record.filter(|_| verifies) {
                 progress.note(text).await;
                 let which = (last.id.parse().ok(), Copies::InFolders);
                 text = verify::verify(&cluster, which, &progress).await?;
             }
-            await_uploads(&cluster, places.spec.verify, &progress).await.map(|()| text)
+            await_uploads(&cluster, verifies, &progress).await.map(|()| text)
         };
-        match done.await {
-            Ok(text) => progress.end(Outcome::Converged, text).await,
-            Err(reason) => progress.end(Outcome::Failed, reason).await,
-        }
+        progress.finish(done.await).await;
     }))
 }
 

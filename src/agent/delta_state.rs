@@ -18,6 +18,8 @@ pub(crate) struct DeltaState {
     pub(crate) until_ms: Option<u64>,
     /// The last stored revision.
     pub(crate) revision: i64,
+    /// The epoch of that revision; `None` until the recorder has stored or confirmed one.
+    pub(crate) epoch: Option<u64>,
     /// Present while deltas are wanted.
     pub(crate) activity: Option<Activity>,
     /// Whether this host has no backup of the current epoch for deltas to follow.
@@ -79,6 +81,11 @@ impl Gap {
 }
 
 impl DeltaState {
+    /// The last stored state, without a time.
+    pub(crate) fn recorded(&self) -> Option<BackupId> {
+        self.epoch.map(|epoch| BackupId { epoch, revision: self.revision, at_s: 0 })
+    }
+
     pub(crate) fn has_open_gap(&self) -> bool {
         self.gap.as_ref().is_some_and(|gap| gap.closed.is_none())
     }

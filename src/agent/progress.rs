@@ -112,6 +112,14 @@ impl ProgressSender {
         self.send(last).await;
     }
 
+    /// Ends with the text of a success or a failure.
+    pub(crate) async fn finish(&self, result: Result<String, String>) {
+        match result {
+            Ok(text) => self.end(Outcome::Converged, text).await,
+            Err(reason) => self.end(Outcome::Failed, reason).await,
+        }
+    }
+
     /// The end of a request that another agent must be asked for: this one does not lead any more, and put nothing on record.
     pub(crate) async fn astray(&self, text: String) {
         tracing::info!("{text}");

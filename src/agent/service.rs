@@ -341,17 +341,20 @@ impl Agent for Service {
 
     async fn create_backup(
         &self,
-        _: Request<CreateBackupRequest>,
+        request: Request<CreateBackupRequest>,
     ) -> Result<Response<Self::CreateBackupStream>, Status> {
-        backups::create(self.router.cluster.clone()).await.map(Response::new)
+        let may_delegate = Origin::of(&request) == Origin::Operator;
+        backups::create(self.router.cluster.clone(), may_delegate).await.map(Response::new)
     }
 
     async fn verify_backup(
         &self,
         request: Request<VerifyBackupRequest>,
     ) -> Result<Response<Self::VerifyBackupStream>, Status> {
-        let id = request.into_inner().id;
-        backups::inspect(self.router.cluster.clone(), id).await.map(Response::new)
+        let may_delegate = Origin::of(&request) == Origin::Operator;
+        backups::inspect(self.router.cluster.clone(), request.into_inner().id, may_delegate)
+            .await
+            .map(Response::new)
     }
 
     async fn record_deltas(
@@ -366,6 +369,10 @@ impl Agent for Service {
         &self,
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
+        let is_operator = Caller::of_request(&request).is_none_or(|it| it.may_change_things());
+        if request.get_ref().directories.is_some() && !is_operator {
+            return Err(Status::permission_denied("naming a directory needs the role operator"));
+        }
         backups::catalog::list(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 

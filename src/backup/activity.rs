@@ -6,9 +6,10 @@ use std::io;
 use wire::mvccpb::event::EventType;
 
 use crate::{
-    catalog::{Catalog, Fault, FileId},
+    catalog::{Catalog, Fault},
     delta::{DeltaId, Position, revision_of},
     delta_stream::Item,
+    inventory::FileId,
     store::Store,
 };
 

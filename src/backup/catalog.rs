@@ -26,7 +26,7 @@ use crate::{
     chain::{chain_bytes, reach},
     delta::{DeltaId, Position},
     id::BackupId,
-    inventory::Source,
+    inventory::{FileId, Source},
     manifest::Manifest,
     store::Backup,
 };
@@ -54,15 +54,6 @@ struct Findings {
     faults: Vec<Fault>,
 }
 
-/// A backup or a delta.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FileId {
-    /// The snapshot of a backup.
-    Backup(BackupId),
-    /// A delta.
-    Delta(DeltaId),
-}
-
 /// A copy of a file that could not be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
@@ -72,6 +63,8 @@ pub struct Fault {
     pub file: FileId,
     /// Whether the content is wrong. Otherwise the file could not be read or decrypted, and may be intact.
     pub is_damage: bool,
+    /// Whether it is encrypted to a key that was not given.
+    pub needs_key: bool,
     /// The error. It names the file.
     pub reason: String,
 }
@@ -180,16 +173,25 @@ impl Catalog {
         Some(Route { manifest, is_verified, state: id })
     }
 
-    /// The latest state that any file name mentions, restorable or not.
+    /// The epoch that a bare revision refers to: the latest one that began at or before it, else the first.
+    #[must_use]
+    pub fn epoch_of(&self, revision: i64) -> Option<u64> {
+        let backups = || self.listed_backups().map(|backup| backup.id);
+        let begun = backups().filter(|id| id.revision <= revision).map(|id| id.epoch).max();
+        begun.or_else(|| backups().map(|id| id.epoch).min())
+    }
+
+    /// The latest state that is known to have been recorded, restorable or not.
     #[must_use]
     pub fn last_recorded(&self) -> Option<BackupId> {
         self.recorded_states().max()
     }
 
-    /// The states that file names mention, including those of damaged files.
+    /// The states that file names or running recorders mention, including those of damaged and deleted files.
     pub fn recorded_states(&self) -> impl Iterator<Item = BackupId> + '_ {
         let backups = self.listed_backups().map(|backup| backup.id);
-        backups.chain(self.listed_deltas().map(|id| id.end))
+        let claims = self.sources.iter().filter_map(|source| source.inventory.recorded);
+        backups.chain(self.listed_deltas().map(|id| id.end)).chain(claims)
     }
 
     /// The last state to which deltas lead from a revision, judging by their names.
@@ -303,15 +305,6 @@ impl fmt::Display for StateRange {
             write!(f, " up to revision {} of {}", last.revision, time(last))?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for FileId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Backup(id) => write!(f, "backup {id}"),
-            Self::Delta(id) => write!(f, "delta {id}"),
-        }
     }
 }
 

@@ -1,11 +1,14 @@
 //! The listing of one directory or object store, in the form in which agents exchange it.
 
-use std::io;
+use std::{collections::BTreeSet, fmt, fs, io, os::unix::fs::MetadataExt as _};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     delta::DeltaId,
+    id::BackupId,
+    keyring::NO_KEY,
+    snapshot::damaged,
     store::{Backup, Store, deltas_in, quarantined_in},
 };
 
@@ -19,6 +22,28 @@ pub struct Inventory {
     pub deltas: Vec<(DeltaId, u64)>,
     /// Deltas that were found damaged and have been renamed.
     pub quarantined: Vec<DeltaId>,
+    /// The last state that this host's recorder has stored, whether or not its file still exists. The time is 0.
+    pub recorded: Option<BackupId>,
+    /// Equal for all hosts that mount the same directory.
+    pub directory_id: Option<String>,
+}
+
+/// A backup or a delta.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileId {
+    /// The snapshot of a backup.
+    Backup(BackupId),
+    /// A delta.
+    Delta(DeltaId),
+}
+
+impl fmt::Display for FileId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backup(id) => write!(f, "backup {id}"),
+            Self::Delta(id) => write!(f, "delta {id}"),
+        }
+    }
 }
 
 /// A place that holds backups, and its listing.
@@ -52,6 +77,35 @@ impl Source {
         }
         let deltas = deltas_in(&files).into_iter().collect();
         let quarantined = quarantined_in(&files).collect();
-        Ok(Self { store, inventory: Inventory { backups, deltas, quarantined } })
+        let directory_id = backups.last().and_then(|oldest| directory_id(&store, oldest.id));
+        let inventory = Inventory { backups, deltas, quarantined, recorded: None, directory_id };
+        Ok(Self { store, inventory })
     }
+
+    /// Removes all but the first listing of each shared directory, which is one copy and has one set of times.
+    pub fn merge_shared(sources: &mut Vec<Self>) {
+        let mut seen = BTreeSet::new();
+        sources.retain(|it| it.inventory.directory_id.clone().is_none_or(|id| seen.insert(id)));
+    }
+
+    /// A delta that no key opens has a damaged header if the keys open all encrypted backups beside it.
+    pub(crate) fn classify(&self, file: FileId, error: io::Error) -> io::Error {
+        let manifests = self.inventory.backups.iter().filter_map(|it| it.manifest.as_ref().ok());
+        let mut encrypted = manifests.filter(|it| !it.recipients.is_empty()).peekable();
+        let has_all_keys = encrypted.peek().is_some()
+            && encrypted.all(|it| self.store.keyring().opens(&it.recipients).is_ok());
+        match file {
+            FileId::Delta(id) if error.kind() == NO_KEY && has_all_keys => {
+                damaged(format!("{id} is damaged: the keys of its backups do not open it"))
+            }
+            _ => error,
+        }
+    }
+}
+
+/// The inode and the modification time of a manifest. Copies of the file have others.
+fn directory_id(store: &Store, backup: BackupId) -> Option<String> {
+    let file = store.is_local().then(|| store.folder().join(format!("{backup}.json")))?;
+    let found = fs::metadata(file).ok()?;
+    Some(format!("{backup}-{}-{}.{}", found.ino(), found.mtime(), found.mtime_nsec()))
 }

@@ -28,15 +28,13 @@ mod upload;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
 pub use bolt::Packing;
-pub use catalog::{
-    Catalog, Certainty, ClockReading, Fault, FileId, Moment, Route, StateRange, TimeError,
-};
+pub use catalog::{Catalog, Certainty, ClockReading, Fault, Moment, Route, StateRange, TimeError};
 pub use chain::chain_bytes;
 pub use compose::{Base, History};
 pub use delta::{Delta, DeltaId, Position, Recording};
 pub use delta_stream::TimeSpan;
 pub use id::{BackupId, find};
-pub use inventory::{Inventory, Source};
+pub use inventory::{FileId, Inventory, Source};
 pub use keyring::{Keyring, generate_key};
 pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl};
 pub use manifest::{Content, KeysHash, Manifest, Verified};
@@ -49,5 +47,7 @@ pub use snapshot::{
     SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
     seal_database,
 };
-pub use store::{Backup, PIECE_BYTES, RemoteFiles, Store, Survey, stores_at, stores_in};
+pub use store::{
+    Backup, PIECE_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
+};
 pub use upload::{Step, Uploaded, Uploader};

@@ -9,11 +9,11 @@ use disk::Open;
 use spec::BackupSpec;
 
 use crate::{
-    catalog::{Catalog, FileId},
+    catalog::Catalog,
     chain::holes,
     delta::{Delta, DeltaId, Position},
     id::BackupId,
-    inventory::Source,
+    inventory::{FileId, Source},
     manifest::{Manifest, Verified},
     packing::{Hashed, Sequential},
     retention::{Verdict, judge},
@@ -57,7 +57,9 @@ impl Source {
     /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
     pub fn check(&self, file: FileId) -> io::Result<()> {
         match file {
-            FileId::Delta(id) => self.store.time_spans(id).map(drop),
+            FileId::Delta(id) => {
+                self.store.time_spans(id).map(drop).map_err(|it| self.classify(file, it))
+            }
             FileId::Backup(id) => {
                 let backup = self.inventory.backups.iter().find(|backup| backup.id == id);
                 let manifest = &backup.ok_or(ErrorKind::NotFound)?.manifest;
@@ -86,14 +88,46 @@ impl Source {
         Ok(Some(damage))
     }
 
-    /// The revisions that no delta here has, from the first backup of each epoch up to its last state or `recorded`.
+    /// The revisions that no delta here has, from the first backup of each epoch up to `recorded`, or in other epochs up to the last state.
     #[must_use]
     pub fn holes(&self, recorded: Option<BackupId>) -> Vec<DeltaId> {
         let inventory = &self.inventory;
         let deltas = inventory.deltas.iter().filter(|(_, bytes)| *bytes > 0).map(|(id, _)| *id);
         let backups: Vec<BackupId> = inventory.backups.iter().map(|backup| backup.id).collect();
         let lost = inventory.quarantined.iter().map(|id| id.end);
-        holes(&backups, &deltas.collect::<Vec<_>>(), &lost.chain(recorded).collect::<Vec<_>>())
+        let ends: Vec<BackupId> = lost.chain(recorded).collect();
+        let mut holes = holes(&backups, &deltas.collect::<Vec<_>>(), &ends);
+        // A backup can be ahead of the recorder, which still has those revisions in its buffer.
+        for hole in &mut holes {
+            if let Some(recorded) = recorded.filter(|recorded| recorded.epoch == hole.end.epoch) {
+                hole.end.revision = hole.end.revision.min(recorded.revision);
+            }
+        }
+        holes.retain(|hole| hole.after < hole.end.revision);
+        holes
+    }
+
+    /// The deltas of an earlier listing whose revisions are gone although the retention rules would keep them.
+    #[must_use]
+    pub fn lost_since(
+        &self,
+        earlier: &[(DeltaId, u64)],
+        rules: &BackupSpec,
+        now_s: u64,
+    ) -> Vec<DeltaId> {
+        let current = &self.inventory.deltas;
+        let gone: Vec<_> =
+            earlier.iter().filter(|it| current.binary_search(it).is_err()).copied().collect();
+        let holes = self.holes(
+            gone.iter().map(|(id, _)| id.end).chain(current.last().map(|it| it.0.end)).max(),
+        );
+        let mut all = [&current[..], &gone].concat();
+        all.sort_unstable();
+        let pruned = judge((&self.inventory.backups, &all), rules, now_s).deltas;
+        let is_lost = |id: &DeltaId| {
+            holes.iter().any(|hole| hole.overlaps(id)) && pruned.iter().all(|(it, _)| it != id)
+        };
+        gone.into_iter().map(|(id, _)| id).filter(is_lost).collect()
     }
 }
 

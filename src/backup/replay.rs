@@ -261,7 +261,8 @@ mod tests {
         let scratch =
             Scratch::new(Arc::new(RealDisk), std::env::temp_dir()).map_err(ReplayError::Scratch)?;
         let query = KeyQuery { revision, prefix, scratch: &scratch };
-        let catalog = Catalog::new(vec![Source::list(store.clone()).unwrap()]);
+        let catalog =
+            Catalog::new(vec![Source::list(store.clone()).map_err(ReplayError::Scratch)?]);
         let mut keys = catalog.keys_at(manifest, query, &mut |_| ())?;
         Ok(std::iter::from_fn(|| keys.next_pair().unwrap()).collect())
     }

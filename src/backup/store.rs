@@ -180,8 +180,13 @@ impl Store {
     /// Whether it is of a cluster of this name; several may be called so.
     #[must_use]
     pub fn is_named(&self, cluster: &str) -> bool {
-        let name = self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        cluster_of(name) == Some(cluster)
+        cluster_of(self.directory_name()) == Some(cluster)
+    }
+
+    /// The last part of its path, such as `shop-990344ff`. It is the same in all places that have this cluster's backups.
+    #[must_use]
+    pub fn directory_name(&self) -> &str {
+        self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
     /// Whether it is of this very cluster.
@@ -420,8 +425,9 @@ impl Store {
     }
 }
 
-/// The reverse of [`folder_name`].
-fn cluster_of(folder: &str) -> Option<&str> {
+/// The name of the cluster in the name of its directory, such as `shop-990344ff`.
+#[must_use]
+pub fn cluster_of(folder: &str) -> Option<&str> {
     let (cluster, digits) = folder.rsplit_once('-')?;
     let is_uuid = digits.len() == UUID_DIGITS && digits.chars().all(|it| it.is_ascii_hexdigit());
     is_uuid.then_some(cluster)

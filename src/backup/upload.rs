@@ -155,6 +155,7 @@ impl Uploader {
             backups: self.backups.values().rev().cloned().collect(),
             deltas: self.deltas.clone().into_iter().collect(),
             quarantined: self.quarantined.clone(),
+            ..Inventory::default()
         }
     }
 

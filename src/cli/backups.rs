@@ -15,7 +15,7 @@ use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
 
 use self::list::List;
 use crate::{
-    chosen::{Request, Which, choose_and_read, fault_lines},
+    chosen::{Request, TimeRule, Which, choose_and_read, fault_lines},
     connect,
     diff::{Diff, diff},
     lease_warning::report_unknown_ttls,
@@ -160,7 +160,7 @@ async fn write(
     let known = listed_of_one(&export.place, environment, screen).await?;
     let now = environment.clock.wall();
     let request =
-        Request { which: &export.which, needs_verified: false, needs_exact_time: false, now };
+        Request { which: &export.which, needs_verified: false, time: TimeRule::LastKnown, now };
     let (chosen, ()) = choose_and_read(&known, request, |chosen| {
         let (target, out) = ((chosen.state.revision, History::Kept), &export.out);
         let written = known.catalog.unpack_at(&*environment.disk, chosen.manifest, target, out);

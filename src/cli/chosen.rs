@@ -5,12 +5,12 @@ mod refusal;
 
 use std::time::SystemTime;
 
-use backup::{BackupId, Catalog, Certainty, Manifest, Route, TimeError};
+use backup::{BackupId, Catalog, Certainty, Manifest, Route, Source, TimeError};
 use clap::Args;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
 pub(crate) use self::refusal::fault_lines;
-use self::refusal::{newest_epoch, refuse, refuse_time};
+use self::refusal::{FIND_REVISION, refuse, refuse_time};
 use crate::{
     listed::Known,
     outcome::{Failure, USAGE},
@@ -25,7 +25,7 @@ pub(crate) struct Which {
     /// last backup before
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
     pub(crate) at: Option<SystemTime>,
-    /// The state at this revision, of the newest lineage
+    /// The state at this revision
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["id", "at"])]
     pub(crate) revision: Option<i64>,
     /// Without an option: accept the latest restorable state even if later ones were recorded.
@@ -54,14 +54,24 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     })
 }
 
+/// What is accepted for a time after which no delta follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimeRule {
+    /// Nothing.
+    Exact,
+    /// The last earlier state, unless a recovery or restore may have replaced it by then.
+    LastKnown,
+    /// The last earlier state. The caller compares the time with that of the last recovery.
+    LastOfAnyEpoch,
+}
+
 /// A request for a state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {
     pub(crate) which: &'a Which,
     /// Without an option, only verified backups count.
     pub(crate) needs_verified: bool,
-    /// A time is refused unless deltas show that no later revision had been written.
-    pub(crate) needs_exact_time: bool,
+    pub(crate) time: TimeRule,
     pub(crate) now: SystemTime,
 }
 
@@ -117,14 +127,16 @@ pub(crate) fn choose_and_read<'a, T>(
 pub(crate) fn choose<'a>(known: &'a Known, request: Request<'_>) -> Result<Chosen<'a>, Failure> {
     let (catalog, which) = (&known.catalog, request.which);
     let chosen = match (&which.id, which.at, which.revision) {
-        (Some(name), ..) => by_name(catalog, name),
+        (Some(name), ..) => by_name(known, name),
         (_, Some(at), _) => by_time(known, at, request),
         (.., Some(revision)) => {
-            let epoch = newest_epoch(catalog).ok_or_else(|| nothing(catalog))?;
+            let epoch = catalog.epoch_of(revision).filter(|_| !catalog.routes().is_empty());
+            let epoch = epoch.ok_or_else(|| nothing(catalog))?;
             exactly(catalog, BackupId { epoch, revision, at_s: 0 }, None)
         }
         _ => latest(catalog, request),
-    }?;
+    };
+    let chosen = chosen.map_err(|failure| missing_key(catalog).unwrap_or(failure))?;
     let Manifest { id, recipients, .. } = chosen.manifest;
     if let Some(Err(why)) = catalog.sources().first().map(|it| it.store.keyring().opens(recipients))
     {
@@ -136,9 +148,28 @@ pub(crate) fn choose<'a>(known: &'a Known, request: Request<'_>) -> Result<Chose
     Ok(chosen)
 }
 
-fn by_name<'a>(catalog: &'a Catalog, name: &str) -> Result<Chosen<'a>, Failure> {
+/// The error for files that could not be decrypted, if there are any. They are not damaged, so no other state is offered instead.
+pub(crate) fn missing_key(catalog: &Catalog) -> Option<Failure> {
+    let fault = catalog.faults().into_iter().find(|fault| fault.needs_key)?;
+    Some(Failure::new(USAGE, format!("{fault}; name the file that has it with --key-file")))
+}
+
+fn by_name<'a>(known: &'a Known, name: &str) -> Result<Chosen<'a>, Failure> {
+    let catalog = &known.catalog;
     let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
-    let id = id.map_err(|why| with_hint(&why))?;
+    let id = id.map_err(|why| {
+        let is_there = |source: &&Source| {
+            backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
+        };
+        let Some(other) = known.of_other_clusters.iter().find(is_there) else {
+            return with_hint(&why);
+        };
+        let directory = other.store.directory_name();
+        Failure::new(
+            USAGE,
+            format!("backup {name} is of an earlier cluster: add `--from {directory}`"),
+        )
+    })?;
     let Some(route) = catalog.route_of(id) else {
         let mut copies = catalog.listed_backups().filter(|backup| backup.id == id);
         let damage = copies.find_map(|copy| copy.manifest.as_ref().err());
@@ -187,20 +218,30 @@ fn by_time<'a>(
     let (state, revision) = (moment.state, moment.state.revision);
     if let Some(warning) = known.clock_warnings.first().filter(|_| moment.clocks < 2) {
         let reason = format!(
-            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}",
+            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}. {FIND_REVISION}",
             time(at)
         );
-        return Err(refuse(catalog, reason, state));
+        return Err(Failure::new(USAGE, reason));
     }
     let note = match moment.certainty {
         Certainty::Exact => None,
         Certainty::Close(next) => {
             Some(format!("Not included: {next}, too close to the requested time to order."))
         }
-        _ if request.needs_exact_time => {
+        Certainty::LastOfEpoch if request.time != TimeRule::LastOfAnyEpoch => {
+            let reason = format!(
+                "the state at {} is not known exactly: the cluster may have been recovered or restored by then",
+                time(at)
+            );
+            return Err(refuse(catalog, reason, state));
+        }
+        Certainty::LastBackup if known.keep_deltas.is_some_and(|keep| at + keep > request.now) => {
             return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
         }
-        Certainty::LastRecorded => Some(format!(
+        _ if request.time == TimeRule::Exact => {
+            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+        }
+        Certainty::LastRecorded | Certainty::LastOfEpoch => Some(format!(
             "Revision {revision} is the last one recorded in its epoch. Any later writes are not included."
         )),
         Certainty::LastBackup => Some(format!(
@@ -246,7 +287,11 @@ fn nothing(catalog: &Catalog) -> Failure {
     if catalog.listed_backups().next().is_none() {
         return Failure::new(USAGE, "there is no backup; `--from` looks in another place");
     }
-    let reason = "no backup is usable; `etcd-manager backup list` shows the known damage";
+    let reason = if catalog.faults().is_empty() {
+        "all backups are damaged; `etcd-manager backup list` shows how"
+    } else {
+        "no backup could be read"
+    };
     refuse(catalog, reason.to_owned(), BackupId { epoch: 0, revision: 0, at_s: 0 })
 }
 

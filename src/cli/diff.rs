@@ -229,8 +229,7 @@ impl<'a> Comparison<'a> {
     /// Whether `restore --revision` selects this revision.
     fn is_restorable(&self, revision: i64) -> bool {
         let (catalog, epoch) = (&self.known.catalog, self.since.epoch);
-        catalog.ranges().last().is_some_and(|range| range.last.epoch == epoch)
-            && catalog.route_to(epoch, revision).is_some()
+        catalog.epoch_of(revision) == Some(epoch) && catalog.route_to(epoch, revision).is_some()
     }
 
     fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {

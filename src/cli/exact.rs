@@ -7,7 +7,7 @@ use base::{ErrorChain, shown_bytes, unix_ms};
 use spec::ClusterSpec;
 
 use crate::{
-    chosen::{Chosen, Request, Which, choose, choose_and_read, fault_lines},
+    chosen::{Chosen, Request, TimeRule, Which, choose, choose_and_read, fault_lines},
     listed::Known,
     meter::Meter,
     options::Environment,
@@ -43,7 +43,7 @@ pub(crate) fn locate<'a>(
 }
 
 const fn request(which: &Which, now: SystemTime) -> Request<'_> {
-    Request { which, needs_verified: false, needs_exact_time: true, now }
+    Request { which, needs_verified: false, time: TimeRule::Exact, now }
 }
 
 impl<'a> State<'a> {

@@ -3,9 +3,10 @@
 mod agents;
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use backup::{Catalog, Keyring, Source, Store};
@@ -14,7 +15,9 @@ use clap::Args;
 use host::{is_local, remote_hosts};
 use spec::{BackupSpec, ClusterSpec, StoreUrl};
 use tonic::transport::Channel;
-use wire::agentpb::{RecordDeltasRequest, StoreListing, agent_client::AgentClient};
+use wire::agentpb::{
+    ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
+};
 
 use crate::{
     connect, offline,
@@ -26,8 +29,9 @@ use crate::{
 /// Where to look.
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// Look only in this folder or object store (s3://BUCKET/PREFIX), which another cluster may have written
-    #[arg(long, value_name = "DIR|URL")]
+    /// Look only in this directory or object store (s3://BUCKET/PREFIX). The name of an earlier cluster's directory, such as
+    /// shop-990344ff, selects its backups on all hosts and in all stores
+    #[arg(long, value_name = "DIR|URL|NAME")]
     pub(crate) from: Option<PathBuf>,
     /// Credentials, region and endpoint of object stores [default: that of the spec, else the environment]
     #[arg(long, value_name = "FILE")]
@@ -83,6 +87,11 @@ pub(crate) struct Listing {
     problems: Vec<Failure>,
     /// The hosts whose clocks the agents know to be wrong.
     clock_warnings: Vec<String>,
+    /// The name and the UUID of the cluster on record.
+    current: Option<(String, String)>,
+    /// Whether it covers all places of the spec.
+    is_everywhere: bool,
+    keep_deltas: Option<Duration>,
 }
 
 /// The backups of one cluster.
@@ -91,6 +100,10 @@ pub(crate) struct Known {
     pub(crate) catalog: Catalog,
     /// The hosts whose clocks the agents know to be wrong.
     pub(crate) clock_warnings: Vec<String>,
+    /// The backups of earlier clusters with the same name.
+    pub(crate) of_other_clusters: Vec<Source>,
+    /// For how long the spec keeps deltas, if it wants any and is the one that the backups were listed by.
+    pub(crate) keep_deltas: Option<Duration>,
 }
 
 impl Listing {
@@ -103,17 +116,32 @@ impl Listing {
         last.map_or(Ok(self), Err)
     }
 
+    /// Whether a source is of another cluster than the one on record.
+    pub(crate) fn is_earlier(&self, source: &Source) -> bool {
+        self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of((name, uuid)))
+    }
+
     /// Requires all backups to be of one cluster.
     pub(crate) fn only_cluster(self) -> Result<Known, Failure> {
-        let folders = || self.sources.iter().map(|source| source.store.folder());
-        if folders().filter_map(Path::file_name).collect::<BTreeSet<_>>().len() > 1 {
-            let folders: Vec<_> = folders().map(|it| it.display().to_string()).collect();
-            let folders = folders.join(", ");
+        let mut names = BTreeMap::new();
+        for Source { store, .. } in &self.sources {
+            let choice =
+                if self.is_everywhere { store.directory_name().as_ref() } else { store.folder() };
+            names.insert(store.directory_name(), choice.display().to_string());
+        }
+        if names.len() > 1 {
+            let names = names.into_values().collect::<Vec<_>>().join(", ");
             let text =
-                format!("there are backups of several clusters: name one with --from: {folders}");
+                format!("there are backups of several clusters: name one with --from: {names}");
             return Err(Failure::new(USAGE, text));
         }
-        Ok(Known { catalog: Catalog::new(self.sources), clock_warnings: self.clock_warnings })
+        let (catalog, clock_warnings) = (Catalog::new(self.sources), self.clock_warnings);
+        Ok(Known {
+            catalog,
+            clock_warnings,
+            of_other_clusters: Vec::new(),
+            keep_deltas: self.keep_deltas,
+        })
     }
 }
 
@@ -128,12 +156,56 @@ pub(crate) async fn listed(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Listing, Failure> {
-    if let Some(from) = &place.from {
-        return listed_in(from, place, environment, screen);
-    }
+    list(place, false, environment, screen).await
+}
+
+/// `flushes`: the result is used to select a state, so the latest writes and the cluster's identity are needed.
+async fn list(
+    place: &Where,
+    flushes: bool,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Listing, Failure> {
+    let selected = place.from.as_deref().map(|from| selected_cluster(from).ok_or(from));
+    let selected = match selected.transpose() {
+        Ok(selected) => selected,
+        Err(from) => return listed_in(from, place, environment, screen),
+    };
     let spec = spec_of(place).await?;
-    let agent = agents::connect(&spec, &place.reach).await;
-    listed_everywhere(&spec, place, agent, environment, screen).await
+    let mut agent = agents::connect(&spec, &place.reach).await;
+    let lineage = match &mut agent {
+        Ok(agent) if flushes => {
+            // Stores the latest writes. An earlier build has no such call, and a reader may not make it.
+            drop(agent.record_deltas(RecordDeltasRequest {}).await);
+            connect::lineage(agent).await?
+        }
+        Ok(agent) => connect::lineage(agent).await?,
+        // Listing must work even if the records are damaged.
+        Err(_) => offline::state(&environment.disk, &spec.agent.state_dir).map_or_else(
+            |failure| if flushes { Err(failure) } else { Ok(None) },
+            |it| Ok(it.lineage().cloned()),
+        )?,
+    };
+    let mut listing = listed_everywhere(&spec, place, agent, environment, screen).await?;
+    if let Some(name) = selected {
+        listing.sources.retain(|source| source.store.directory_name() == name);
+        if listing.sources.is_empty() {
+            let text =
+                format!("--from: there is no directory {name} here or in the spec's destinations");
+            return Err(Failure::new(USAGE, text));
+        }
+    } else {
+        listing.current = lineage.map(|lineage| (spec.name, lineage.uuid.to_string()));
+    }
+    Ok(listing)
+}
+
+/// The cluster directory that `--from` selects in all places: a bare name that is no local directory, or `HOST:PATH` as it is listed.
+fn selected_cluster(from: &Path) -> Option<&str> {
+    let (text, name) = (from.to_str()?, from.file_name()?.to_str()?);
+    let is_of_host = !text.starts_with('/') && text.contains(":/") && !StoreUrl::is_meant(text);
+    (backup::cluster_of(name).is_some() && (text == name || is_of_host) && !from.exists())
+        .then_some(name)
 }
 
 /// The backups of the cluster that the agents run. With `--from`, or if no cluster is on record, all must be of one cluster.
@@ -142,36 +214,18 @@ pub(crate) async fn listed_of_one(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Known, Failure> {
-    if let Some(from) = &place.from {
-        return listed_in(from, place, environment, screen)?.only_cluster();
+    let mut listing = list(place, true, environment, screen).await?;
+    let sources = std::mem::take(&mut listing.sources);
+    let (others, own): (Vec<_>, Vec<_>) =
+        sources.into_iter().partition(|it| listing.is_earlier(it));
+    if let (None, Some(Source { store, .. })) = (own.first(), others.first()) {
+        let (location, name) = (store.folder().display(), store.directory_name());
+        screen.error(&format!(
+            "{location} has backups of an earlier cluster of this name: `--from {name}` takes them"
+        ));
     }
-    let spec = spec_of(place).await?;
-    let mut agent = agents::connect(&spec, &place.reach).await;
-    let lineage = match &mut agent {
-        Ok(agent) => {
-            // Stores the latest writes. An earlier build has no such call, and a reader may not make it.
-            drop(agent.record_deltas(RecordDeltasRequest {}).await);
-            connect::lineage(agent).await?
-        }
-        Err(_) => offline::state(&environment.disk, &spec.agent.state_dir)?.lineage().cloned(),
-    };
-    let mut listing = listed_everywhere(&spec, place, agent, environment, screen).await?;
-    if let Some(uuid) = lineage.map(|lineage| lineage.uuid.to_string()) {
-        let is_own = |source: &Source| source.store.is_of((&spec.name, &uuid));
-        let (own, others): (Vec<_>, Vec<_>) = listing.sources.into_iter().partition(is_own);
-        if let (None, Some(other)) = (own.first(), others.first()) {
-            let location = other.store.folder().display().to_string();
-            let advice = match other.store.host().zip(location.rsplit_once(":/")) {
-                Some((host, (_, path))) => format!("`--from /{path}` on {host}"),
-                None => format!("`--from {location}`"),
-            };
-            screen.error(&format!(
-                "{location} has backups of an earlier cluster of this name: {advice} takes them"
-            ));
-        }
-        listing.sources = own;
-    }
-    listing.only_cluster()
+    listing.sources = own;
+    Ok(Known { of_other_clusters: others, ..listing.only_cluster()? })
 }
 
 fn listed_in(
@@ -180,14 +234,28 @@ fn listed_in(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Listing, Failure> {
-    let wanted = spec::load(&place.spec.file).ok().and_then(|loaded| loaded.spec.backup);
-    let reader = Reader::new(place, wanted.as_ref(), environment);
+    let spec = spec::load(&place.spec.file).ok().map(|loaded| loaded.spec);
+    let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    let reader = Reader::new(place, wanted, environment);
     let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
         Some(Ok(url)) => reader.object_store(&url, screen),
         Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
         None => reader.folder(from),
     };
-    Ok(Listing { sources: sources?, ..Listing::default() })
+    let sources = sources?;
+    let is_shared = |source: &&Source| {
+        let mut directories = wanted.iter().flat_map(|wanted| &wanted.to);
+        directories.any(|to| source.store.folder().starts_with(to))
+    };
+    if let Some(Source { store, .. }) = sources.iter().find(is_shared)
+        && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())
+    {
+        screen.error(&format!(
+            "warning: only this host's files are read, and other hosts may have later states. `--from {}` reads them all",
+            store.directory_name()
+        ));
+    }
+    Ok(Listing { sources, ..Listing::default() })
 }
 
 async fn listed_everywhere(
@@ -197,7 +265,7 @@ async fn listed_everywhere(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Listing, Failure> {
-    let mut listing = Listing::default();
+    let mut listing = Listing { is_everywhere: true, ..Listing::default() };
     let Some(wanted) = &spec.backup else { return Ok(listing) };
     let reader =
         Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
@@ -214,29 +282,7 @@ async fn listed_everywhere(
             ));
         }
     }
-    // A workstation usually lacks the credentials of the hosts.
-    let wants_stores = is_workstation && place.credentials_file.is_none();
-    let mut has_stores = false;
-    if place.reach.agent.is_some() || !remote_hosts(spec).is_empty() {
-        let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
-        let asked = async {
-            let mut agent = agent?;
-            let has_spec = connect::in_force(&mut agent, "").await?.is_some();
-            if !has_spec && is_workstation {
-                return Err(Failure::failed(
-                    "the agents have no cluster. Run this on a host, or use --from",
-                ));
-            }
-            agents::extend(&mut listing, &mut agent, stores, environment).await
-        };
-        match asked.await {
-            Ok(()) => has_stores = wants_stores,
-            Err(Failure { code, text }) => {
-                let text = format!("cannot list the backups on the other hosts: {text}");
-                listing.problems.push(Failure { code, text });
-            }
-        }
-    }
+    let has_stores = ask_agents(&mut listing, spec, place, agent, environment).await;
     for url in wanted.stores.iter().filter(|_| !has_stores) {
         match reader.object_store(url, screen) {
             Ok(found) if found.is_empty() => {
@@ -250,7 +296,44 @@ async fn listed_everywhere(
         source.store = source.store.clone().with_keyring(reader.keyring.clone());
     }
     listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
+    Source::merge_shared(&mut listing.sources);
+    listing.keep_deltas = wanted.deltas.map(|_| wanted.keep.deltas);
     listing.report(screen)
+}
+
+/// Adds what the agents list. Returns whether that includes the object stores.
+async fn ask_agents(
+    listing: &mut Listing,
+    spec: &ClusterSpec,
+    place: &Where,
+    agent: Result<AgentClient<Channel>, Failure>,
+    environment: &Environment,
+) -> bool {
+    // A workstation usually lacks the credentials of the hosts.
+    let wants_stores = is_workstation(spec) && place.credentials_file.is_none();
+    let mut has_stores = false;
+    let needs_agent = place.reach.agent.is_some() || !remote_hosts(spec).is_empty();
+    if needs_agent || agent.is_ok() {
+        let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
+        let asked = async {
+            let mut agent = agent?;
+            if connect::in_force(&mut agent, "").await?.is_none() {
+                agents::extend_without_group(listing, spec, &place.reach, environment).await;
+                return Ok(false);
+            }
+            let request = ListBackupsRequest { stores: stores.into(), ..Default::default() };
+            agents::extend(listing, &mut agent, request, environment).await.map(|()| true)
+        };
+        match asked.await {
+            Ok(is_group) => has_stores = is_group && wants_stores,
+            Err(_) if !needs_agent => {}
+            Err(Failure { code, text }) => {
+                let text = format!("cannot list the backups on the other hosts: {text}");
+                listing.problems.push(Failure { code, text });
+            }
+        }
+    }
+    has_stores
 }
 
 pub(crate) async fn spec_of(place: &Where) -> Result<ClusterSpec, Failure> {

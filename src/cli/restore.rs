@@ -30,7 +30,7 @@ use self::{
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
-    chosen::{Request, Which, choose, choose_and_read, fault_lines},
+    chosen::{Request, TimeRule, Which, choose, choose_and_read, fault_lines},
     connect,
     key_text::Prefix,
     lease_warning::report_unknown_ttls,
@@ -191,7 +191,9 @@ struct Job<'a> {
 impl<'a> Job<'a> {
     fn request(&self) -> Request<'a> {
         let (which, now) = (&self.arguments.which, self.environment.clock.wall());
-        Request { which, needs_verified: true, needs_exact_time: false, now }
+        let is_own = !self.is_new && self.arguments.place.from.is_none();
+        let time = if is_own { TimeRule::LastOfAnyEpoch } else { TimeRule::LastKnown };
+        Request { which, needs_verified: true, time, now }
     }
 
     /// Checks the cluster, reads the files and shows what will happen.

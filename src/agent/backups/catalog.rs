@@ -46,7 +46,8 @@ pub(crate) async fn gather_from(
     hosts: &[String],
     stores: StoreListing,
 ) -> Gathered {
-    let (own, others) = tokio::join!(local::list(cluster, stores), ask(cluster, hosts, stores));
+    let (own, others) =
+        tokio::join!(local::list(cluster, stores, None), ask(cluster, hosts, stores));
     let (mut sources, mut problems) = own;
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
@@ -59,7 +60,7 @@ pub(crate) async fn gather_from(
         let Some(agent) = answer.agent else { continue };
         for location in &answer.listing.locations {
             let disk = cluster.host.settings.disk.clone();
-            match AgentFiles::source(agent.clone(), Handle::current(), disk, location) {
+            match AgentFiles::source(agent.clone(), Handle::current(), disk, location, None) {
                 Ok(source) => sources.push(source),
                 Err(error) => problems.push(format!("{}: {error}", location.location)),
             }
@@ -69,6 +70,7 @@ pub(crate) async fn gather_from(
     let identity = spec.as_ref().zip(uuid.as_deref()).map(|(spec, uuid)| (&*spec.name, uuid));
     sources.retain(|source| identity.is_some_and(|identity| source.store.is_of(identity)));
     sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
+    Source::merge_shared(&mut sources);
     let with_keys = |it: Source| Source { store: it.store.with_keyring(keys.clone()), ..it };
     Gathered { catalog: Catalog::new(sources.into_iter().map(with_keys).collect()), problems }
 }
@@ -80,7 +82,7 @@ pub(crate) async fn list(
 ) -> Result<ListBackupsResponse, Status> {
     let (received_ms, stores) = (cluster.now_ms(), request.stores());
     let own_name = cluster.host.name().unwrap_or_default();
-    let hosts = match request.host {
+    let hosts = match request.host.clone() {
         Some(host) if host != own_name => {
             let request = forwarded(ListBackupsRequest { host: Some(host.clone()), ..request });
             return Ok(agent_of(cluster, &host)?.list_backups(request).await?.into_inner());
@@ -88,7 +90,10 @@ pub(crate) async fn list(
         Some(_) => Vec::new(),
         None => other_hosts(cluster),
     };
-    let (own, others) = tokio::join!(local::list(cluster, stores), ask(cluster, &hosts, stores));
+    let (own, others) = tokio::join!(
+        local::list(cluster, stores, request.directories.as_ref()),
+        ask(cluster, &hosts, stores)
+    );
     let (sources, mut problems) = own;
     let mut locations = Vec::new();
     for Source { store, inventory } in &sources {
@@ -172,7 +177,11 @@ async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing) -> Vec<A
 
 async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing) -> Result<Answer, Status> {
     let mut agent = agent_of(cluster, host)?;
-    let request = ListBackupsRequest { host: Some(host.to_owned()), stores: stores.into() };
+    let request = ListBackupsRequest {
+        host: Some(host.to_owned()),
+        stores: stores.into(),
+        directories: None,
+    };
     let clock = &cluster.host.settings.clock;
     let (asked_ms, begun) = (cluster.now_ms(), clock.now());
     let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));

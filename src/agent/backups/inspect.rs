@@ -4,13 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::{BackupId, Catalog, FileId, Source};
+use control::BackupFailure;
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
-use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing, progress::Outcome};
+use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
 
 use super::{
     catalog::{self, Gathered},
+    delegate::{Job, delegate},
     places::Places,
     remote,
     repair::{refill, scrub},
@@ -24,9 +26,17 @@ use crate::{
 /// The longest wait for another host to read and refill its files.
 const CHECK_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Verifies the backup whose name starts with `name`; the latest if that is empty.
-pub(crate) async fn inspect(cluster: Arc<Cluster>, name: String) -> Result<ProgressStream, Status> {
-    let places = Places::of(&cluster).await.map_err(Status::failed_precondition)?;
+/// Verifies the backup whose name starts with `name`; the latest if that is empty. `may_delegate`: if this host cannot, another is asked.
+pub(crate) async fn inspect(
+    cluster: Arc<Cluster>,
+    name: String,
+    may_delegate: bool,
+) -> Result<ProgressStream, Status> {
+    let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
+    let places = match Places::of(&cluster).await {
+        Err(reason) if !may_delegate => return Err(Status::failed_precondition(reason)),
+        places => places,
+    };
     let Gathered { catalog, .. } = catalog::gather(&cluster, StoreListing::Fresh).await;
     let ids = || catalog.listed_backups().map(|backup| backup.id);
     let id = match ids().max() {
@@ -35,10 +45,18 @@ pub(crate) async fn inspect(cluster: Arc<Cluster>, name: String) -> Result<Progr
         Some(_) => backup::find(ids(), &name).map_err(Status::not_found)?,
     };
     Ok(in_task(move |progress| async move {
-        match run(&places, &catalog, id, &progress).await {
-            Ok(text) => progress.end(Outcome::Converged, text).await,
-            Err(reason) => progress.end(Outcome::Failed, reason).await,
-        }
+        let name = id.to_string();
+        let result = match places {
+            Ok(places) => run(&places, &catalog, id, &progress).await,
+            Err(cause) => Err(BackupFailure::could_not_verify(&name, &cause)),
+        };
+        let result = match result {
+            Err(cause) if may_delegate && BackupFailure::is_inconclusive(&cause) => {
+                delegate(&cluster, Job::Verify(&name), cause, &progress).await
+            }
+            result => result,
+        };
+        progress.finish(result).await;
     }))
 }
 

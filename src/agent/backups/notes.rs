@@ -1,6 +1,6 @@
 //! Warnings for `plan`, `apply`, `adopt` and `status`: about backups that a new cluster would ignore, and data that backups omit.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use backup::{Catalog, Source, stores_at, stores_in};
 use base::flags::parse_bool;
@@ -9,7 +9,7 @@ use disk::Disk;
 use plan::{Observation, Process};
 use spec::ClusterSpec;
 
-/// One line for each place that has backups of a cluster with this name, to be shown before an empty cluster is formed. It blocks.
+/// One line for each earlier cluster with this name that has backups, to be shown before an empty cluster is formed. It blocks.
 /// Places that cannot be listed are reported by the probes of `[backup]`.
 #[must_use]
 pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
@@ -17,14 +17,16 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
     let directories = directories.flat_map(|to| stores_in(disk, to).unwrap_or_default());
     let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
     let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
-    let lines = stores.filter_map(|store| {
-        let location = store.folder().display().to_string();
-        let latest = Catalog::new(vec![Source::list(store).ok()?]).ranges().pop()?.last;
+    let mut clusters: BTreeMap<String, Vec<Source>> = BTreeMap::new();
+    for source in stores.filter_map(|store| Source::list(store).ok()) {
+        clusters.entry(source.store.directory_name().to_owned()).or_default().push(source);
+    }
+    let lines = clusters.into_iter().filter_map(|(name, sources)| {
+        let location = sources.first()?.store.folder().display().to_string();
+        let latest = Catalog::new(sources).ranges().pop()?.last;
         let time = humantime::format_rfc3339_seconds(latest.taken());
-        let is_plain = location.chars().all(|it| it.is_ascii_alphanumeric() || "/:._-".contains(it));
-        let word = if is_plain { location.clone() } else { format!("'{}'", location.replace('\'', r"'\''")) };
         Some(format!(
-            "warning: {location} has backups of an earlier cluster named {}, up to revision {} of {time}. `apply` forms an EMPTY cluster. To get the keys back, run `etcd-manager restore --from {word}`\n",
+            "warning: {location} has backups of an earlier cluster named {}, at least up to revision {} of {time}. `apply` forms an EMPTY cluster. To get the keys back, run `etcd-manager restore --from {name}`\n",
             spec.name, latest.revision
         ))
     });

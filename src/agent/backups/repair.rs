@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -26,6 +27,9 @@ const PACE: Duration = Duration::from_secs(3);
 const COMPARE_MIN: Duration = Duration::from_secs(5);
 const COMPARE_MAX: Duration = Duration::from_secs(10 * 60);
 
+/// Lost deltas are a warning during this period: after a refill has had its chance, and for as long as a gap is.
+const LOSS_SHOWN: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(60 * 60);
+
 /// The state of one directory.
 #[derive(Debug, Default)]
 struct Directory {
@@ -38,6 +42,10 @@ struct Directory {
     unreadable: BTreeMap<FileId, String>,
     /// Why the last refill was incomplete.
     refill_errors: Vec<String>,
+    /// The deltas at the last listing.
+    deltas: Vec<(DeltaId, u64)>,
+    /// Deltas that have disappeared and not been refilled, and when that was noticed.
+    lost: Vec<(DeltaId, Instant)>,
 }
 
 /// Repairs whenever backups are wanted, for the agent's life.
@@ -54,8 +62,13 @@ pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
             for store in &places.stores {
                 let directory = directories.entry(store.folder().to_owned()).or_default();
                 let failure = directory.round(places, store).await.err();
-                let unreadable = directory.unreadable.values().take(1);
-                let all = failure.iter().chain(unreadable).chain(directory.refill_errors.first());
+                let (unreadable, loss) =
+                    (directory.unreadable.values().take(1), directory.loss_warning());
+                let all = failure
+                    .iter()
+                    .chain(unreadable)
+                    .chain(directory.refill_errors.first())
+                    .chain(&loss);
                 warnings.extend(all.map(|why| format!("{}: {why}", store.folder().display())));
             }
         }
@@ -64,6 +77,29 @@ pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
 }
 
 impl Directory {
+    fn track_losses(&mut self, places: &Places, source: &Source) {
+        let earlier = std::mem::replace(&mut self.deltas, source.inventory.deltas.clone());
+        let lost =
+            source.lost_since(&earlier, &places.spec.for_folders(), places.cluster.now_ms() / 1000);
+        self.lost.extend(lost.into_iter().map(|id| (id, Instant::now())));
+        if !self.lost.is_empty() {
+            let catalog = Catalog::new(vec![source.clone()]);
+            self.lost.retain(|(id, noticed)| {
+                let reached = catalog.reach_from(BackupId { revision: id.after, ..id.end });
+                reached.revision < id.end.revision && noticed.elapsed() < LOSS_SHOWN.end
+            });
+        }
+    }
+
+    fn loss_warning(&self) -> Option<String> {
+        let lost = self.lost.iter().filter(|(_, noticed)| LOSS_SHOWN.contains(&noticed.elapsed()));
+        let first = lost.clone().map(|(id, _)| id.after + 1).min()?;
+        let last = lost.map(|(id, _)| id.end.revision).max()?;
+        Some(format!(
+            "deltas between revisions {first} and {last} were deleted or damaged, and could not be refilled. `etcd-manager backup list` shows which states can still be restored"
+        ))
+    }
+
     async fn round(&mut self, places: &Places, store: &Store) -> Result<(), String> {
         let recorded = recorded(places);
         let listed = store.clone();
@@ -73,6 +109,7 @@ impl Directory {
         });
         let (stamps, source) =
             listing.await.map_err(|why| format!("cannot check the backup files: {why}"))?;
+        self.track_losses(places, &source);
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());
         due.extend(self.unreadable.keys().take(1));
@@ -81,7 +118,7 @@ impl Directory {
         self.unreadable.extend(report.unreadable);
 
         let intact = source.inventory.backups.iter().filter_map(|it| Some(it.whole()?.id));
-        let now = (intact.collect(), source.holes(recorded_in(&source, recorded)));
+        let now = (intact.collect(), source.holes(recorded));
         let has_changed = now != self.compared || !report.damage.is_empty();
         if !has_changed && self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return Ok(());
@@ -95,13 +132,8 @@ impl Directory {
     }
 }
 
-/// The last revision that the recorder has stored.
-fn recorded(places: &Places) -> i64 {
-    places.cluster.backups.deltas.lock().revision
-}
-
-fn recorded_in(source: &Source, revision: i64) -> Option<BackupId> {
-    source.inventory.backups.first().map(|latest| BackupId { revision, ..latest.id })
+fn recorded(places: &Places) -> Option<BackupId> {
+    places.cluster.backups.deltas.lock().recorded()
 }
 
 /// The result of reading some files.
@@ -193,12 +225,11 @@ async fn with_refill<T: Send + 'static>(
     work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
 ) -> Result<T, String> {
     let (listed, catalog, host) = (store.clone(), catalog.clone(), places.host.clone());
-    let (rules, revision) = (places.spec.for_folders(), recorded(places));
+    let (rules, recorded) = (places.spec.for_folders(), recorded(places));
     let now_s = places.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
     let done = places.work_on((store.folder(), bytes), move || {
         let target = Source::list(listed)?;
-        let recorded = recorded_in(&target, revision);
         Ok(work(&Refill {
             target: &target,
             catalog: &catalog,

@@ -97,7 +97,8 @@ pub(super) async fn take(
     };
     let taken = taken.await;
     places.clear_temporary().await?;
-    let (manifest, faults) = taken?;
+    let host = cluster.host.name().map(|host| format!("on host {host}: ")).unwrap_or_default();
+    let (manifest, faults) = taken.map_err(|reason| format!("{host}{reason}"))?;
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
     let text = format!("backup {id} is taken: revision {revision}, {}", shown_bytes(bytes));
     Ok(Taken { text, faults })

@@ -196,7 +196,9 @@ async fn verify_deltas(
         }
         Err(Fault::OfBackup(why)) => why,
         Err(Fault::OfHost(why)) => {
-            return Err(format!("the deltas before {id} are not verified: {why}"));
+            let reason = format!("the deltas before {id} are not verified: {why}");
+            note_failure(cluster, None, reason.clone()).await;
+            return Err(reason);
         }
     };
     let reason = format!(
@@ -242,7 +244,8 @@ async fn compare(
     (store, manifest): (&Store, &Manifest),
     progress: &ProgressSender,
 ) -> Result<bool, Fault> {
-    let restored = restored(places, (store, manifest), (manifest.facts.revision, NOT_COMPACTED)).await?;
+    let restored =
+        restored(places, (store, manifest), (manifest.facts.revision, NOT_COMPACTED)).await?;
     if let Err(error) = &restored.keys {
         // Who the manager is may have changed since.
         progress.note(format!("its keys are not compared: {error}")).await;

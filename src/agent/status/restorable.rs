@@ -27,12 +27,11 @@ pub(crate) fn add_restorable(
     let is_claim_met = reach.is_some_and(|(epoch, revision)| {
         revision >= recorded && latest.is_none_or(|latest| epoch >= latest.epoch)
     });
-    let is_claim_false = !is_claim_met && report.recorded_ms.take().is_some();
+    report.recorded_ms.take_if(|_| !is_claim_met);
     let scope = if is_complete { "" } else { " from the hosts and stores that answer" };
     let advice = "Run `etcd-manager backup create`";
     let mut warnings = Vec::new();
-    let claim = latest.filter(|_| is_claim_false).map(|it| BackupId { revision: recorded, ..it });
-    let last = catalog.last_recorded().max(claim).map(|last| (last.epoch, last.revision));
+    let last = catalog.last_recorded().map(|last| (last.epoch, last.revision));
     match (reach, last) {
         (Some(reach), Some(last)) if last > reach => warnings.push(format!(
             "revision {} was recorded, but only revision {} can be restored{scope}: files are missing or damaged. {advice}",

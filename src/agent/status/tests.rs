@@ -64,6 +64,28 @@ fn fallen() -> MemberReport {
     }
 }
 
+fn backup() -> BackupReport {
+    BackupReport {
+        uploads: Vec::new(),
+        id: Some("20261223T031500Z-e1-r9".to_owned()),
+        host: Some("10.0.34.15".to_owned()),
+        at_ms: Some(5),
+        revision: Some(9),
+        bytes: Some(700),
+        verified: Some("20261223T021500Z-e1-r7".to_owned()),
+        verified_ms: Some(4),
+        recorded_ms: Some(1_798_000_500_000),
+        restorable: Some(RestorableReport {
+            epoch: 1,
+            first_revision: 7,
+            first_ms: 1_797_992_100_000,
+            last_revision: 12,
+            last_ms: 1_798_000_400_000,
+        }),
+        failure: Some("a backup failed: no room".to_owned()),
+    }
+}
+
 pub(crate) fn report() -> StatusReport {
     StatusReport {
         schema: STATUS_SCHEMA,
@@ -98,25 +120,7 @@ pub(crate) fn report() -> StatusReport {
             reason: "moving racks".to_owned(),
             text: "paused since 1970-01-01T00:00:01Z (moving racks)".to_owned(),
         }),
-        backup: Some(BackupReport {
-            uploads: Vec::new(),
-            id: Some("20261223T031500Z-e1-r9".to_owned()),
-            host: Some("10.0.34.15".to_owned()),
-            at_ms: Some(5),
-            revision: Some(9),
-            bytes: Some(700),
-            verified: Some("20261223T021500Z-e1-r7".to_owned()),
-            verified_ms: Some(4),
-            recorded_ms: Some(1_798_000_500_000),
-            restorable: Some(RestorableReport {
-                epoch: 1,
-                first_revision: 7,
-                first_ms: 1_797_992_100_000,
-                last_revision: 12,
-                last_ms: 1_798_000_400_000,
-            }),
-            failure: Some("a backup failed: no room".to_owned()),
-        }),
+        backup: Some(backup()),
         quorum: QuorumReport { voters: 2, healthy: 1, tolerance: -1 },
         agent: AgentReport {
             pid: 1,
@@ -205,6 +209,7 @@ cluster local (f39784fca07c9c3c): 1 of 2 voters healthy, NO QUORUM; spec revisio
 paused since 1970-01-01T00:00:01Z (moving racks): nothing is changed before etcd-manager resume
 n2 goes back to what it had before: ended
 last backup 20261223T031500Z-e1-r9; the last that was verified is 20261223T021500Z-e1-r7; what was written until 2026-12-23T04:35:00Z is recorded
+restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
 
 MEMBER  ID                STATE        ROLE    HEALTH     TERM  INDEX  LAG  DB SIZE   VERSION  PID   UPTIME  RESTARTS
 n1      8a226de9f9616fcd  running      leader  healthy    2     9      0    20.0 KiB  3.5.1    4711  1m 1s   1

@@ -9,6 +9,7 @@ use super::{Catalog, Fault, FileId};
 use crate::{
     delta::{DeltaId, Position},
     id::BackupId,
+    keyring::NO_KEY,
     manifest::Manifest,
     packing::unpack,
     snapshot::damaged,
@@ -72,6 +73,7 @@ impl Catalog {
                     findings.faults.push(Fault { is_damage: false, ..fault });
                 }
                 Err(error) => {
+                    let error = self.sources[index].classify(FileId::Delta(id), error);
                     if self.note_fault(index, FileId::Delta(id), &error) {
                         cause = error;
                     }
@@ -109,7 +111,13 @@ impl Catalog {
         let is_damage = error.kind() == ErrorKind::InvalidData && !StoreError::caused(error);
         let reason =
             if is_damage { error.to_string() } else { format!("cannot read {file}: {error}") };
-        Fault { location: self.sources[index].store.folder().to_owned(), file, is_damage, reason }
+        Fault {
+            location: self.sources[index].store.folder().to_owned(),
+            file,
+            is_damage,
+            needs_key: error.kind() == NO_KEY,
+            reason,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Several hosts record one history. Whatever happens to their files, the catalog offers exactly the states that still exist.
 
-use std::{collections::BTreeSet, ops::ControlFlow, path::Path, sync::Arc};
+use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use disk::{Disk as _, Open, sim::SimDisk};
 use proptest::prelude::*;
@@ -264,6 +264,19 @@ fn a_time_inside_a_gap_is_refused_unless_another_host_has_it() {
 }
 
 #[test]
+fn a_delta_that_the_keys_of_its_backups_do_not_open_is_damaged() {
+    let hosts = Hosts::new(4, &[2], &[Recorder { delta_size: 9, ahead_ms: 0 }]);
+    let key = || crate::Keyring::parse(&crate::generate_key().0).unwrap();
+    let (own, other) =
+        (hosts.stores[0].clone().with_keyring(key()), hosts.stores[0].clone().with_keyring(key()));
+    let delta = own.read_delta(own.deltas().unwrap()[0].0).unwrap();
+    let file = FileId::Delta(other.write_delta(&delta, 1, "h").unwrap().0);
+    assert!(Source::list(own.clone()).unwrap().scrub(file, 0).is_err(), "its key may be missing");
+    backup(&hosts.disk, &own, &hosts.history, 3);
+    assert!(Source::list(own).unwrap().scrub(file, 0).unwrap().is_some());
+}
+
+#[test]
 fn a_refill_fetches_nothing_that_retention_would_prune() {
     let hosts = Hosts::new(18, &[2, 7, 13], &[Recorder { delta_size: 1, ahead_ms: 0 }; 2]);
     let mut rules = keep_everything();
@@ -274,7 +287,7 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     judged.deltas.iter().for_each(|(id, _)| source.store.remove_delta(*id).unwrap());
     source.inventory.backups[1..].iter().for_each(|it| source.store.remove(it.id).unwrap());
     let (target, catalog) = (&hosts.source(0), &hosts.catalog());
-    assert_eq!(target.inventory.deltas.len(), 5);
+    assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");
     assert!(
         !Refill { target, catalog, rules: &rules, recorded: None, host: "h", now_s }.has_work()
     );

@@ -33,8 +33,10 @@ pub enum Certainty {
     Exact,
     /// These revisions were written within seconds of it, before or after.
     Close(TimeSpan),
-    /// Nothing later is recorded in this epoch.
+    /// Nothing later is recorded.
     LastRecorded,
+    /// It is the last state of its epoch. The next epoch may have begun before the requested time.
+    LastOfEpoch,
     /// No deltas were kept for this period; the state is that of the last earlier backup.
     LastBackup,
 }
@@ -161,7 +163,8 @@ impl Catalog {
         }
         let is_later = |it: &BackupId| it.epoch == epoch && it.revision > revision;
         if !self.recorded_states().any(|it| is_later(&it)) {
-            return Ok(Certainty::LastRecorded);
+            let is_last = self.recorded_states().all(|it| it.epoch <= epoch);
+            return Ok(if is_last { Certainty::LastRecorded } else { Certainty::LastOfEpoch });
         }
         // Deltas are pruned oldest first, so any delta before the next backup shows that some are missing.
         let next_backup = self.listed_backups().map(|it| it.id).filter(is_later).min();
@@ -211,7 +214,8 @@ impl Catalog {
             return Vec::new();
         }
         self.sources[index].store.time_spans(id).unwrap_or_else(|error| {
-            self.note_fault(index, FileId::Delta(id), &error);
+            let file = FileId::Delta(id);
+            self.note_fault(index, file, &self.sources[index].classify(file, error));
             Vec::new()
         })
     }
@@ -234,6 +238,9 @@ impl Catalog {
             let has_reached = bounds.lower.is_some_and(|it| it.position() >= found.position());
             is_directory && (has_reached || bounds.upper.is_some())
         });
-        confirming.map(|(source, _)| source.store.host()).collect::<BTreeSet<_>>().len()
+        // Copied deltas have the stamps of the host that recorded them.
+        let (hosts, stamps): (BTreeSet<_>, BTreeSet<_>) =
+            confirming.map(|(source, it)| (source.store.host(), (it.lower, it.upper))).unzip();
+        hosts.len().min(stamps.len())
     }
 }

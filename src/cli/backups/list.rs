@@ -8,6 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
+    chosen::{fault_lines, missing_key},
     listed::{Where, listed},
     options::{Environment, Output},
     outcome::{Failure, Outcome},
@@ -57,14 +58,16 @@ pub(super) async fn list(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
+    let listing = listed(&list.place, environment, screen).await?;
     let mut clusters: BTreeMap<_, Vec<Source>> = BTreeMap::new();
-    for source in listed(&list.place, environment, screen).await?.sources {
-        let name = source.store.folder().file_name().map(ToOwned::to_owned);
-        clusters.entry(name).or_default().push(source);
+    for source in &listing.sources {
+        let key = (listing.is_earlier(source), source.store.directory_name());
+        clusters.entry(key).or_default().push(source.clone());
     }
     let catalogs: Vec<Catalog> = clusters.into_values().map(Catalog::new).collect();
     if list.read_data {
         catalogs.iter().for_each(Catalog::check_all);
+        catalogs.iter().find_map(missing_key).map_or(Ok(()), Err)?;
     }
     if list.output == Output::Json {
         let text =
@@ -75,10 +78,24 @@ pub(super) async fn list(
             screen.line("no backups");
         }
         let now_ms = base::unix_ms(environment.clock.wall());
-        catalogs.iter().for_each(|catalog| print(catalog, now_ms, screen));
+        for catalog in &catalogs {
+            if let Some(earlier) = catalog.sources().first().filter(|it| listing.is_earlier(it)) {
+                let name = earlier.store.directory_name();
+                screen.line(&format!(
+                    "\nAn earlier cluster of this name; `--from {name}` selects it."
+                ));
+            }
+            print(catalog, now_ms, screen);
+        }
     }
-    let faults = catalogs.iter().flat_map(Catalog::faults).map(|fault| fault.to_string());
-    let faults: Vec<String> = faults.collect();
+    let mut faults: Vec<String> = catalogs.iter().flat_map(fault_lines).collect();
+    let known = catalogs.iter().flat_map(Catalog::sources).map(|Source { inventory, .. }| {
+        inventory.backups.iter().filter(|it| it.whole().is_none()).count()
+            + inventory.quarantined.len()
+    });
+    if let (count @ 1.., true) = (known.sum::<usize>(), list.read_data) {
+        faults.push(format!("files that were already known to be damaged: {count}"));
+    }
     if faults.is_empty() { Ok(Outcome::Done) } else { Err(Failure::failed(faults.join("\n"))) }
 }
 
@@ -147,15 +164,24 @@ fn print(catalog: &Catalog, now_ms: u64, screen: &mut Screen) {
             screen.line(&format!("DAMAGED: {damage} ({id} in {})", folder.display()));
         }
     }
+    for Source { store, inventory } in catalog.sources() {
+        for id in &inventory.quarantined {
+            screen.line(&format!("DAMAGED: delta {id} in {}", store.folder().display()));
+        }
+    }
     let ranges = catalog.ranges();
-    // Single states are in the table.
-    for range in ranges.iter().filter(|range| range.last.revision > range.first.revision) {
+    // Earlier single states are in the table.
+    for range in
+        ranges.iter().filter(|it| it.last.revision > it.first.revision || ranges.last() == Some(it))
+    {
         screen.line(&format!("restorable: {range}"));
     }
     let reach = ranges.last().map(|range| (range.last.epoch, range.last.revision));
     if let Some(last) = catalog.last_recorded().filter(|it| Some((it.epoch, it.revision)) > reach) {
+        let is_unread = catalog.faults().iter().any(|fault| !fault.is_damage);
+        let cause = if is_unread { "could not be read" } else { "are missing or damaged" };
         screen.line(&format!(
-            "NOT restorable: later states, up to revision {} of epoch {}. Files are missing or damaged.",
+            "NOT restorable: later states, up to revision {} of epoch {}. Files {cause}.",
             last.revision, last.epoch
         ));
     }

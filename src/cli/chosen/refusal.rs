@@ -6,6 +6,8 @@ use backup::{BackupId, Catalog, ClockReading, TimeError};
 
 use crate::outcome::{FAILED, Failure, USAGE};
 
+pub(super) const FIND_REVISION: &str = "Find the revision by its changes with `etcd-manager backup diff --all`, and pass it to --revision";
+
 /// The number of unusable files that a message lists.
 const FAULTS_SHOWN: usize = 5;
 
@@ -39,7 +41,9 @@ pub(super) fn refuse_time(catalog: &Catalog, at: SystemTime, error: &TimeError) 
             let lines: String = readings.iter().map(line).collect();
             Failure::new(
                 USAGE,
-                format!("{reason}. Choose the state by a clock that was right.{lines}"),
+                format!(
+                    "{reason}. {FIND_REVISION}. The following is right only for a directory that one host with a correct clock has written.{lines}"
+                ),
             )
         }
     }
@@ -60,13 +64,11 @@ pub(crate) fn fault_lines(catalog: &Catalog) -> Vec<String> {
 fn checked_option(catalog: &Catalog, target: BackupId) -> Option<String> {
     let route = catalog.checked_state_before(target)?;
     let id = route.manifest.id;
-    // `--revision` only selects states of the newest epoch.
-    if route.state.revision > id.revision && Some(id.epoch) == newest_epoch(catalog) {
+    // After a manual restore of stock etcd, a later epoch can reuse the revision.
+    if route.state.revision > id.revision
+        && catalog.epoch_of(route.state.revision) == Some(id.epoch)
+    {
         return Some(format!("--revision {}", route.state.revision));
     }
     catalog.checked_backup_before(route.state).map(|id| format!("--id {id}"))
-}
-
-pub(super) fn newest_epoch(catalog: &Catalog) -> Option<u64> {
-    catalog.ranges().last().map(|range| range.last.epoch)
 }

@@ -4,11 +4,11 @@ use std::{io, sync::OnceLock};
 
 use agent::AgentFiles;
 use backup::Source;
-use host::is_local;
+use host::{is_local, remote_hosts};
 use spec::ClusterSpec;
 use tokio::runtime::{Builder, Runtime};
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{ListBackupsRequest, StoreListing, agent_client::AgentClient};
+use wire::agentpb::{BackupDirectories, ListBackupsRequest, agent_client::AgentClient};
 
 use super::Listing;
 use crate::{
@@ -41,25 +41,29 @@ pub(super) async fn connect(
 pub(super) async fn extend(
     listing: &mut Listing,
     agent: &mut AgentClient<Channel>,
-    stores: StoreListing,
+    request: ListBackupsRequest,
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let request = ListBackupsRequest { host: None, stores: stores.into() };
+    let directories = request.directories.clone();
     let answer = agent.list_backups(request).await.map_err(|status| match status.code() {
         Code::Unimplemented => Failure::failed("the agent is of an earlier build; upgrade it"),
         _ => status.into(),
     })?;
     let answer = answer.into_inner();
     for listed in &answer.locations {
-        let is_same =
-            |own: &Source| own.store.is_local() && *own.store.folder() == *listed.location;
-        if listing.sources.iter().any(is_same) && (listed.host.is_empty() || is_local(&listed.host))
-        {
-            continue;
-        }
         let (runtime, disk) = (runtime()?.handle().clone(), environment.disk.clone());
-        match AgentFiles::source(agent.clone(), runtime, disk, listed) {
-            Ok(source) => listing.sources.push(source),
+        match AgentFiles::source(agent.clone(), runtime, disk, listed, directories.clone()) {
+            Ok(source) => {
+                let is_here = listed.host.is_empty() || is_local(&listed.host);
+                let is_same = |own: &&mut Source| {
+                    is_here && own.store.is_local() && *own.store.folder() == *listed.location
+                };
+                // The agent's listing is newer, and includes what its recorder has stored.
+                match listing.sources.iter_mut().find(is_same) {
+                    Some(own) => own.inventory = source.inventory,
+                    None => listing.sources.push(source),
+                }
+            }
             Err(error) => listing.problems.push(Failure::failed(format!(
                 "cannot parse the listing of {} on {}: {error}",
                 listed.location, listed.host
@@ -69,4 +73,28 @@ pub(super) async fn extend(
     listing.problems.extend(answer.problems.into_iter().map(Failure::failed));
     listing.clock_warnings = answer.clock_warnings;
     Ok(())
+}
+
+/// Asks each other host for the spec's directories. Agents that have no spec do not know each other.
+pub(super) async fn extend_without_group(
+    listing: &mut Listing,
+    spec: &ClusterSpec,
+    reach: &AgentOption,
+    environment: &Environment,
+) {
+    let paths = spec.backup.iter().flat_map(|wanted| &wanted.to).map(|to| to.display().to_string());
+    let directories = BackupDirectories { cluster: spec.name.clone(), paths: paths.collect() };
+    for host in remote_hosts(spec) {
+        let address = format!("{host}:{}", spec.agent.port);
+        let reach = AgentOption { agent: Some(address), means: reach.means.clone() };
+        let (named, directories) = (Some(host.clone()), Some(directories.clone()));
+        let request = ListBackupsRequest { host: named, directories, ..Default::default() };
+        let asked = async {
+            extend(listing, &mut connect(spec, &reach).await?, request, environment).await
+        };
+        if let Err(Failure { code, text }) = asked.await {
+            let text = format!("cannot list the backups on {host}: {text}");
+            listing.problems.push(Failure { code, text });
+        }
+    }
 }

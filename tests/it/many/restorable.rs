@@ -89,6 +89,9 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     let listed = ended(&hosts, &["backup", "list"], 0)?;
     ensure!(listed.contains("10.0.34.17:/") && listed.contains("up to revision 5 "), "{listed}");
     ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains("intact up to revision 5"));
+    etcdctl(&hosts, &["del", "k", "--prefix"])?;
+    ended(&hosts, &["restore", "--prefix", "k", "--revision", "5", "--confirm", "many"], 0)?;
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 4);
     hosts.kill_agent(15);
     let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];
     let said = ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)?;
@@ -107,7 +110,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     write(&hosts, 5)?;
     for number in hosts.numbers.clone() {
         hosts.power_off(number)?;
-        wipe(&hosts.data_dir(number))?;
+        wipe(&hosts.disk_of(number).join(format!("n{number}")))?;
     }
     for (at, number) in hosts.numbers.clone().into_iter().enumerate() {
         fs::remove_file(&files(&hosts, number, ".delta.zst")?[at])?;
@@ -139,6 +142,60 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
 }
 
 #[test]
+fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
+    let hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    write(&hosts, 3)?;
+    // Without a quorum the revisions cannot be recorded again, nor a backup be taken.
+    ended(&hosts, &["stop", "n16", "n17"], 0)?;
+    wait::until_blocking(SOON, "no host has a delta", || {
+        let mut deltas = Vec::new();
+        for number in &hosts.numbers {
+            deltas.extend(files(&hosts, *number, ".delta.zst")?);
+        }
+        deltas.iter().try_for_each(fs::remove_file)?;
+        ensure!(deltas.is_empty());
+        Ok(())
+    })?;
+    let said = ended(&hosts, &["backup", "export", "out.db"], 2)?;
+    ensure!(said.contains("revision 3 of epoch 1, cannot be reached"), "{said}");
+    ensure!(ended(&hosts, &["backup", "verify"], 1)?.contains("Revision 3 cannot be restored"));
+    wait::until_blocking(SOON, "status names the files", || {
+        let warnings = hosts.status_of(15)?["warnings"].to_string();
+        ensure!(warnings.contains("between revisions 2 and 3 were deleted"), "{warnings}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    write(&hosts, 2)?;
+    hosts.power_off(15)?;
+    wait::until_blocking(SOON, "the others take a write", || {
+        etcdctl(&hosts, &["put", "k3", "kept"])
+    })?;
+    wait::until_blocking(SOON, "it is recorded", || {
+        ensure!(hosts.status_of(16)?["backup"]["restorable"]["last_revision"].as_u64() >= Some(3));
+        Ok(())
+    })?;
+    hosts.power_off(16)?;
+    hosts.power_off(17)?;
+    for number in hosts.numbers.clone() {
+        let disk = fs::read_dir(hosts.disk_of(number))?.flatten();
+        disk.filter(|it| it.file_name() != "backups").try_for_each(|it| wipe(&it.path()))?;
+        hosts.lose_state(number)?;
+        wipe(format!("{}-records", hosts.state_dir(number).display()).as_ref())?;
+        hosts.start_agent(number)?;
+    }
+    let plan = ended(&hosts, &["plan"], 0)?;
+    let command = plan.split("run `etcd-manager ").nth(1).and_then(|it| it.split('`').next());
+    let command: Vec<&str> = command.with_context(|| plan.clone())?.split(' ').collect();
+    ended(&hosts, &[&command[..], &["--confirm", "many", "--timeout", "90s"]].concat(), 0)?;
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 2);
+    Ok(())
+}
+
+#[test]
 fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
     let mut hosts = Hosts::apart(3, 0)?;
     hosts.write_spec(&spec(""))?;
@@ -152,6 +209,29 @@ fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
     let reading = |host| said.lines().rfind(|line| line.contains(&format!("clock of {host}:")));
     ensure!(reading("10.0.34.15").is_some_and(|it| it.ends_with("--revision 2")), "{said}");
     ensure!(reading("10.0.34.16").is_some_and(|it| it.ends_with("--revision 4")), "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
+    let mut hosts = Hosts::apart(3, 0)?;
+    hosts.write_spec(&spec("").replace("data/backups", "shared"))?;
+    hosts.wrong_clock = Some((16, -120));
+    for number in hosts.numbers.clone() {
+        hosts.start_agent(number)?;
+    }
+    hosts.apply()?;
+    etcdctl(&hosts, &["put", "k", "kept"])?;
+    wait::until_blocking(SOON, "it is recorded", || {
+        let listed = ended(&hosts, &["backup", "list", "--output", "json"], 0)?;
+        let listed: Vec<Value> = serde_json::from_str(&listed)?;
+        ensure!(listed.first().is_some_and(|it| it["reaches_revision"] == 2), "{listed:#?}");
+        ensure!(listed.iter().all(|it| it["folder"] == listed[0]["folder"]), "{listed:#?}");
+        Ok(())
+    })?;
+    let now = humantime::format_rfc3339_millis(SystemClock.wall()).to_string();
+    let said = ended(&hosts, &["backup", "export", "out.db", "--at", &now], 2)?;
+    ensure!(said.contains("the clock of 10.0.34.16 is 2m behind"), "{said}");
     Ok(())
 }
 
@@ -175,5 +255,7 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
         Ok(())
     })?;
     assert_eq!(hosts.leader()?, leader);
+    let said = ended(&hosts, &["backup", "create", "--agent", &super::agent(leader)], 0)?;
+    ensure!(said.contains("; trying ") && said.contains("is verified"), "{said}");
     Ok(())
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 use tonic::Status;
-use wire::agentpb::{ReadBackupFileRequest, StoreListing};
+use wire::agentpb::{BackupDirectories, ReadBackupFileRequest, StoreListing};
 
 use crate::{
     backups::{
@@ -24,21 +24,54 @@ use crate::{
 
 const READ_MAX: Duration = Duration::from_secs(60);
 
+/// Where to look.
+struct Scope {
+    cluster: String,
+    directories: Vec<PathBuf>,
+    /// `None` if the directories come from the request.
+    wanted: Option<BackupSpec>,
+}
+
+impl Scope {
+    /// By the spec in force. The caller's directories count only while there is none.
+    fn of(cluster: &Cluster, given: Option<&BackupDirectories>) -> Option<Self> {
+        let Some(spec) = cluster.spec().ok()? else {
+            let directories = given?.paths.iter().map(PathBuf::from).collect();
+            return Some(Self { cluster: given?.cluster.clone(), directories, wanted: None });
+        };
+        let wanted = spec.backup.clone()?;
+        Some(Self {
+            cluster: spec.name.clone(),
+            directories: wanted.to.clone(),
+            wanted: Some(wanted),
+        })
+    }
+
+    fn stores(&self) -> Vec<(&BackupSpec, &StoreUrl)> {
+        let Some(wanted) = &self.wanted else { return Vec::new() };
+        wanted.stores.iter().map(|url| (wanted, url)).collect()
+    }
+}
+
 /// The places that have backups of a cluster with this name, and why others could not be listed.
-pub(super) async fn list(cluster: &Cluster, stores: StoreListing) -> (Vec<Source>, Vec<String>) {
-    let spec = cluster.spec().ok().flatten();
-    let Some((spec, wanted)) = spec.as_ref().and_then(|it| Some((it, it.backup.as_ref()?))) else {
-        return Default::default();
-    };
+pub(super) async fn list(
+    cluster: &Cluster,
+    stores: StoreListing,
+    given: Option<&BackupDirectories>,
+) -> (Vec<Source>, Vec<String>) {
+    let Some(scope) = Scope::of(cluster, given) else { return Default::default() };
+    // The claim is read before the files, so that it cannot be ahead of the listing.
+    let recorded = cluster.backups.deltas.lock().recorded();
     let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
-    let directories = wanted.to.iter().map(|to| async {
-        let listed = list_directory(cluster, to, &spec.name).await;
+    let directories = scope.directories.iter().map(|to| async {
+        let listed = list_directory(cluster, to, &scope.cluster).await;
         listed.map_err(|why| format!("cannot list {}{host}: {why}", to.display()))
     });
-    let fresh = wanted.stores.iter().filter(|_| stores == StoreListing::Fresh).map(|url| async {
-        let listed = list_store(cluster, wanted, url, &spec.name).await;
-        listed.map_err(|why| format!("cannot list {}: {why}", url.clone()))
-    });
+    let mut fresh = Vec::new();
+    for (wanted, url) in scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh) {
+        let listed = list_store(cluster, wanted, url, &scope.cluster);
+        fresh.push(async move { listed.await.map_err(|why| format!("cannot list {url}: {why}")) });
+    }
     let (directories, fresh) = tokio::join!(join_all(directories), join_all(fresh));
     let (mut sources, mut problems) = (Vec::new(), Vec::new());
     for listed in directories.into_iter().chain(fresh) {
@@ -46,6 +79,11 @@ pub(super) async fn list(cluster: &Cluster, stores: StoreListing) -> (Vec<Source
             Ok(found) => sources.extend(found),
             Err(problem) => problems.push(problem),
         }
+    }
+    let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
+    for Source { store, inventory } in &mut sources {
+        let is_own = uuid.as_deref().is_some_and(|uuid| store.is_of((&scope.cluster, uuid)));
+        inventory.recorded = recorded.filter(|_| is_own && store.is_local());
     }
     if stores == StoreListing::Cached {
         sources.extend(cluster.backups.store_listings.lock().values().cloned());
@@ -89,8 +127,8 @@ pub(super) async fn read(
     cluster: &Cluster,
     request: ReadBackupFileRequest,
 ) -> Result<Bytes, Status> {
-    let ReadBackupFileRequest { location, name, offset, .. } = request;
-    let (store, to) = find(cluster, &location).await?;
+    let ReadBackupFileRequest { location, name, offset, directories, .. } = request;
+    let (store, to) = find(cluster, &location, directories.as_ref()).await?;
     let (host, directory) = (cluster.host.clone(), to.clone());
     let read = in_folder(cluster, (&to, READ_MAX), move || {
         if store.is_local() {
@@ -106,21 +144,27 @@ pub(super) async fn read(
 }
 
 /// The store at a location, and the entry of `[backup] to` that contains it.
-async fn find(cluster: &Cluster, location: &str) -> Result<(Store, PathBuf), Status> {
+async fn find(
+    cluster: &Cluster,
+    location: &str,
+    given: Option<&BackupDirectories>,
+) -> Result<(Store, PathBuf), Status> {
     let unknown = || Status::invalid_argument(format!("{location:?} is not in `[backup] to`"));
-    let spec = cluster.spec().map_err(Status::unavailable)?.ok_or_else(unknown)?;
-    let wanted = spec.backup.as_ref().ok_or_else(unknown)?;
+    let scope = Scope::of(cluster, given).ok_or_else(unknown)?;
     let digits = location.trim_end_matches('/').rsplit('-').next().unwrap_or_default();
-    let (identity, disk) = ((&*spec.name, digits), &cluster.host.settings.disk);
+    let (identity, disk) = ((&*scope.cluster, digits), &cluster.host.settings.disk);
     let is_meant =
-        |store: &Store| store.folder() == Path::new(location) && store.is_named(&spec.name);
-    for to in &wanted.to {
+        |store: &Store| store.folder() == Path::new(location) && store.is_named(&scope.cluster);
+    for to in &scope.directories {
         let store = Store::new(disk.clone(), to, identity);
         if is_meant(&store) {
             return Ok((store, to.clone()));
         }
     }
-    for url in wanted.stores.iter().filter(|url| location.starts_with(&url.to_string())) {
+    for (wanted, url) in scope.stores() {
+        if !location.starts_with(&url.to_string()) {
+            continue;
+        }
         let (bucket, _) = remote::open(cluster, wanted, url).await.map_err(Status::unavailable)?;
         let store = Store::remote(disk.clone(), &bucket, identity);
         if is_meant(&store) {

@@ -14,7 +14,7 @@ use disk::Disk;
 use tokio::runtime::Handle;
 use tonic::{Code, Response, Status, transport::Channel};
 use wire::agentpb::{
-    BackupLocation, ListBackupsRequest, ReadBackupFileRequest, StoreListing,
+    BackupDirectories, BackupLocation, ListBackupsRequest, ReadBackupFileRequest, StoreListing,
     agent_client::AgentClient,
 };
 
@@ -33,6 +33,8 @@ pub struct AgentFiles {
     host: String,
     location: String,
     is_store: bool,
+    /// For an agent that has no spec.
+    directories: Option<BackupDirectories>,
 }
 
 impl AgentFiles {
@@ -45,10 +47,11 @@ impl AgentFiles {
         runtime: Handle,
         disk: Arc<dyn Disk>,
         listed: &BackupLocation,
+        directories: Option<BackupDirectories>,
     ) -> Result<Source, serde_json::Error> {
         let BackupLocation { host, location, is_store, inventory } = listed.clone();
         let inventory = serde_json::from_str(&inventory)?;
-        let files = Arc::new(Self { agent, runtime, host, location, is_store });
+        let files = Arc::new(Self { agent, runtime, host, location, is_store, directories });
         Ok(Source { store: Store::through_agent(disk, &listed.location, files), inventory })
     }
 
@@ -80,7 +83,11 @@ impl RemoteFiles for AgentFiles {
 
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>> {
         let stores = if self.is_store { StoreListing::Fresh } else { StoreListing::Omitted };
-        let request = ListBackupsRequest { host: Some(self.host.clone()), stores: stores.into() };
+        let request = ListBackupsRequest {
+            host: Some(self.host.clone()),
+            stores: stores.into(),
+            directories: self.directories.clone(),
+        };
         let mut agent = self.agent.clone();
         let listing = self.call(async move { agent.list_backups(request).await })?;
         let found = listing.locations.iter().find(|it| it.location == self.location);
@@ -91,7 +98,13 @@ impl RemoteFiles for AgentFiles {
 
     fn read(&self, name: &str, offset: u64) -> io::Result<Bytes> {
         let (host, location) = (self.host.clone(), self.location.clone());
-        let request = ReadBackupFileRequest { host, location, name: name.to_owned(), offset };
+        let request = ReadBackupFileRequest {
+            host,
+            location,
+            name: name.to_owned(),
+            offset,
+            directories: self.directories.clone(),
+        };
         let mut agent = self.agent.clone();
         Ok(self.call(async move { agent.read_backup_file(request).await })?.content)
     }

@@ -130,7 +130,7 @@ impl<'a> Recorder<'a> {
             self.store_delta(&delta).await?;
         }
         let mut state = self.places.cluster.backups.deltas.lock();
-        state.revision = revision;
+        (state.revision, state.epoch) = (revision, Some(self.epoch));
         if let Some(complete_ms) = complete_ms {
             state.advance(complete_ms);
         }

@@ -1,0 +1,70 @@
+//! Passes a backup or a verification on to another host when this one cannot do it, for example because its disk is full.
+
+use tonic::{Status, Streaming};
+use wire::agentpb::{
+    CreateBackupRequest, Progress, VerifyBackupRequest,
+    progress::{Kind, Outcome},
+};
+
+use super::catalog::{agent_of, describe, other_hosts};
+use crate::{
+    cluster::Cluster,
+    progress::{ProgressSender, forwarded},
+};
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Job<'a> {
+    Create,
+    /// The name of the backup, or its start.
+    Verify(&'a str),
+}
+
+/// Tries the other hosts in turn after this one has failed with `cause`. Returns the last line of the first that succeeds.
+///
+/// # Errors
+/// The causes of all hosts.
+pub(super) async fn delegate(
+    cluster: &Cluster,
+    job: Job<'_>,
+    cause: String,
+    progress: &ProgressSender,
+) -> Result<String, String> {
+    let mut causes = vec![cause];
+    for host in other_hosts(cluster) {
+        let last = causes.last().map_or("", String::as_str);
+        progress.note(format!("warning: {last}; trying {host}")).await;
+        let lines = async {
+            let mut agent = agent_of(cluster, &host)?;
+            let lines = match job {
+                Job::Create => agent.create_backup(forwarded(CreateBackupRequest {})).await,
+                Job::Verify(id) => {
+                    agent.verify_backup(forwarded(VerifyBackupRequest { id: id.to_owned() })).await
+                }
+            };
+            relay(lines?.into_inner(), progress).await
+        };
+        match lines.await {
+            Ok(end) if end.outcome() == Outcome::Converged => return Ok(end.text),
+            Ok(end) => causes.push(end.text),
+            Err(status) => causes.push(format!("{host}: {}", describe(&status))),
+        }
+    }
+    causes.dedup();
+    Err(causes.join("; "))
+}
+
+/// Passes the lines on, and returns the last.
+async fn relay(
+    mut lines: Streaming<Progress>,
+    progress: &ProgressSender,
+) -> Result<Progress, Status> {
+    while let Some(line) = lines.message().await? {
+        match line.kind() {
+            Kind::End => return Ok(line),
+            Kind::Step => progress.step(line.text).await,
+            Kind::Waiting => progress.waiting(line.text),
+            _ => progress.note(line.text).await,
+        }
+    }
+    Err(Status::unavailable("its agent has closed the connection"))
+}
