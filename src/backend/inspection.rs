@@ -28,6 +28,7 @@ const PIECE_BYTES: usize = 4096;
 /// What a repair may write in memory. It writes allocator tables only: some thousandths of the file.
 const KEPT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
+const SCRUB_CACHE_BYTES: usize = 1024 * 1024;
 
 /// A backend file that passed all checks, open for reading.
 pub struct Inspection {
@@ -77,7 +78,7 @@ impl Inspection {
         if file_bytes == 0 {
             return Err(InspectError::Corrupt("it is empty".to_owned()));
         }
-        let opened = guarded(|| open(file))?;
+        let opened = guarded(|| open(file, CACHE_BYTES))?;
         let (database, needs_repair, in_use_bytes) = opened.map_err(|error| fault(&error))?;
         Ok(Self { database, needs_repair, file_bytes, used_bytes, in_use_bytes })
     }
@@ -114,12 +115,17 @@ impl Inspection {
     }
 }
 
-fn open(file: Box<dyn DiskFile>) -> Result<(Database, bool, u64), redb::Error> {
+/// Checks every page of a file, with little memory.
+pub(crate) fn verify(file: Box<dyn DiskFile>) -> Result<(), InspectError> {
+    guarded(|| open(file, SCRUB_CACHE_BYTES).map(drop))?.map_err(|error| fault(&error))
+}
+
+fn open(file: Box<dyn DiskFile>, cache_bytes: usize) -> Result<(Database, bool, u64), redb::Error> {
     let repaired = Arc::new(AtomicBool::new(false));
     let seen = Arc::clone(&repaired);
     let view = View::new(file).map_err(from_io)?;
     let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES);
+    builder.set_cache_size(cache_bytes);
     builder.set_repair_callback(move |_| seen.store(true, Ordering::Relaxed));
     let mut database = builder.create_with_backend(view)?;
     if !database.check_integrity()? {

@@ -15,10 +15,12 @@ mod backend;
 mod batch;
 mod bucket;
 mod error;
+mod frozen;
 mod inspection;
 mod layer;
 mod merge;
 mod options;
+mod scrub;
 mod storage;
 mod store;
 #[cfg(test)]
@@ -32,4 +34,5 @@ pub use error::BackendError;
 pub use inspection::{InspectError, Inspection, is_inspecting};
 pub use merge::Visit;
 pub use options::{CommitHook, FailureHook, Options, Sizes};
+pub use scrub::{ScrubError, Throttle};
 pub use view::View;

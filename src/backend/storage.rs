@@ -9,6 +9,9 @@ use std::{
 };
 
 use disk::DiskFile;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::frozen::Frozen;
 
 /// A file in redb's hands. Clones share it.
 #[derive(Debug, Clone)]
@@ -17,11 +20,41 @@ pub(crate) struct Storage {
     /// Set when the file may belong to another handle by now: no change may reach it any more.
     sealed: Arc<AtomicBool>,
     sync: bool,
+    /// Held during a commit, so that a scrub starts from a consistent file.
+    commits: Arc<Mutex<()>>,
+    /// Present while a scrub runs.
+    frozen: Arc<Mutex<Option<Frozen>>>,
 }
 
 impl Storage {
     pub(crate) fn new(file: Box<dyn DiskFile>, sync: bool) -> Self {
-        Self { file: file.into(), sealed: Arc::new(AtomicBool::new(false)), sync }
+        let (sealed, commits, frozen) = Default::default();
+        Self { file: file.into(), sealed, sync, commits, frozen }
+    }
+
+    pub(crate) fn lock_commits(&self) -> MutexGuard<'_, ()> {
+        self.commits.lock()
+    }
+
+    /// Takes an image of the file and returns its length, or none if an image exists already.
+    pub(crate) fn freeze(&self) -> io::Result<Option<u64>> {
+        let mut frozen = self.frozen.lock();
+        if frozen.is_some() {
+            return Ok(None);
+        }
+        let len = self.file.len()?;
+        *frozen = Some(Frozen::new(len));
+        Ok(Some(len))
+    }
+
+    /// See [`Frozen::read`].
+    pub(crate) fn read_frozen(&self, offset: u64, out: &mut [u8]) -> io::Result<bool> {
+        self.frozen.lock().as_ref().map_or(Ok(false), |it| it.read(&*self.file, offset, out))
+    }
+
+    /// Drops the image.
+    pub(crate) fn thaw(&self) {
+        *self.frozen.lock() = None;
     }
 
     /// Space that the content takes. redb doubles its file when it grows; what was never written
@@ -57,6 +90,9 @@ impl redb::StorageBackend for Storage {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_open()?;
+        if let Some(frozen) = &mut *self.frozen.lock() {
+            frozen.before_set_len(len);
+        }
         self.file.set_len(len)
     }
 
@@ -67,6 +103,9 @@ impl redb::StorageBackend for Storage {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.check_open()?;
+        if let Some(frozen) = &mut *self.frozen.lock() {
+            frozen.before_write(&*self.file, offset, bytes.len());
+        }
         self.file.write_at(bytes, offset)
     }
 }

@@ -81,6 +81,7 @@ impl Store {
 
     /// Makes all rows of a buffer durable in one transaction.
     pub(crate) fn commit(&mut self, layer: &Layer) -> Result<(), redb::Error> {
+        let committing = self.file.storage.lock_commits();
         let transaction = begin(&self.file.database)?;
         let mut usage = self.file.usage;
         for bucket in Bucket::ALL {
@@ -91,6 +92,7 @@ impl Store {
         }
         sizes::save(&transaction, usage)?;
         transaction.commit()?;
+        drop(committing);
         self.file.usage = usage;
         self.measure();
         Ok(())
@@ -218,7 +220,7 @@ pub(crate) struct Stored {
     /// One for each of [`Bucket::ALL`].
     tables: Box<[ReadTable]>,
     /// Keeps the file open. Dropped after the tables.
-    _database: Arc<Database>,
+    database: Arc<Database>,
     storage: Storage,
 }
 
@@ -235,14 +237,15 @@ impl Stored {
         for bucket in Bucket::ALL {
             tables.push(transaction.open_table(table(bucket))?);
         }
-        Ok(Self {
-            tables: tables.into(),
-            _database: Arc::clone(database),
-            storage: storage.clone(),
-        })
+        Ok(Self { tables: tables.into(), database: Arc::clone(database), storage: storage.clone() })
     }
 
-    /// The file's storage, to seal it.
+    /// A read transaction of the same file's latest commit.
+    pub(crate) fn latest(&self) -> Result<Self, redb::Error> {
+        Self::begin(&self.database, &self.storage)
+    }
+
+    /// The file's storage, to seal or scrub it.
     pub(crate) fn storage(&self) -> &Storage {
         &self.storage
     }

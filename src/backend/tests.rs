@@ -7,6 +7,7 @@ mod killable;
 mod lifecycle;
 mod model;
 mod readers;
+mod scrub;
 
 use std::{
     collections::BTreeMap,

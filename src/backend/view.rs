@@ -23,6 +23,10 @@ impl View {
         Self { stored }
     }
 
+    pub(crate) fn into_stored(self) -> Arc<Stored> {
+        self.stored
+    }
+
     /// The value of a row.
     ///
     /// # Errors

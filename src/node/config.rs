@@ -155,6 +155,13 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         config.settings.awaits_restore = Some(value.parse().map_err(invalid)?);
         notes.push(format!("{name}: no keys are served as a member of cluster {value}"));
     }
+    if let Some((name, value)) = environment.iter().find(|(name, _)| name == SCRUB_INTERVAL) {
+        config.settings.housekeeping.scrub = flags::parse_duration(value).map_err(|error| {
+            Refusal::invalid(format!(
+                "invalid value {value:?} for {name}: {error}; give a duration such as 6h, or 0s to disable the scrub"
+            ))
+        })?;
+    }
     config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
     refuse_to_force_a_managed_dir(&config)?;
     notes.extend(disposition::judge(&given)?);
@@ -287,6 +294,10 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
     })
 }
 
+/// The variable that sets [`Housekeeping::scrub`].
+const SCRUB_INTERVAL: &str = "EM_SCRUB_INTERVAL";
+const SCRUB_INTERVAL_DEFAULT: Duration = Duration::from_secs(6 * 60 * 60);
+
 fn housekeeping(given: &Given) -> Housekeeping {
     let hashes = given.switch("experimental-compact-hash-check-enabled");
     let pause = "experimental-compaction-sleep-interval";
@@ -302,6 +313,7 @@ fn housekeeping(given: &Given) -> Housekeeping {
         } else {
             Duration::ZERO
         },
+        scrub: SCRUB_INTERVAL_DEFAULT,
         downgrade_check: given.duration("experimental-downgrade-check-time"),
         slow_apply: given.duration("experimental-warning-apply-duration"),
         not_serving_on_defrag: given.switch("experimental-stop-grpc-service-on-defrag"),

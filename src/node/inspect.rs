@@ -2,6 +2,7 @@
 //! nothing; log, snapshots and backend are judged apart. Reads the dirs of a Go etcd, too.
 
 pub mod command;
+mod hash;
 mod history;
 mod log;
 mod report;

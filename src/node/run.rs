@@ -28,7 +28,10 @@ use crate::{
     config::{ClientPort, Config},
     managed::Forbidden,
     peer::fetch::Fetcher,
-    server::{Metrics, Server, Settings, StartError, StopReason, compare_with_peers, connector},
+    server::{
+        InitialCheckError, Metrics, Server, Settings, StartError, StopReason, check_initial_hash,
+        connector,
+    },
     startup::{self, Started, StartupError, Surroundings},
 };
 
@@ -65,8 +68,8 @@ pub enum RunError {
     #[error(transparent)]
     Startup(#[from] StartupError),
     /// The initial corruption check did not pass.
-    #[error("checkInitialHashKV failed: {0}")]
-    Corrupt(String),
+    #[error("checkInitialHashKV failed")]
+    Corrupt(#[from] InitialCheckError),
     /// The server's parts did not start.
     #[error(transparent)]
     Server(#[from] StartError),
@@ -196,7 +199,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
         started => started?,
     };
     if config.before.initial_corrupt_check {
-        check_initial_hash(&started, &around.fetcher).await?;
+        check_initial_hash(&started.parts, &around.fetcher).await?;
     }
     let Started { parts, lock } = started;
     // A store that comes with a leader's snapshot gets the same hooks as the first one.
@@ -225,7 +228,11 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
             () = server.quorum_lost() => tracing::info!("no quorum is connected: not waiting for requests under way"),
         }
     }
+    let is_clean = reason == StopReason::Asked;
     server.shut_down(reason).await;
+    if is_clean {
+        startup::note_clean_stop(config, &*around.disk);
+    }
     drop(lock);
     Ok(ended)
 }
@@ -241,24 +248,6 @@ fn surroundings(config: &Config, store_failed: watch::Sender<Option<String>>) ->
             store_failed.send_replace(Some(format!("the store failed: {reason}")));
         }),
     }
-}
-
-/// `--experimental-initial-corrupt-check`: before anything is served or voted on.
-async fn check_initial_hash(started: &Started, fetcher: &Fetcher) -> Result<(), RunError> {
-    let parts = &started.parts;
-    let mut peers = parts.machine.membership.members();
-    peers.retain(|member| member.id != parts.member);
-    let found = compare_with_peers(&parts.machine.kv, &peers, fetcher, parts.cluster)
-        .await
-        .map_err(|error| RunError::Corrupt(error.to_string()))?;
-    if found.is_empty() {
-        tracing::info!(member = %parts.member, "initial corruption checking passed; no corruption");
-        return Ok(());
-    }
-    Err(RunError::Corrupt(format!(
-        "{} found data inconsistency with peers: {found:?}",
-        parts.member
-    )))
 }
 
 /// Waits for whichever end comes first, opening the client port as soon as it may.

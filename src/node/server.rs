@@ -33,6 +33,7 @@ mod peers;
 mod propose;
 mod publish;
 mod read;
+mod scrub;
 mod settings;
 mod snapshot;
 mod start;
@@ -62,7 +63,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use wire::etcdserverpb::ResponseHeader;
 
 pub use self::{
-    corrupt::{Mismatch, compare_with_peers},
+    corrupt::{InitialCheckError, check_initial_hash},
     members::{Standing, parse_peer_urls},
     metrics::{DiskHistogram, Metrics},
     settings::{AutoCompaction, Housekeeping, LeaseCheckpoints, Settings},

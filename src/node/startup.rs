@@ -30,6 +30,7 @@ use wire::raftpb;
 use self::layout::Found;
 pub(crate) use self::{bootstrap::NewCluster, layout::UNFINISHED};
 pub use self::{
+    damage::note_clean_stop,
     error::StartupError,
     layout::{GUARD, Layout},
     store::store_options,
@@ -150,6 +151,7 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
         managed.compare(&begun.position(), begun.cluster)?;
         managed.formed()?;
     }
+    start.note_running();
     let parts = Parts {
         disk: Arc::clone(&around.disk),
         clock: Arc::clone(&around.clock),

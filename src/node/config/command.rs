@@ -23,7 +23,7 @@ pub fn command() -> clap::Command {
              wins. With --config-file all settings are taken from that YAML file, and from nowhere else.",
         )
         .override_usage(
-            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE",
+            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE",
         )
         .disable_version_flag(true)
         .disable_help_subcommand(true)
@@ -44,6 +44,12 @@ fn inspect() -> clap::Command {
                 .value_name("DIR")
                 .value_hint(ValueHint::DirPath)
                 .help("Where the log is, if not in DATA-DIR/member/wal"),
+        )
+        .arg(
+            Arg::new("hash-at")
+                .long("hash-at")
+                .value_name("REVISION")
+                .help("Also compute the hash of the keys at this revision, as HashKV does"),
         )
         .arg(
             Arg::new("data-dir")

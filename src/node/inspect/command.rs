@@ -1,21 +1,22 @@
-//! `etcd-node inspect [--json] [--wal-dir DIR] DIR` on the command line, and what it ends with.
+//! `etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DIR` on the command line, and what it ends with.
 
 use std::{path::PathBuf, sync::Arc};
 
 use base::ErrorChain;
 use disk::{Disk, RealDisk};
 
-use super::{InspectError, Verdict, inspect, table};
+use super::{InspectError, Verdict, hash, inspect, table};
 
 /// How the command is called.
 pub const USAGE: &str = "\
 Usage:
 
-  etcd-node inspect [--json] [--wal-dir DIR] DATA-DIR
+  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR
     Say what a stopped member's data dir knows and how whole it is. Changes nothing.
 
   --json     one JSON object (docs/inspect-json.md) instead of a table
   --wal-dir  where the log is, if not in DATA-DIR/member/wal
+  --hash-at  also compute the hash of the keys at this revision, as HashKV does
 
 Exit status: 0 sound (a torn last write counts as sound: a start repairs it), 1 it cannot be read,
 2 wrong command line, 3 a node runs on it, 4 something is damaged (the report says what).
@@ -52,6 +53,7 @@ pub fn run(arguments: &[String]) -> Outcome {
     let mut json = false;
     let mut wal_dir = None;
     let mut data_dir = None;
+    let mut hash_at = None;
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match argument.as_str() {
@@ -60,6 +62,10 @@ pub fn run(arguments: &[String]) -> Outcome {
             "--wal-dir" | "-wal-dir" => match rest.next() {
                 Some(dir) => wal_dir = Some(PathBuf::from(dir)),
                 None => return Outcome::wrong("--wal-dir needs a folder"),
+            },
+            "--hash-at" => match rest.next().and_then(|text| text.parse::<i64>().ok()) {
+                Some(revision @ 1..) => hash_at = Some(revision),
+                _ => return Outcome::wrong("--hash-at needs a revision of 1 or more"),
             },
             other => match other.strip_prefix("--wal-dir=") {
                 Some(dir) => wal_dir = Some(PathBuf::from(dir)),
@@ -74,12 +80,19 @@ pub fn run(arguments: &[String]) -> Outcome {
     let Some(data_dir) = data_dir else { return Outcome::wrong("which data dir?") };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     match inspect(&disk, &data_dir, wal_dir.as_deref()) {
-        Ok(report) => {
+        Ok(mut report) => {
+            report.backend.hash = hash_at.and_then(|at| hash::hash_kv(&*disk, &report.backend, at));
             let out = if json {
                 match serde_json::to_string_pretty(&report) {
                     Ok(text) => text + "\n",
                     Err(error) => return Outcome::failed(error.to_string(), 1),
                 }
+            } else if hash_at.is_some() {
+                let hash = report
+                    .backend
+                    .hash
+                    .map_or_else(|| "unavailable".to_owned(), |it| it.to_string());
+                format!("{}hash of the keys: {hash}\n", table(&report))
             } else {
                 table(&report)
             };

@@ -285,6 +285,8 @@ pub struct Store {
     pub revision: Option<i64>,
     /// Up to where the history was compacted.
     pub compacted_revision: Option<i64>,
+    /// HashKV at the revision of `--hash-at`, if it can be computed.
+    pub hash: Option<u32>,
     /// Rows in the `key` bucket: versions of keys and deletions.
     pub key_rows: Option<u64>,
     /// Leases.

@@ -181,6 +181,7 @@ fn blank(engine: &'static str, path: &Path) -> Store {
         term: None,
         revision: None,
         compacted_revision: None,
+        hash: None,
         key_rows: None,
         leases: None,
         alarms: Vec::new(),

@@ -1,63 +1,89 @@
 //! The members' cross-check of their data: at start against the peers, and every so often by the leader.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
+use backend::{InspectError, ScrubError};
 use base::{ClusterId, MemberId, Revision};
 use state::{ApiError, HashKv, Kv, membership::Member};
 use wire::etcdserverpb::{
     AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
 };
 
-use super::Server;
+use super::{Parts, Server};
 use crate::peer::{fetch::Fetcher, metrics::Histogram};
 
 /// One peer's answer may take this long.
 const LIMIT: Duration = Duration::from_secs(7);
 
-/// A peer with other data at the same revision and the same compaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mismatch {
-    /// Which peer.
-    pub member: MemberId,
-    /// The revision compared.
-    pub revision: i64,
-    /// Our hash.
-    pub ours: u32,
-    /// Its hash.
-    pub theirs: u32,
+/// Why the initial corruption check keeps a member from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum InitialCheckError {
+    /// Hashing the local data failed.
+    #[error("{0}")]
+    Hash(ApiError),
+    /// The manager recognises etcd's words for this.
+    #[error(
+        "{member} found data inconsistency with peers: a majority of the voters has hash {theirs} at revision {revision}, \
+         and this member has {ours}; replace this member"
+    )]
+    Outvoted {
+        /// This member.
+        member: MemberId,
+        /// The revision compared.
+        revision: i64,
+        /// This member's hash.
+        ours: u32,
+        /// The majority's hash.
+        theirs: u32,
+    },
+    /// A peer's hash differs, and the local store is damaged.
+    #[error("the store failed its checksums ({0}); the next start replaces the key space")]
+    Damaged(String),
 }
 
-/// Hashes the local data and asks each peer for its hash at that revision. Peers that cannot be asked, or that
-/// compacted elsewhere, cannot be compared and are logged.
+/// `--experimental-initial-corrupt-check`. A differing hash does not show which side is wrong, so the member refuses to start
+/// only if its own checksums fail or a majority of all voters agrees on another hash. Peers that cannot be asked, or that
+/// compacted elsewhere, are logged.
 ///
 /// # Errors
-/// Hashing the local data failed.
-pub async fn compare_with_peers(
-    kv: &Arc<Kv>,
-    peers: &[Member],
-    fetcher: &Fetcher,
-    cluster: ClusterId,
-) -> Result<Vec<Mismatch>, ApiError> {
-    let hashed = Arc::clone(kv);
-    let local = off_the_runtime(move || hashed.hash_kv(0)).await?;
-    let mut mismatches = Vec::new();
-    for peer in peers {
-        let Some(told) = ask(fetcher, cluster, peer, local.revision, LIMIT).await else {
-            continue;
-        };
+/// See [`InitialCheckError`].
+pub async fn check_initial_hash(parts: &Parts, fetcher: &Fetcher) -> Result<(), InitialCheckError> {
+    let (kv, member) = (Arc::clone(&parts.machine.kv), parts.member);
+    let local = off_the_runtime(move || kv.hash_kv(0)).await.map_err(InitialCheckError::Hash)?;
+    let (revision, ours) = (local.revision, local.hash);
+    let voters = parts.machine.membership.voters();
+    let mut differing = Vec::new();
+    for peer in voters.iter().filter(|peer| peer.id != member) {
+        let Some(told) = ask(fetcher, parts.cluster, peer, revision, LIMIT).await else { continue };
         if told.compact_revision != local.compact_revision {
             tracing::info!(member = %peer.id, "compacted elsewhere: its data cannot be compared");
-        } else if told.hash != local.hash {
-            let revision = local.revision;
-            mismatches.push(Mismatch {
-                member: peer.id,
-                revision,
-                ours: local.hash,
-                theirs: told.hash,
-            });
+        } else if told.hash != ours {
+            tracing::warn!(peer = %peer.id, revision, ours, theirs = told.hash, "the peer's hash differs");
+            differing.push(told.hash);
         }
     }
-    Ok(mismatches)
+    if differing.is_empty() {
+        tracing::info!(%member, "initial corruption checking passed; no corruption");
+        return Ok(());
+    }
+    let backend = parts.backend.clone();
+    let scrub = move || backend.view()?.scrub(Box::new(|_| ControlFlow::Continue(())));
+    if let Ok(Err(ScrubError::Inspect(InspectError::Corrupt(what)))) =
+        tokio::task::spawn_blocking(scrub).await
+    {
+        return Err(InitialCheckError::Damaged(what));
+    }
+    if let Some(theirs) = majority_hash(&differing, voters.len()) {
+        return Err(InitialCheckError::Outvoted { member, revision, ours, theirs });
+    }
+    tracing::warn!(%member, "starting despite differing hashes: no majority contradicts this member");
+    Ok(())
+}
+
+/// The hash that more than half of all voters have.
+fn majority_hash(hashes: &[u32], voters: usize) -> Option<u32> {
+    let votes = |hash: &u32| hashes.iter().filter(|other| *other == hash).count();
+    hashes.iter().copied().find(|hash| votes(hash) > voters / 2)
 }
 
 async fn ask(
@@ -271,6 +297,16 @@ async fn off_the_runtime<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_majority_of_all_voters_outvotes_a_starting_member() {
+        assert_eq!(majority_hash(&[7, 7], 3), Some(7));
+        assert_eq!(majority_hash(&[8, 7, 7, 7], 5), Some(7));
+        for (hashes, voters) in [(&[7][..], 2), (&[7], 3), (&[7, 8], 3), (&[7, 7], 4), (&[7, 7], 5)]
+        {
+            assert_eq!(majority_hash(hashes, voters), None, "{hashes:?} of {voters}");
+        }
+    }
 
     #[test]
     fn a_member_differs_by_hash_or_by_being_ahead() {

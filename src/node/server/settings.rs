@@ -26,6 +26,8 @@ pub struct Housekeeping {
     pub corrupt_check: Duration,
     /// `--experimental-compact-hash-check-time`; zero where `…-enabled` is off.
     pub compact_hash_check: Duration,
+    /// `EM_SCRUB_INTERVAL`: between two scrubs of the store. Zero also disables the check after an unclean stop.
+    pub scrub: Duration,
     /// `--experimental-downgrade-check-time`; zero is off.
     pub downgrade_check: Duration,
     /// `--experimental-warning-apply-duration`: slower requests are logged.

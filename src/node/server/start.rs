@@ -26,7 +26,7 @@ use super::{
     ids::Ids,
     leader, leases, marks,
     peers::Events,
-    propose, publish, read, version,
+    propose, publish, read, scrub, version,
     waiters::Waiters,
     watchers::{self, Watches},
 };
@@ -236,6 +236,7 @@ impl Server {
         tokio::spawn(version::run(Arc::clone(self)));
         tokio::spawn(auto_compact::run(Arc::clone(self)));
         tokio::spawn(corrupt::run(Arc::clone(self)));
+        tokio::spawn(scrub::run(Arc::clone(self)));
         tokio::spawn(downgrade::run(Arc::clone(self)));
     }
 

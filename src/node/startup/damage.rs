@@ -2,6 +2,7 @@
 //!
 //! redb takes most of what it reads on trust, and panics over a page that makes no sense; the process ends then. So a
 //! start that began to read the store and did not come to the end of it leaves a note, and the next one checks every page.
+//! So does a start after an unclean stop.
 
 use std::{
     io,
@@ -10,14 +11,42 @@ use std::{
 
 use backend::{InspectError, Inspection};
 use base::ErrorChain;
-use disk::Open;
+use disk::{Disk, Open};
 
-use super::{Start, StartupError};
+use super::{Layout, Start, StartupError};
+use crate::config::Config;
 
 /// Damaged files that are kept. Who damages more has a disk that nobody should rely on.
 const KEPT_MAX: u32 = 3;
 
+/// Records a clean stop, so that the next start does not verify the store.
+pub fn note_clean_stop(config: &Config, disk: &dyn Disk) {
+    let note = Layout::new(&config.data_dir, &config.wal_dir).running_note();
+    if let Err(error) = disk.remove_file(&note)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, path = %note.display(), "the next start will check the key space");
+    }
+}
+
 impl Start<'_> {
+    /// Records that the member runs. A full disk must not prevent the start, so a failure is only logged.
+    pub(super) fn note_running(&self) {
+        let (disk, note) = (&self.around.disk, self.layout.running_note());
+        let noted = disk.open(&note, Open::Create).and_then(|_| disk.sync_dir(&self.layout.kv));
+        if let Err(error) = noted {
+            tracing::warn!(%error, path = %note.display(), "a crash will not be followed by a check of the key space");
+        }
+    }
+
+    /// Whether the last run ended in a way that calls for a check of the store.
+    pub(super) fn stopped_uncleanly(&self) -> Result<bool, StartupError> {
+        let note = self.layout.running_note();
+        let exists =
+            self.around.disk.exists(&note).map_err(StartupError::disk("look for", &note))?;
+        Ok(exists && !self.config.settings.housekeeping.scrub.is_zero())
+    }
+
     /// Notes that the store is about to be read. A full disk, which a start may be needed to cure, does without.
     pub(super) fn begin_reading(&self) {
         let note = self.layout.reading_note();

@@ -78,6 +78,12 @@ impl Layout {
         self.kv.join("reading")
     }
 
+    /// Exists from a start until a clean stop. A start that finds it verifies the store's checksums.
+    #[must_use]
+    pub fn running_note(&self) -> PathBuf {
+        self.kv.join("running")
+    }
+
     /// Looks without touching anything.
     pub(super) fn look(&self, disk: &dyn Disk) -> Result<Found, StartupError> {
         let exists = |path: &Path| disk.exists(path).map_err(StartupError::disk("look for", path));

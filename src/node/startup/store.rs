@@ -172,6 +172,11 @@ impl Start<'_> {
             if let Some(what) = self.damage() {
                 return self.damaged(what);
             }
+        } else if self.stopped_uncleanly()? {
+            tracing::info!("the last stop was unclean: verifying the store's checksums");
+            if let Some(what) = self.damage() {
+                return self.damaged(what);
+            }
         }
         self.begin_reading();
         let opened = self.open_store(member, cluster);

@@ -104,6 +104,28 @@ async fn a_member_with_other_data_does_not_start_if_told_to_look_first() -> Resu
     Ok(())
 }
 
+#[tokio::test]
+async fn a_member_with_other_data_that_starts_first_does_not_bar_the_majority() -> Result<()> {
+    let mut cluster = filled(&["--experimental-initial-corrupt-check"]).await?;
+    crate::crash::same_hash_everywhere(&cluster).await?;
+    let passed = logged(&cluster, 2, CHECKED_FIRST);
+    for node in &mut cluster.nodes {
+        node.stop()?;
+    }
+    damage(&cluster.nodes[2])?;
+    cluster.nodes[2].start()?;
+    wait::until(READY, "it has started", async || {
+        ensure!(logged(&cluster, 2, CHECKED_FIRST) > passed);
+        Ok(())
+    })
+    .await?;
+    cluster.nodes[0].start()?;
+    cluster.nodes[1].start()?;
+    cluster.ready().await?;
+    ensure!(logged(&cluster, 0, "no majority contradicts this member") == 1);
+    Ok(())
+}
+
 /// What both implementations log of a check that went well: of the leader's, and of that before a start.
 const CHECKED: &str = "finished peer corruption check";
 const CHECKED_FIRST: &str = "initial corruption checking passed; no corruption";

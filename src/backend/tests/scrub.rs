@@ -1,0 +1,69 @@
+//! A scrub finds a flipped bit in a file in use, and concurrent commits do not mislead it.
+
+use std::{
+    ops::ControlFlow,
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use disk::{Disk, Open, sim::SimDisk};
+
+use super::{PATH, empty_disk, open, patient, put, revision};
+use crate::{Backend, Bucket, InspectError, ScrubError, Throttle};
+
+const ROWS: u64 = 600;
+
+fn filled() -> (SimDisk, Backend) {
+    let disk = empty_disk();
+    let backend = open(&disk, patient()).unwrap();
+    for number in 0..ROWS {
+        backend.write(put(Bucket::Key, &revision(number), &[7; 500])).unwrap();
+    }
+    backend.write(put(Bucket::Lease, b"lease", b"GOOD-VALUE")).unwrap();
+    backend.flush().unwrap();
+    (disk, backend)
+}
+
+/// Overwrites a row and commits before each read of the scrub.
+fn committing(backend: &Backend) -> Throttle {
+    let (backend, reads) = (backend.clone(), AtomicU64::new(0));
+    Box::new(move |_| {
+        let number = reads.fetch_add(1, Ordering::Relaxed) * 37 % ROWS;
+        backend.write(put(Bucket::Key, &revision(number), &[8; 700])).unwrap();
+        backend.flush().unwrap();
+        ControlFlow::Continue(())
+    })
+}
+
+#[test]
+fn an_intact_file_passes_while_commits_continue() {
+    let (_disk, backend) = filled();
+    for _ in 0..2 {
+        backend.view().unwrap().scrub(committing(&backend)).unwrap();
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_found_while_commits_continue() {
+    let (disk, backend) = filled();
+    let content = disk::read(&disk, Path::new(PATH)).unwrap();
+    let at = content.windows(10).position(|bytes| bytes == b"GOOD-VALUE").unwrap();
+    let file = disk.open(Path::new(PATH), Open::Write).unwrap();
+    file.write_at(b"F", u64::try_from(at).unwrap()).unwrap();
+    let result = backend.view().unwrap().scrub(committing(&backend));
+    assert!(matches!(result, Err(ScrubError::Inspect(InspectError::Corrupt(_)))), "{result:?}");
+}
+
+#[test]
+fn a_cancelled_scrub_is_no_evidence_of_damage() {
+    let (_disk, backend) = filled();
+    for allowed in [0, 3, 40] {
+        let reads = AtomicU64::new(0);
+        let result = backend.view().unwrap().scrub(Box::new(move |_| {
+            let is_over = reads.fetch_add(1, Ordering::Relaxed) >= allowed;
+            if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        }));
+        assert!(matches!(result, Err(ScrubError::Interrupted)), "{allowed}: {result:?}");
+    }
+    backend.view().unwrap().scrub(Box::new(|_| ControlFlow::Continue(()))).unwrap();
+}
