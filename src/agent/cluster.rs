@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -48,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) backups: Backups,
     /// What is done about the room that databases take.
     pub(crate) space: Space,
+    /// The comparison of the members' data.
+    pub(crate) comparison: Comparisons,
 }
 
 impl Cluster {
@@ -75,6 +77,7 @@ impl Cluster {
             clocks: Clocks::default(),
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
+            comparison: Comparisons::default(),
         })
     }
 
@@ -206,6 +209,17 @@ pub(crate) struct Space {
     pub(crate) trouble: Mutex<Option<String>>,
     /// Why a disk of this host has no ballast.
     pub(crate) unballasted: Mutex<Option<String>>,
+}
+
+/// The shared state of the comparison of the members' data.
+#[derive(Debug, Default)]
+pub(crate) struct Comparisons {
+    /// Set only while this agent leads.
+    pub(crate) report: Mutex<Option<host::ComparisonReport>>,
+    /// Set by a backup that saw differing hashes: the next comparison is due at once.
+    pub(crate) is_requested: AtomicBool,
+    /// Why an outvoted member of this host could not be examined.
+    pub(crate) examination_failure: Mutex<Option<String>>,
 }
 
 /// When the reconcile loop is to begin its next round at the latest: one that hangs is told from one that waits.

@@ -101,7 +101,7 @@ impl Step<'_> {
     /// Commits an order to the agent of a node's host, and waits for what it commits about it.
     pub(crate) async fn order(&self, name: &str, task: Task) -> Result<String, String> {
         let margin = match &task {
-            Task::Start { .. } => START_MAX,
+            Task::Start { .. } | Task::StartUnchecked => START_MAX,
             Task::Stop { .. } | Task::Archive { .. } => self.spec.supervise.stop_timeout,
             Task::Move { .. } => self.spec.supervise.stop_timeout + MOVE_DATA_MAX,
             Task::MoveLeader { .. } => 2 * MOVE_LEADER_MAX,

@@ -76,6 +76,8 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
+    facts.comparison.clone_from(&cluster.comparison.report.lock());
+    facts.trouble.extend(cluster.comparison.examination_failure.lock().clone());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
     facts.trouble.extend(cluster.space.unballasted.lock().clone());
     facts
@@ -362,6 +364,7 @@ mod tests {
             recorder_warnings: Vec::new(),
             trouble: Vec::new(),
             certificate: None,
+            comparison: None,
         }
     }
 

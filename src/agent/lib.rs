@@ -8,6 +8,7 @@ mod boot_check;
 mod calls;
 mod clocks;
 mod cluster;
+mod comparison;
 pub mod connection;
 mod current;
 mod delta_state;

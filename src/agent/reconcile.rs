@@ -89,6 +89,7 @@ pub(crate) struct Reconciler {
     missing: missing_members::MissingMembers,
     /// When the last start without a request failed, if it did, and the pause after it.
     start_failed: Option<(Instant, Duration)>,
+    restarts: maintain::Restarts,
     /// Steps that a plan may skip because they were tried: R11 asks for an attempt, not for success.
     moves_tried: u32,
 }
@@ -114,6 +115,7 @@ impl Reconciler {
             watch: watch::Watch::default(),
             missing: missing_members::MissingMembers::default(),
             start_failed: None,
+            restarts: maintain::Restarts::default(),
             moves_tried: 0,
         }
     }

@@ -26,6 +26,7 @@ use wire::agentpb::agent_server::AgentServer;
 use crate::{
     backups, boot_check,
     cluster::Cluster,
+    comparison,
     connection::Dialer,
     equal_specs,
     error::AgentError,
@@ -149,6 +150,8 @@ fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &Request
     tasks.spawn(never_over(backups::keep_intact(cluster.clone())));
     tasks.spawn(never_over(backups::upload(cluster.clone())));
     tasks.spawn(never_over(backups::record_deltas(cluster.clone())));
+    tasks.spawn(never_over(comparison::run(cluster.clone())));
+    tasks.spawn(never_over(comparison::examine::run(cluster.clone())));
     tasks.spawn(never_over(space::run(cluster.clone())));
     tasks.spawn(never_over(space::ballast::run(cluster.clone())));
 }

@@ -1,6 +1,7 @@
 //! What `status` says: a stable JSON document (docs/status-json.md), and a table of it for people.
 
 pub(crate) mod backups;
+mod comparison;
 pub(crate) mod gather;
 mod restorable;
 mod space;
@@ -10,7 +11,7 @@ mod warnings;
 #[cfg(test)]
 mod tests;
 
-use host::{CertificateReport, MemberReport};
+use host::{CertificateReport, ComparisonReport, MemberReport};
 use serde::{Deserialize, Serialize};
 
 /// Version of the document. It changes only when a field goes or changes its meaning.
@@ -53,6 +54,12 @@ pub struct StatusReport {
     /// The last backup; absent if the spec wants none.
     #[serde(default)]
     pub backup: Option<BackupReport>,
+    /// The latest comparison of the members' data; absent with one voter, and while no leader agent answers.
+    #[serde(default)]
+    pub comparison: Option<ComparisonReport>,
+    /// Nodes whose data differs from the majority's.
+    #[serde(default)]
+    pub divergent: Vec<String>,
     /// Votes.
     pub quorum: QuorumReport,
     /// The agent that answers.

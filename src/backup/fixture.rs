@@ -105,6 +105,7 @@ pub(crate) fn backup(
         facts,
         keys: None,
         hash: None,
+        confirmed_by: None,
         snapshot,
         stored: Content::default(),
         build: String::new(),

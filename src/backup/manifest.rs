@@ -30,6 +30,10 @@ pub struct Manifest {
     pub keys: Option<u64>,
     /// What the node said the hash of its key space is there; none if it did not.
     pub hash: Option<KeysHash>,
+    /// The other members that had the same hash as `node`, or `node` itself if it was the only voter. Empty if none did: such a
+    /// backup is never verified. Absent in backups of builds that did not compare.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_by: Option<Vec<String>>,
     /// The snapshot: the file as `etcdctl snapshot save` writes it.
     pub snapshot: Content,
     /// The same, compressed and maybe encrypted, as it lies in the folder.

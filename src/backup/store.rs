@@ -502,6 +502,7 @@ mod tests {
             facts,
             keys: None,
             hash: None,
+            confirmed_by: None,
             snapshot,
             stored: Content::default(),
             build: "0.1.0".to_owned(),

@@ -283,6 +283,8 @@ fn programs_are_told_no_less() {
         ".awaits_restore",
         ".backup",
         ".builds",
+        ".comparison",
+        ".divergent",
         ".hosts.certificate",
         ".hosts.clock_ahead_ms",
         ".hosts.entry_version",

@@ -8,10 +8,10 @@ use lineage::{Attempt, Choice, FenceOrder};
 use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 
-use crate::{backup::BackupEntry, recovery::RecoveryEntry};
+use crate::{backup::BackupEntry, divergence::DivergenceEntry, recovery::RecoveryEntry};
 
 /// Version of the entries this build writes, and the highest it understands.
-pub const ENTRY_VERSION: u32 = 11;
+pub const ENTRY_VERSION: u32 = 12;
 /// Version of the entries with which trials came.
 pub const TRIAL_VERSION: u32 = 6;
 /// What every build understands that may be in a group with this one.
@@ -182,6 +182,13 @@ pub enum Entry {
     Recovery(RecoveryEntry),
     /// What became of a backup. Since version 9.
     Backup(BackupEntry),
+    /// A result of the comparison of members. Since version 12.
+    Divergence {
+        /// The node.
+        node: String,
+        /// The change of its record.
+        entry: DivergenceEntry,
+    },
     /// The cluster replaces a member by itself. Since version 7.
     AutoReplaced {
         /// Its node.
@@ -319,6 +326,8 @@ pub enum Task {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         launch: Option<Launch>,
     },
+    /// Restart a node, this once without its initial corruption check. Since version 12.
+    StartUnchecked,
     /// Stop the process; neither membership nor data change (R10).
     Stop {
         /// Whether it is to stay down.
@@ -423,6 +432,7 @@ impl Entry {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
+            Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { question, .. }) if question.restores() => 9,

@@ -7,6 +7,7 @@
 
 mod applier;
 mod backup;
+mod divergence;
 mod entry;
 mod error;
 mod fold;
@@ -20,6 +21,7 @@ mod storage;
 
 pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
+pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
 pub use entry::{
     ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall, TRIAL_VERSION, Task, Trial, TrialEnd,
 };

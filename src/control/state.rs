@@ -2,6 +2,7 @@
 //! the group holds.
 
 pub(crate) mod agents;
+mod divergence;
 pub(crate) mod events;
 pub(crate) mod lineage;
 mod recovery;
@@ -20,6 +21,7 @@ use spec::{Ancestry, ApplyOptions, DataPlace, Goal, Lineage, Relocation};
 
 use crate::{
     backup::{BackupEntry, BackupRecord},
+    divergence::Divergence,
     entry::{ENTRY_VERSION, Entry, Envelope, Trial, is_zero},
     recovery::Recovery,
     state::{
@@ -110,6 +112,9 @@ pub struct ControlState {
     /// Members that the cluster has replaced by itself, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replacement>,
+    /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared. Since version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub divergent: BTreeMap<String, Divergence>,
     /// The agents and who leads them.
     pub group: GroupRecord,
     /// What agents are to do and have not reported done, by node.
@@ -407,6 +412,7 @@ impl ControlState {
             Entry::Trial { .. } | Entry::TrialEnded { .. } => self.apply_trial(envelope),
             Entry::Recovery(entry) => self.apply_recovery(envelope, entry)?,
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
+            Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }
             | Entry::GroupGivenUp { .. }
             | Entry::EpochUsed { .. }

@@ -27,6 +27,8 @@ pub(crate) struct StoppedNode {
     pub(crate) place: DataPlace,
     /// Whether its last run began since the host was booted, and its end was seen.
     pub(crate) saw_the_end: bool,
+    /// Whether a majority outvoted its data, which then must not seed a recovery (R7).
+    pub(crate) is_divergent: bool,
 }
 
 /// What a record holds.
@@ -150,6 +152,10 @@ impl StoppedNode {
             claim: charter.map(|charter| charter.claim),
         };
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
+            Ok(document) if self.is_divergent => Seen {
+                log: LogState::Corrupt("its data differs from the majority's".to_owned()),
+                ..evidence::judge(&document, own)
+            },
             Ok(document) => evidence::judge(&document, own),
             Err(error) => Seen::unread(format!("its dir cannot be inspected: {error}")),
         }

@@ -337,6 +337,7 @@ impl Host {
                 keep: spec.log.keep,
             },
             stop_timeout_ms: base::millis(spec.supervise.stop_timeout),
+            skips_initial_check: false,
         })
     }
 

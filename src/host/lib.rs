@@ -9,6 +9,7 @@ mod boot_script;
 mod boot_unit;
 mod certificates;
 mod data_dir;
+mod divergence;
 mod evidence;
 mod failed_start;
 mod found;
@@ -44,6 +45,7 @@ pub use certificates::{
     CertificateReport, check_certificates, first_certificate_to_expire, needs_same_certificates,
     read_certificate,
 };
+pub use divergence::{ExamineError, examine_store};
 pub use found::{FoundMember, find_members};
 pub use hooks::{HOOK_PATH, hook_of, run_hook};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
@@ -62,8 +64,8 @@ pub use reach::{client_of, member_clients};
 pub use rebuild::{clear_member, image_pieces, rebuild_bytes};
 pub use scratch_member::{Restored, StoreFacts, try_backup};
 pub use status::{
-    HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word, tells_full_quota,
-    unknown_member,
+    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
+    tells_full_quota, unknown_member,
 };
 pub use voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,

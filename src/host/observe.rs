@@ -22,7 +22,7 @@ use spec::{Allow, ClusterSpec, DataPlace, Launch, Lineage, Loaded, NodeSpec};
 use supervise::{NodeDir, NodeState, RunRecord, left_behind};
 
 use crate::{
-    certificates, data_dir,
+    certificates, data_dir, divergence,
     host::{Host, HostSettings, Node},
     member_client,
     node_records::{self, RecordVerdict},
@@ -236,6 +236,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let mut observed = Vec::new();
     for (name, (process, probe)) in nodes {
         let places = places(sources.disk, (name, Some(process)), spec, sources.state);
+        let answering = divergence::health_of_answering(name, probe, sources.state);
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
@@ -257,7 +258,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             bad_password: sources.bad_password.clone(),
             has_auth: probe.rights.is_refused()
                 || sources.credential.as_ref().is_some_and(|it| it.is_in_use()),
-            health: health_fact(process, probe, sources.now),
+            health: health_fact(process, probe, sources.now, answering),
             status: status_fact(probe),
             last_version: None,
             program: program_not_asked(),
@@ -282,6 +283,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         recorder_warnings: Vec::new(),
         trouble: Vec::new(),
         certificate: None,
+        comparison: None,
     }
 }
 
@@ -344,6 +346,7 @@ pub fn history(state: &ControlState) -> History {
         nodes: recorded.collect(),
         stopped: state.stopped(),
         lost: state.lost.clone(),
+        divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
         is_begun: state.spec.is_some() && state.begun_revision == state.spec_revision(),
     }
 }

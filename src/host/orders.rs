@@ -142,6 +142,7 @@ async fn perform(host: &Arc<Host>, name: &str, task: &Task) -> Result<String, St
                 |pid| format!("pid {pid}{replaced}"),
             ))
         }
+        Task::StartUnchecked => host.start_unchecked(name).await,
         Task::Image { attempt, choice } => rebuild::image(host, name, (*attempt, choice)).await,
         Task::Stage { attempt, choice, from_host, sha256, bytes, members } => {
             let wanted = rebuild::StageOrder {

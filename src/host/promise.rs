@@ -123,6 +123,7 @@ pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<Stopp
         member,
         place,
         saw_the_end,
+        is_divergent: host.control.state().divergence(name).is_some(),
     })
 }
 

@@ -38,6 +38,24 @@ pub struct HostFacts {
     /// The agent's own.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,
+    /// The comparison of the members' data; only the leader agent has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<ComparisonReport>,
+}
+
+/// The leader agent's latest comparison of the members' data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparisonReport {
+    /// When all voters were last compared, in milliseconds since 1970.
+    pub compared_ms: Option<u64>,
+    /// The revision of the latest attempt.
+    pub revision: Option<i64>,
+    /// Each voter's answer in that attempt, as `NODE: ANSWER`.
+    pub answers: Vec<String>,
+    /// Whether members disagree and no divergent member is on record.
+    pub disputed: bool,
+    /// What needs an operator.
+    pub warning: Option<String>,
 }
 
 /// What an object store has of the cluster's backups.

@@ -47,7 +47,7 @@ impl<'a> Assessment<'a> {
             let condition = NodeCondition::of(node, wanted.as_ref(), observation, history);
             let recorded = lineage.and_then(|lineage| lineage.incarnation(&node.name));
             let is_renewed = recorded.is_some_and(|recorded| node.incarnation > recorded);
-            let decision = if is_renewed {
+            let decision = if is_renewed || history.divergent.contains(&node.name) {
                 table::decision_renewed(condition)
             } else {
                 table::decision_amid_move(&node.name, condition, history)

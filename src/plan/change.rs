@@ -18,6 +18,7 @@ use crate::{
 const AWAITED: &str = "a learner counts once it follows its leader";
 
 const LOST: &str = "its data is lost or broken, and the others are healthy";
+const DIVERGENT: &str = "its data differs from that of the majority";
 const RENEWED: &str = "the spec counts its incarnation up: the member is given up for a new one";
 
 /// Plans them. Stops at the first that has to wait.
@@ -253,6 +254,8 @@ fn replace(
     for it in &leaving {
         let (why, then) = if assessment.is_renewed(it.node) {
             (RENEWED, "its data is kept there, and it begins anew")
+        } else if assessment.history.divergent.contains(it.node) {
+            (DIVERGENT, "its data is kept for examination, and it rejoins empty")
         } else {
             (LOST, "what is left of its data is kept, and it begins anew")
         };

@@ -64,6 +64,7 @@ impl Scene {
             nodes: [].into(),
             stopped: [].into(),
             lost: [].into(),
+            divergent: [].into(),
             is_begun: false,
         };
         Self { spec, observation, history }

@@ -349,6 +349,7 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
     }
     let dir = assessment.condition(&node.name).map(|condition| condition.dir);
     let obstacle = match (assessment.decision(&node.name), dir) {
+        _ if assessment.history.divergent.contains(&node.name) => BlockReason::Damaged,
         (Some(NodeDecision::Replace), Some(DirState::Damaged)) => BlockReason::Damaged,
         (Some(NodeDecision::Replace), Some(DirState::Stale)) => BlockReason::Stale,
         (Some(NodeDecision::Replace), _) => BlockReason::LostDisk,

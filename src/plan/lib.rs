@@ -5,6 +5,7 @@ mod action;
 mod assessment;
 mod change;
 mod check;
+mod comparison;
 mod condition;
 mod forecast;
 mod goals;
@@ -24,6 +25,7 @@ mod fixture;
 mod tests;
 
 pub use action::{Action, NoteKind, Plan};
+pub use comparison::{Answer, Digest, Majority, Verdict};
 pub use observation::{
     AgentState, DataDir, Fact, Health, History, Member, MemberStatus, MoveTarget, NodeObservation,
     Observation, PastNode, Process, Role, RunningProcess, Storage, program_not_asked,

@@ -333,6 +333,8 @@ pub struct History {
     pub stopped: BTreeSet<String>,
     /// Nodes on hosts that were confirmed to be off for good, and those hosts: nothing waits for them.
     pub lost: BTreeMap<String, String>,
+    /// Nodes whose member was outvoted in a comparison of hashes. The next apply replaces them (R5).
+    pub divergent: BTreeSet<String>,
     /// Whether a step was done for this very spec: it was judged as a whole before, and is not refused half-way.
     pub is_begun: bool,
 }

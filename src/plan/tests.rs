@@ -1,6 +1,7 @@
 //! Plans: the start table by enumeration, and stories of a cluster as plans kept for review.
 
 mod changes;
+mod comparison;
 mod destroy;
 mod lifetimes;
 mod model;

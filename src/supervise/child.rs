@@ -184,10 +184,32 @@ pub(crate) fn spawn_hook(
 /// # Errors
 /// If it cannot be run, or ends without a document.
 pub fn inspect(inspector: &Path, data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<Vec<u8>> {
+    run_inspector(inspector, data_dir, wal_dir, &[])
+}
+
+/// Like [`inspect`], with the hash of the keys at a revision.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn inspect_with_hash(
+    inspector: &Path,
+    place: &spec::DataPlace,
+    revision: i64,
+) -> io::Result<Vec<u8>> {
+    let options = ["--hash-at", &revision.to_string()];
+    run_inspector(inspector, &place.data_dir, place.wal_dir.as_deref(), &options)
+}
+
+fn run_inspector(
+    inspector: &Path,
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    options: &[&str],
+) -> io::Result<Vec<u8>> {
     /// Exit statuses that come with a whole document: sound, damaged.
     const WITH_DOCUMENT: [Option<i32>; 2] = [Some(0), Some(4)];
     let mut command = Command::new(inspector);
-    command.args(["inspect", "--json"]);
+    command.args(["inspect", "--json"]).args(options);
     if let Some(wal_dir) = wal_dir {
         command.arg("--wal-dir").arg(wal_dir);
     }

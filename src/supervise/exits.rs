@@ -46,6 +46,8 @@ pub enum Cause {
     DataDirInUse,
     /// Its log or store is damaged, or older than what it acknowledged.
     DataDirDamaged,
+    /// Its initial corruption check found a peer with another hash. Either side may be wrong.
+    DataDiffers,
     /// Its key space is lost, and no other member gives its own yet.
     KeySpaceLost,
     /// A promise forbids it to run its data dir (R3).
@@ -97,7 +99,7 @@ pub struct Row {
 
 /// The table. The order matters: what we asked for first, then what the node says in so many
 /// words, then what its exit status says.
-pub const EXIT_TABLE: [Row; 20] = [
+pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Removed,
         action: ExitAction::StayDown,
@@ -178,6 +180,12 @@ pub const EXIT_TABLE: [Row; 20] = [
         matches: |facts| facts.failed() && facts.says(&["no other member gives its key space now"]),
     },
     Row {
+        cause: Cause::DataDiffers,
+        action: ExitAction::Strike,
+        remedy: "keep its data: the manager compares all members, and `etcd-manager status` reports the result",
+        matches: |facts| facts.failed() && facts.says(&["data inconsistency"]),
+    },
+    Row {
         cause: Cause::DataDirDamaged,
         action: ExitAction::StayDown,
         remedy: "keep the data dir as it is: beside a quorum etcd-manager apply archives it and adds the member anew",
@@ -185,7 +193,6 @@ pub const EXIT_TABLE: [Row; 20] = [
             facts.says(&[
                 "crc mismatch",
                 "is out of range [lastindex",
-                "data inconsistency",
                 "invalid database",
                 "failed to recover v3 backend",
                 "found bad file",
@@ -382,6 +389,7 @@ impl fmt::Display for Cause {
             Self::DiskFull => "the disk is full",
             Self::DataDirInUse => "its data dir is in use",
             Self::DataDirDamaged => "its data dir is damaged",
+            Self::DataDiffers => "its data differs from a peer's",
             Self::KeySpaceLost => "its key space is lost, and nobody gives another yet",
             Self::Fenced => "fenced",
             Self::RecordUnusable => "its record cannot be relied on",

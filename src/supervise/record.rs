@@ -36,9 +36,25 @@ pub struct ShimOrder {
     pub log: LogFile,
     /// From SIGTERM to SIGKILL, in milliseconds.
     pub stop_timeout_ms: u64,
+    /// Whether this one run skips etcd's initial corruption check. The recorded launch is unchanged, so no restart becomes due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_initial_check: bool,
 }
 
 impl ShimOrder {
+    /// What the process is really started with.
+    pub(crate) fn effective_launch(&self) -> Launch {
+        let mut launch = self.launch.clone();
+        if self.skips_initial_check {
+            launch.environment.remove("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK");
+            if let Some(gates) = launch.environment.get_mut("ETCD_FEATURE_GATES") {
+                let others = gates.split(',').filter(|gate| !gate.contains("InitialCorruptCheck"));
+                *gates = others.collect::<Vec<_>>().join(",");
+            }
+        }
+        launch
+    }
+
     /// Where its data is.
     #[must_use]
     pub fn place(&self) -> DataPlace {

@@ -108,7 +108,7 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     // Before the start: a file that is replaced in between is then seen as new, never the other way round.
     let binary = FileStamp::of(&order.launch.binary);
     let bundles = bundles_digest(&order.launch);
-    let child = child::spawn_node(&order.launch, account, &writer)?;
+    let child = child::spawn_node(&order.effective_launch(), account, &writer)?;
     drop(writer);
     let mut node = Node {
         process: ProcessId::of(i32::try_from(child.id())?)?,

@@ -4,6 +4,7 @@ pub(crate) mod api;
 pub(crate) mod child;
 pub(crate) mod cluster;
 pub(crate) mod ctl;
+pub(crate) mod flip;
 pub(crate) mod grow;
 pub(crate) mod history;
 pub(crate) mod hosts;

@@ -6,6 +6,7 @@ mod apply;
 mod auth;
 mod backups;
 mod clients;
+mod corruption;
 mod crash;
 mod deltas;
 mod destroy;

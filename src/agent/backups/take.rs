@@ -26,7 +26,7 @@ use super::{
     places::Places,
     sources::{NO_SOURCE, sources},
 };
-use crate::{cluster::Cluster, progress::ProgressSender};
+use crate::{cluster::Cluster, comparison::confirm::confirm_source, progress::ProgressSender};
 
 /// Longest wait for the answer to a call; a hash of many keys takes its time.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -43,6 +43,7 @@ struct Received {
     content: Content,
     keys: Option<u64>,
     hash: Option<KeysHash>,
+    confirmed_by: Vec<String>,
     /// The cluster's revision, told later than anything that was on record when it began.
     now: Option<i64>,
 }
@@ -153,13 +154,15 @@ async fn receive(
         (Some(keys), Some(hash)) => (Some(keys), Some(hash)),
         partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
     };
+    let confirmed = Box::pin(confirm_source(cluster, node, facts.revision)).await;
+    let confirmed_by = confirmed.map_err(|error| error.to_string())?;
     // A member that answers a linearizable read has all that was written before it.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
         Err(_) => None,
     };
     let node = node.to_owned();
-    Ok(Received { at_s, file, node, facts, content, keys, hash, now })
+    Ok(Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now })
 }
 
 /// Number of keys and hash at a revision, as far as the node tells: a compaction may have come since.
@@ -236,7 +239,7 @@ async fn store(
     (received, last, by_hand): (Received, Option<BackupId>, bool),
     progress: &ProgressSender,
 ) -> Result<(Manifest, Vec<String>), String> {
-    let Received { at_s, file, node, facts, content, keys, hash, now } = received;
+    let Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now } = received;
     let epoch = epoch(last, (places.epoch, now));
     let mut id = BackupId { epoch, revision: facts.revision, at_s };
     // The second one within a second, and nothing has changed.
@@ -252,6 +255,7 @@ async fn store(
         facts,
         keys,
         hash,
+        confirmed_by: Some(confirmed_by),
         snapshot: content,
         stored: Content::default(),
         build: control::BUILD.to_owned(),

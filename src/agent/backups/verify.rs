@@ -10,7 +10,7 @@ use host::Restored;
 use tokio::time::Instant;
 
 use super::{PACE, note, note_failure, places::Places, remote};
-use crate::{cluster::Cluster, progress::ProgressSender};
+use crate::{cluster::Cluster, comparison::confirm, progress::ProgressSender};
 
 /// Longest wait for the deltas up to a backup that was just taken.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
@@ -130,7 +130,11 @@ fn verdict(id: BackupId, has_compared_keys: bool) -> String {
 /// as a failure, unless that backup was verified before.
 async fn note_inconclusive(cluster: &Cluster, id: BackupId, cause: &str) -> String {
     let name = id.to_string();
-    let cause = format!("{cause}. Fix the cause, then run `etcd-manager backup verify {id}`");
+    let cause = if cause.ends_with(confirm::TAKE_ANOTHER) {
+        cause.to_owned()
+    } else {
+        format!("{cause}. Fix the cause, then run `etcd-manager backup verify {id}`")
+    };
     let reason = BackupFailure::could_not_verify(&name, &cause);
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let is_latest = record.taken.is_some_and(|(taken, _)| taken.id == name);
@@ -244,6 +248,10 @@ async fn compare(
     (store, manifest): (&Store, &Manifest),
     progress: &ProgressSender,
 ) -> Result<bool, Fault> {
+    // A test restore only shows that a backup matches its source, which may itself be corrupt.
+    if let Some(doubt) = confirm::doubt(manifest, &places.cluster.control.state()) {
+        return Err(Fault::OfHost(doubt));
+    }
     let restored =
         restored(places, (store, manifest), (manifest.facts.revision, NOT_COMPACTED)).await?;
     if let Err(error) = &restored.keys {
@@ -328,6 +336,7 @@ mod tests {
             facts: SnapshotFacts { revision: 9, rows: 8, leases: 2, ..SnapshotFacts::default() },
             keys: Some(5),
             hash: Some(KeysHash { hash: 77, compact_revision: 3 }),
+            confirmed_by: None,
             snapshot: Content::default(),
             stored: Content::default(),
             build: String::new(),

@@ -42,6 +42,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     let now = cluster.host.settings.clock.wall();
     nodes(&mut page, &report, now);
     databases(&mut page, &report);
+    comparison(&mut page, &report);
     agent_certificates(&mut page, &report, now);
     clocks(&mut page, &report);
     requests(&mut page, &report, &state);
@@ -120,6 +121,27 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "What somebody should see to before it becomes an outage: `status` names it.",
         report.warnings.len(),
     );
+}
+
+fn comparison(page: &mut Page, report: &StatusReport) {
+    page.head("node_divergent", "gauge", "Whether the node's data differs from the majority's.");
+    for member in &report.members {
+        let is_divergent = u8::from(report.divergent.contains(&member.name));
+        page.sample("node_divergent", &[("node", &member.name)], is_divergent);
+    }
+    let Some(comparison) = &report.comparison else { return };
+    page.gauge(
+        "comparison_disputed",
+        "Whether members hold different data and no majority decides.",
+        u8::from(comparison.disputed),
+    );
+    if let Some(at_ms) = comparison.compared_ms {
+        page.gauge(
+            "comparison_timestamp_seconds",
+            "When all voters were last compared, since 1970.",
+            at_ms / 1000,
+        );
+    }
 }
 
 fn clocks(page: &mut Page, report: &StatusReport) {

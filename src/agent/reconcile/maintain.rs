@@ -1,7 +1,7 @@
 //! What is done without a request: what is to run and is merely down is started, and what was put
 //! off goes on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::{ControlError, Entry, GoalOutcome};
 use plan::{Action, Fact, Process};
@@ -20,6 +20,25 @@ use crate::{
 
 /// Pause after a start that failed; it doubles with each.
 const PAUSE_AFTER_START: Duration = Duration::from_secs(1);
+
+/// The longest pause between two starts of one node.
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Back-off for nodes that start and then exit in a way that their supervisor does not retry.
+#[derive(Debug, Default)]
+pub(crate) struct Restarts(BTreeMap<String, (Instant, Duration)>);
+
+impl Restarts {
+    fn must_wait(&self, node: &str, now: Instant) -> bool {
+        self.0.get(node).is_some_and(|(started, pause)| now < *started + *pause)
+    }
+
+    fn started(&mut self, node: &str, now: Instant) {
+        self.0.retain(|_, (started, _)| now < *started + 2 * RESTART_PAUSE_MAX);
+        let doubled = self.0.get(node).map(|(_, pause)| (*pause * 2).min(RESTART_PAUSE_MAX));
+        self.0.insert(node.to_owned(), (now, doubled.unwrap_or(PAUSE_AFTER_START)));
+    }
+}
 
 impl Reconciler {
     /// What fails while a host does not answer is put off: it goes on by itself when it does.
@@ -67,9 +86,11 @@ impl Reconciler {
         {
             return Ok(Some(tick.min(pause)));
         }
-        let nodes = self.down_and_wanted(&spec).await;
+        let mut nodes = self.down_and_wanted(&spec).await;
+        let pause = if nodes.is_empty() { tick } else { TICK_MANY };
+        nodes.retain(|node| !self.restarts.must_wait(node, Instant::now()));
         if nodes.is_empty() {
-            return Ok(Some(tick));
+            return Ok(Some(pause));
         }
         let goal = Goal::Start { nodes };
         let plan = self.plan_anew(&spec, &goal).await;
@@ -98,6 +119,9 @@ impl Reconciler {
         };
         let said = first.action.to_string();
         let done = carry_out(&step, &first.action, &said, &first.reason).await?;
+        if let (Action::StartNode { node }, Ok(_)) = (&first.action, &done.result) {
+            self.restarts.started(node, Instant::now());
+        }
         let pause = self.start_failed.map_or(PAUSE_AFTER_START, |(_, pause)| (pause * 2).min(TICK));
         self.start_failed = done.result.is_err().then(|| (Instant::now(), pause));
         Ok(self.start_failed.map(|(_, pause)| tick.min(pause)))
@@ -123,7 +147,7 @@ impl Reconciler {
     /// Nodes that are to run and do not, as far as their agents answer.
     async fn down_and_wanted(&self, spec: &ClusterSpec) -> BTreeSet<String> {
         let state = self.cluster.control.state();
-        let wanted = |name: &String| state.is_wanted(name);
+        let wanted = |name: &String| state.is_wanted(name) && state.divergence(name).is_none();
         if self.cluster.group.is_none() {
             let nodes = self.cluster.host.nodes().into_iter().filter(|(name, node)| {
                 wanted(name) && matches!(node.state.borrow().phase, Phase::Stopped)
@@ -138,5 +162,25 @@ impl Reconciler {
             .filter(|node| wanted(&node.name) && is_down(&node.process))
             .map(|node| node.name)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_keeps_exiting_is_started_less_and_less_often() {
+        let (mut restarts, origin) = (Restarts::default(), Instant::now());
+        let mut starts = Vec::new();
+        for second in 0..100 {
+            let now = origin + Duration::from_secs(second);
+            if !restarts.must_wait("n1", now) {
+                restarts.started("n1", now);
+                starts.push(second);
+            }
+            assert!(!restarts.must_wait("n2", now));
+        }
+        assert_eq!(starts, [0, 1, 3, 7, 15, 31, 61, 91]);
     }
 }

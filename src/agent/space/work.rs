@@ -368,7 +368,7 @@ fn are_sound(members: &[Member]) -> Result<(), String> {
     if !members.iter().any(Member::tells_corruption) {
         return Ok(());
     }
-    Err("the alarm CORRUPT is raised: `etcdctl alarm list` names the member whose data differs; `etcd-manager member replace` it first"
+    Err("the alarm CORRUPT is raised: resolve that first; `etcd-manager status` names the member whose data differs"
         .to_owned())
 }
 

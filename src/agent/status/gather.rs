@@ -26,6 +26,7 @@ use crate::{
         AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings, uploads},
+        comparison::add_comparison,
         restorable::add_restorable,
         space::space_warnings,
         warnings,
@@ -109,14 +110,7 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     if let Err(reason) = current {
         report.notes.insert(0, reason);
     }
-    for answer in &answers {
-        let trouble = answer.facts.iter().flat_map(|facts| &facts.trouble);
-        let told = trouble.map(|it| match answer.host.as_str() {
-            "" => it.clone(),
-            host => format!("the agent of {host}: {it}"),
-        });
-        report.notes.extend(told);
-    }
+    report.notes.extend(answers.iter().flat_map(agent_notes));
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
     report.notes.extend(cluster.clock_complaints());
     report.notes.splice(0..0, recovery_note(&state, &spec, (&observation, now_ms)));
@@ -128,7 +122,16 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     }
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));
+    add_comparison(&mut report, &state, &spec, &answers);
     report
+}
+
+fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {
+    let trouble = answer.facts.iter().flat_map(|facts| &facts.trouble);
+    trouble.map(|it| match answer.host.as_str() {
+        "" => it.clone(),
+        host => format!("the agent of {host}: {it}"),
+    })
 }
 
 fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
@@ -165,6 +168,8 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
             }
         }),
         backup: None,
+        comparison: None,
+        divergent: Vec::new(),
         quorum: QuorumReport { voters: 0, healthy: 0, tolerance: -1 },
         agent: AgentReport {
             pid: std::process::id(),

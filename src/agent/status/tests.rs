@@ -94,6 +94,8 @@ pub(crate) fn report() -> StatusReport {
         uuid: None,
         bootstrap: Some("formed".to_owned()),
         awaits_restore: false,
+        comparison: Some(ComparisonReport::default()),
+        divergent: Vec::new(),
         spec_revision: 1,
         spec_source: None,
         converged: false,

@@ -188,6 +188,7 @@ impl ControlState {
                 record.moving = Some((relocation.clone(), label.clone()));
             }
             Task::Stop { for_good: false }
+            | Task::StartUnchecked
             | Task::MoveLeader { .. }
             | Task::Fence { .. }
             | Task::Accept { .. }

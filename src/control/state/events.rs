@@ -20,7 +20,7 @@ pub struct Event {
     pub number: u64,
     /// Wall time of the agent that told it, in milliseconds since 1970.
     pub at_ms: u64,
-    /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `leader`, `agent`, `recovery` or `backup`.
+    /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `leader`, `agent`, `recovery`, `backup` or `corruption`.
     pub kind: String,
     /// Host of the agent that decided it; empty where one agent has all nodes.
     pub host: String,
@@ -97,6 +97,7 @@ impl ControlState {
             }
             Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
             Entry::Backup(entry) => entry.event(),
+            Entry::Divergence { entry, .. } => entry.event(),
             Entry::LeaderElected { term, .. } => {
                 ("leader", format!("leads from term {term} on"), "done")
             }
@@ -207,6 +208,7 @@ fn node_of(entry: &Entry) -> String {
     match entry {
         Entry::Joined { node, .. }
         | Entry::AutoReplaced { node, .. }
+        | Entry::Divergence { node, .. }
         | Entry::Promoted { node }
         | Entry::Left { node, .. }
         | Entry::PutAway { node, .. }

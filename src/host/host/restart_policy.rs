@@ -1,9 +1,9 @@
 //! Whether a node that has ended is started again without an order, and with what.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use spec::{Binary, DataPlace, InitialState};
-use supervise::{RestartLimits, RestartPolicy, ShimOrder};
+use supervise::{NodeDir, Record, RestartLimits, RestartPolicy, ShimOrder};
 
 use super::{Host, awaited_restore};
 use crate::node_records;
@@ -11,6 +11,34 @@ use crate::node_records;
 /// Answers the supervisors' questions from the committed state.
 pub(super) struct CommittedPolicy {
     pub(super) host: Weak<Host>,
+}
+
+impl Host {
+    /// Restarts a node that its initial corruption check bars, this once without the check.
+    pub(crate) async fn start_unchecked(self: &Arc<Self>, name: &str) -> Result<String, String> {
+        let node = self.node(name).ok_or("it is not supervised here")?;
+        let last = NodeDir::of(&self.settings.state_dir, name).read_order(&*self.settings.disk);
+        let Record::Known(last) = last else {
+            return Err("its last order is unreadable".to_owned());
+        };
+        let run = node.state.borrow().phase.running().map(|run| run.run);
+        let serves = {
+            let probe = node.probe.borrow();
+            probe.was_ready && probe.run == run
+        };
+        if run.is_some() && (last.skips_initial_check || serves) {
+            return Ok("is already past its initial corruption check".to_owned());
+        }
+        if !self.control.state().is_wanted(name) {
+            return Err("the operator stopped it".to_owned());
+        }
+        let order = CommittedPolicy { host: Arc::downgrade(self) }.restart_order(&last)?;
+        // A barred etcd spends most of its time in the check, waiting for other barred members.
+        node.supervisor.stop().await?;
+        node.supervisor.start(ShimOrder { skips_initial_check: true, ..order }).await?;
+        Ok("is started without its initial corruption check, so that a majority can be found"
+            .to_owned())
+    }
 }
 
 impl RestartPolicy for CommittedPolicy {
@@ -30,7 +58,7 @@ impl RestartPolicy for CommittedPolicy {
     fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, String> {
         let host = self.host.upgrade().ok_or("the agent ends")?;
         let state = host.control.state();
-        let mut order = last.clone();
+        let mut order = ShimOrder { skips_initial_check: false, ..last.clone() };
         let before = state.goes_back_to(&last.node).and_then(|it| it.again(&last.launch).ok());
         order.launch = before.unwrap_or(order.launch);
         host.permits(&order)?;

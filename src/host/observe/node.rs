@@ -81,7 +81,13 @@ fn has_other_bundles(run: &RunRecord) -> bool {
     bundles_digest(&run.launch).is_some_and(|now| now != *started)
 }
 
-pub(crate) fn health_fact(node: &NodeState, probe: &Probe, now: SystemTime) -> Fact<Health> {
+/// `answering` is the node's health if it answers reads.
+pub(crate) fn health_fact(
+    node: &NodeState,
+    probe: &Probe,
+    now: SystemTime,
+    answering: Fact<Health>,
+) -> Fact<Health> {
     let Some(run) = node.phase.running() else {
         let reason = match (&node.phase, node.ended()) {
             (Phase::BackingOff { .. } | Phase::Held, Some(ended)) => format!("it ended: {ended}"),
@@ -101,14 +107,8 @@ pub(crate) fn health_fact(node: &NodeState, probe: &Probe, now: SystemTime) -> F
     match &probe.read {
         Fact::Unknown(reason) => Fact::Unknown(reason.clone()),
         Fact::Known(Err(error)) => Fact::Known(Health::Unhealthy(error.clone())),
-        Fact::Known(Ok(())) => Fact::Known(alarm(probe).map_or(Health::Healthy, Health::Unhealthy)),
+        Fact::Known(Ok(())) => answering,
     }
-}
-
-/// What keeps a member that answers from being healthy, by its own account.
-fn alarm(probe: &Probe) -> Option<String> {
-    let status = probe.status.known()?;
-    status.errors.iter().find(|text| text.contains("CORRUPT")).cloned()
 }
 
 pub(crate) fn status_fact(probe: &Probe) -> Fact<MemberStatus> {

@@ -49,6 +49,11 @@ fn examples() -> Vec<(ExitFacts, Cause, ExitAction)> {
             Cause::KeySpaceLost,
             ExitAction::Strike,
         ),
+        (
+            exited(1, &["8e9e05c52164694d found data inconsistency with peers"]),
+            Cause::DataDiffers,
+            ExitAction::Strike,
+        ),
         (exited(8, &["E-NODE-02"]), Cause::Fenced, ExitAction::StayDown),
         (exited(9, &["E-NODE-03: crc mismatch"]), Cause::RecordUnusable, ExitAction::StayDown),
         (exited(10, &["E-NODE-04"]), Cause::DataLost, ExitAction::StayDown),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use control::{
-    ControlError, ControlState, Entry, GoalOutcome, Settled, recovery::RECOVERY_VERSION,
+    ControlError, ControlState, Entry, Finding, GoalOutcome, Settled, recovery::RECOVERY_VERSION,
 };
 use plan::{DataDir, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
@@ -55,6 +55,7 @@ impl Reconciler {
         let observation = hosts::observe(&self.cluster, &spec).await;
         self.missing.looked = Some(Instant::now());
         let mut lost = lost_beside_a_quorum(&observation);
+        lost.extend(confirmed_divergent(&state, &observation));
         lost.retain(|node| is_auto && !unfinished.contains(node) && state.is_wanted(node));
         if lost.is_empty() {
             self.missing.lost = None;
@@ -77,7 +78,8 @@ impl Reconciler {
             self.missing.tried = None;
             return Ok(());
         }
-        let replaced = lost.into_iter().map(|node| (why(&observation, &node), node)).collect();
+        let replaced =
+            lost.into_iter().map(|node| (why(&state, &observation, &node), node)).collect();
         self.take_in(&spec, only, replaced).await
     }
 
@@ -145,7 +147,17 @@ fn is_at_rest(state: &ControlState) -> bool {
         && state.group.understands(RECOVERY_VERSION)
 }
 
-fn why(observation: &Observation, node: &str) -> String {
+/// R8: outvoted members whose own hosts have confirmed the fault, while a quorum serves.
+fn confirmed_divergent(state: &ControlState, observation: &Observation) -> Vec<String> {
+    let confirmed = state.divergences().filter(|(_, it)| it.finding.is_some_and(Finding::confirms));
+    let replaceable = confirmed.filter(|_| observation.members.known().is_some());
+    replaceable.map(|(node, _)| node.clone()).collect()
+}
+
+fn why(state: &ControlState, observation: &Observation, node: &str) -> String {
+    if let Some(divergence) = state.divergence(node) {
+        return divergence.to_string();
+    }
     let dir = observation.node(node).and_then(|node| node.data_dir.known().copied());
     let what = match dir {
         Some(DataDir::Damaged) => "damaged",

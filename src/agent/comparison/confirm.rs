@@ -1,0 +1,119 @@
+//! Has other members confirm the data of a backup's source. A backup without confirmation is never verified.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use backup::Manifest;
+use control::ControlState;
+use plan::{Answer, Verdict};
+
+use super::poll::{Comparison, Scope, Voters};
+use crate::{cluster::Cluster, hosts};
+
+/// Attempts that may fail through an election or a compaction.
+const ATTEMPTS: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Ends every [`doubt`]: verifying the same backup again cannot help.
+pub(crate) const TAKE_ANOTHER: &str =
+    "Resolve the other warnings of `etcd-manager status`, then run `etcd-manager backup create`";
+
+/// The snapshot must be discarded, and another member asked.
+#[derive(Debug, thiserror::Error)]
+#[error("its hash at revision {revision} is not the majority's ({answers})")]
+pub(crate) struct NotTheMajority {
+    revision: i64,
+    answers: String,
+}
+
+/// The value of [`Manifest::confirmed_by`] for a snapshot that `node` sent at `revision`.
+///
+/// # Errors
+/// A majority agrees without this node.
+pub(crate) async fn confirm_source(
+    cluster: &Cluster,
+    node: &str,
+    revision: i64,
+) -> Result<Vec<String>, NotTheMajority> {
+    let Ok(Some(spec)) = cluster.spec() else { return Ok(Vec::new()) };
+    let mut outcome = Ok(Vec::new());
+    for attempt in 0..ATTEMPTS {
+        let observation = hosts::observe(cluster, &spec).await;
+        let voters = Voters::of(&observation, &cluster.control.state());
+        if voters.count == 1 {
+            return Ok(vec![node.to_owned()]);
+        }
+        // A long transfer may end after its revision was compacted. The members are then compared as they are now.
+        let revision = Some(revision).filter(|_| attempt % 2 == 0);
+        let comparison = voters.compare(cluster, Scope::Confirm { node, revision }).await;
+        outcome = confirmations(node, &comparison);
+        if comparison.verdict.has_disagreement() {
+            cluster.comparison.is_requested.store(true, Ordering::Relaxed);
+            break;
+        }
+        if outcome.as_ref().is_ok_and(|it| !it.is_empty()) {
+            break;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    outcome
+}
+
+fn confirmations(node: &str, comparison: &Comparison) -> Result<Vec<String>, NotTheMajority> {
+    match &comparison.verdict {
+        Verdict::Majority(majority) if !majority.agreeing.iter().any(|it| it == node) => {
+            Err(NotTheMajority {
+                revision: comparison.revision,
+                answers: comparison.lines().join("; "),
+            })
+        }
+        Verdict::Disputed => Ok(Vec::new()),
+        Verdict::Majority(_) | Verdict::Inconclusive => {
+            let own = comparison.answers.get(node).filter(|it| matches!(it, Answer::Hash(_)));
+            let same = comparison
+                .answers
+                .iter()
+                .filter(|(it, answer)| *it != node && Some(*answer) == own);
+            Ok(same.map(|(other, _)| other.clone()).collect())
+        }
+    }
+}
+
+/// Why this backup must not be called verified, whatever a test restore shows.
+pub(crate) fn doubt(manifest: &Manifest, state: &ControlState) -> Option<String> {
+    let node = &manifest.node;
+    let cause = match &manifest.confirmed_by {
+        Some(others) if others.is_empty() => "no second member confirmed its data",
+        None if state.divergence(node).is_some() => "its data differs from the majority's",
+        Some(_) | None => return None,
+    };
+    Some(format!("it was taken from {node}, and {cause}. {TAKE_ANOTHER}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use plan::Digest;
+
+    use super::*;
+
+    fn confirmed(voters: usize, hashes: &[Option<u32>]) -> Option<Vec<String>> {
+        let answer = |hash: &Option<u32>| match *hash {
+            Some(hash) => Answer::Hash(Digest { compacted: 0, hash }),
+            None => Answer::Unavailable(String::new()),
+        };
+        let answers =
+            hashes.iter().enumerate().map(|(at, it)| (format!("n{at}"), answer(it))).collect();
+        let verdict = Verdict::of(voters, &answers);
+        confirmations("n0", &Comparison { revision: 9, answers, verdict, is_level: true }).ok()
+    }
+
+    #[test]
+    fn a_source_needs_a_second_hash_and_must_not_be_outvoted() {
+        assert_eq!(confirmed(3, &[Some(1), Some(2), Some(1)]).unwrap(), ["n2"]);
+        assert_eq!(confirmed(5, &[Some(1), Some(1)]).unwrap(), ["n1"]);
+        assert_eq!(confirmed(3, &[Some(2), Some(1), Some(1)]), None);
+        assert_eq!(confirmed(3, &[None, Some(1), Some(1)]), None);
+        for unconfirmed in [&[Some(1), None][..], &[None, None], &[Some(1), Some(1), Some(2)]] {
+            assert_eq!(confirmed(5, unconfirmed).unwrap(), [""; 0], "{unconfirmed:?}");
+        }
+    }
+}

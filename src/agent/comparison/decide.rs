@@ -1,0 +1,239 @@
+//! Decides what follows from the last two comparisons. Pure.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use control::Finding;
+use plan::{Majority, Verdict};
+
+use super::poll::Comparison;
+
+/// The state of a voter's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It runs and answers.
+    Answering {
+        pid: u32,
+    },
+    /// It runs and does not answer, as before a quorum forms.
+    Starting,
+    /// Its initial corruption check ended its last run, at this time.
+    Barred {
+        ended_ms: u64,
+    },
+    Stopped,
+    /// It is stopped, and its data is lost or damaged.
+    Lost,
+    /// Its host does not answer.
+    Unknown,
+}
+
+/// The cluster as far as a comparison depends on it. A change makes the last comparison obsolete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Scene {
+    /// The number of all voters.
+    pub(super) voters: usize,
+    pub(super) nodes: BTreeMap<String, Standing>,
+    /// Whether a member reports the CORRUPT alarm in its status. etcd 3.3 never does.
+    pub(super) reports_alarm: bool,
+    pub(super) has_learner: bool,
+}
+
+/// A comparison and its circumstances.
+#[derive(Debug, Clone)]
+pub(super) struct Round {
+    pub(super) scene: Scene,
+    pub(super) comparison: Comparison,
+    /// Whether the CORRUPT alarm is raised; none if that could not be found out.
+    pub(super) alarm: Option<bool>,
+}
+
+/// A node's record in the control state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Record {
+    /// Its current member was outvoted.
+    Current {
+        finding: Option<Finding>,
+        /// Whether enough of the members that outvoted it are healthy to form a quorum.
+        majority_serves: bool,
+    },
+    /// That member has been replaced.
+    Replaced,
+}
+
+/// What the manager may do unattended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mandate {
+    Paused,
+    /// `[recovery] mode` is `ask` or `off`.
+    Report,
+    Auto,
+}
+
+/// One effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Record {
+        node: String,
+        finding: Option<Finding>,
+    },
+    Resolve(String),
+    /// Stop an outvoted member.
+    TakeOut(String),
+    StartUnchecked(String),
+    /// Clear the alarm that a recorded member explains.
+    Disarm,
+    /// Clear an alarm that no member explains any more.
+    DisarmUnexplained,
+}
+
+/// Everything a decision is based on.
+#[derive(Debug)]
+pub(super) struct Case<'a> {
+    pub(super) scene: &'a Scene,
+    pub(super) previous: Option<&'a Round>,
+    pub(super) latest: Option<&'a Round>,
+    pub(super) records: &'a BTreeMap<String, Record>,
+    pub(super) mandate: Mandate,
+}
+
+impl Scene {
+    pub(super) fn barred(&self) -> impl Iterator<Item = &String> {
+        let barred = self.nodes.iter().filter(|(_, it)| matches!(it, Standing::Barred { .. }));
+        barred.map(|(node, _)| node)
+    }
+
+    fn running(&self) -> Vec<(&String, &Standing)> {
+        let runs = |it: &Standing| matches!(it, Standing::Answering { .. } | Standing::Starting);
+        self.nodes.iter().filter(|(_, it)| runs(it)).collect()
+    }
+}
+
+impl Round {
+    pub(super) const fn majority(&self) -> Option<&Majority> {
+        self.comparison.verdict.majority()
+    }
+
+    /// Whether the same processes gave the same result at the same compaction revision.
+    pub(super) fn repeats(&self, previous: &Self) -> bool {
+        let same = match (&self.comparison.verdict, &previous.comparison.verdict) {
+            (Verdict::Majority(new), Verdict::Majority(old)) => {
+                (&new.agreeing, &new.outvoted, new.digest.compacted)
+                    == (&old.agreeing, &old.outvoted, old.digest.compacted)
+            }
+            (new, old) => new == old,
+        };
+        same && self.scene.running() == previous.scene.running()
+    }
+
+    fn agrees(&self, node: &str) -> bool {
+        self.majority().is_some_and(|it| it.agreeing.iter().any(|other| other == node))
+    }
+
+    /// Whether every process that may answer a peer's initial check belongs to the majority.
+    fn is_unanimous(&self) -> bool {
+        let is_down = |it: &Standing| {
+            matches!(it, Standing::Barred { .. } | Standing::Stopped | Standing::Lost)
+        };
+        let Scene { voters, nodes, has_learner, .. } = &self.scene;
+        !has_learner
+            && nodes.len() == *voters
+            && nodes.iter().all(|(node, it)| is_down(it) || self.agrees(node))
+    }
+}
+
+impl Case<'_> {
+    pub(super) fn steps(&self) -> Vec<Step> {
+        let mut steps = Vec::new();
+        if let Some((previous, latest)) = self.repeated() {
+            steps.extend(self.new_records(previous, latest));
+            steps.extend(self.disarm(latest));
+        }
+        steps.extend(self.records.iter().filter_map(|(node, it)| self.follow_up(node, *it)));
+        if self.needs_the_barred() {
+            let unrecorded = self.scene.barred().filter(|node| !self.is_divergent(node));
+            steps.extend(unrecorded.cloned().map(Step::StartUnchecked));
+        }
+        steps
+    }
+
+    /// The last two rounds, if they have the same result and it still applies (R8).
+    pub(super) fn repeated(&self) -> Option<(&Round, &Round)> {
+        let (previous, latest) = self.previous.zip(self.latest)?;
+        (latest.scene == *self.scene && latest.repeats(previous)).then_some((previous, latest))
+    }
+
+    fn is_divergent(&self, node: &str) -> bool {
+        matches!(self.records.get(node), Some(Record::Current { .. }))
+    }
+
+    fn new_records(&self, previous: &Round, latest: &Round) -> Vec<Step> {
+        let Some(majority) = latest.majority() else { return Vec::new() };
+        let failed_again = |node: &&String| {
+            let before = previous.scene.nodes.get(*node);
+            matches!(before, Some(Standing::Barred { .. }))
+                && before != latest.scene.nodes.get(*node)
+                && previous.is_unanimous()
+                && latest.is_unanimous()
+        };
+        let barred = latest.scene.barred().filter(failed_again);
+        let outvoted = majority.outvoted.iter().map(|node| (node, None));
+        outvoted
+            .chain(barred.map(|node| (node, Some(Finding::FailsInitialCheck))))
+            .filter(|(node, _)| !self.is_divergent(node))
+            .map(|(node, finding)| Step::Record { node: node.clone(), finding })
+            .collect()
+    }
+
+    fn disarm(&self, latest: &Round) -> Option<Step> {
+        let is_agreed = latest.majority().is_some_and(|it| it.outvoted.is_empty());
+        if latest.alarm != Some(true) || !is_agreed || self.mandate == Mandate::Paused {
+            return None;
+        }
+        let nodes = &self.scene.nodes;
+        if self.records.is_empty() {
+            let is_cleared =
+                |(node, it): (&String, &Standing)| *it == Standing::Lost || latest.agrees(node);
+            let is_sound = latest.comparison.is_level && nodes.iter().all(is_cleared);
+            return (is_sound && self.mandate == Mandate::Auto).then_some(Step::DisarmUnexplained);
+        }
+        let is_harmless = |(node, standing): (&String, &Standing)| match standing {
+            Standing::Answering { .. } | Standing::Starting => latest.agrees(node),
+            Standing::Unknown => !self.is_divergent(node),
+            Standing::Barred { .. } | Standing::Stopped | Standing::Lost => true,
+        };
+        nodes.iter().all(is_harmless).then_some(Step::Disarm)
+    }
+
+    fn follow_up(&self, node: &str, record: Record) -> Option<Step> {
+        let latest = self.repeated().map(|(_, latest)| latest);
+        // The record explains the alarm, so it stays until that is cleared.
+        let is_quiet = latest.is_some_and(|it| it.alarm == Some(false));
+        let resolve = Step::Resolve(node.to_owned());
+        let Record::Current { finding, majority_serves } = record else {
+            return is_quiet.then_some(resolve);
+        };
+        if self.latest.is_some_and(|it| it.agrees(node)) || finding == Some(Finding::Matches) {
+            return is_quiet.then_some(resolve);
+        }
+        let is_active = matches!(
+            self.scene.nodes.get(node),
+            Some(Standing::Answering { .. } | Standing::Starting | Standing::Barred { .. })
+        );
+        let may_stop = self.mandate == Mandate::Auto && majority_serves;
+        (is_active && may_stop).then(|| Step::TakeOut(node.to_owned()))
+    }
+
+    /// Stock etcd refuses to start beside any peer with another hash, so one bad member can bar all the good ones. They skip
+    /// that check if a correct majority is possible with them, unless the running members have already shown one.
+    fn needs_the_barred(&self) -> bool {
+        let (running, quorum) = (self.scene.running().len(), self.scene.voters / 2 + 1);
+        let disagree = self.latest.is_some_and(|it| {
+            it.scene.running() == self.scene.running() && it.comparison.verdict.has_disagreement()
+        });
+        // At least one of the running and barred members is wrong.
+        running + self.scene.barred().count() > quorum && (running < quorum || disagree)
+    }
+}

@@ -1,0 +1,38 @@
+//! The part of `status` about divergent data.
+
+use control::{ControlState, Divergence, Finding};
+use spec::{ClusterSpec, RecoveryMode};
+
+use crate::{hosts::HostAnswer, status::StatusReport};
+
+/// Adds the latest comparison and the outvoted members. Their warnings come first.
+pub(super) fn add_comparison(
+    report: &mut StatusReport,
+    state: &ControlState,
+    spec: &ClusterSpec,
+    answers: &[HostAnswer],
+) {
+    let facts = answers.iter().filter_map(|answer| answer.facts.as_ref().ok());
+    report.comparison = facts.into_iter().find_map(|facts| facts.comparison.clone());
+    report.divergent = state.divergences().map(|(node, _)| node.clone()).collect();
+    let is_auto = spec.recovery.mode == RecoveryMode::Auto && state.paused.is_none();
+    let now = if spec.running.windows.is_empty() { "" } else { " --now" };
+    let warning = |(node, divergence): (&String, &Divergence)| {
+        let finding = divergence.finding.map(|it| format!("; {it}")).unwrap_or_default();
+        let command = format!("`etcd-manager member replace {node}{now}`");
+        let next = if is_auto && divergence.finding.is_none_or(Finding::confirms) {
+            format!(
+                "It is replaced automatically once its own host confirms this; {command} does it at once"
+            )
+        } else {
+            format!(
+                "Run {command}: it archives the data, rebuilds the member and clears the CORRUPT alarm"
+            )
+        };
+        format!("{node}: {divergence}{finding}. {next}")
+    };
+    let general = report.comparison.as_ref().and_then(|it| it.warning.clone());
+    report.warnings.splice(0..0, state.divergences().map(warning).chain(general));
+    let is_disputed = report.comparison.as_ref().is_some_and(|it| it.disputed);
+    report.converged &= !is_disputed && report.divergent.is_empty();
+}

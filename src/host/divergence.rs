@@ -1,0 +1,115 @@
+//! This host's part in handling a divergent member: the health of its nodes, and the examination of a store file.
+
+use control::{ControlState, Divergence, Finding};
+use plan::{Fact, Health};
+use serde::Deserialize;
+use spec::Binary;
+use supervise::child;
+
+use crate::{host::Host, probe::Probe, promise};
+
+/// Why a store file was not examined.
+#[derive(Debug, thiserror::Error)]
+pub enum ExamineError {
+    /// The node has never run here.
+    #[error("its data directory is not recorded")]
+    NoDirectory,
+    /// The inspector failed.
+    #[error("run `etcd-node inspect`")]
+    Inspect(#[from] std::io::Error),
+    /// The inspector's output is not understood.
+    #[error("parse the output of `etcd-node inspect`")]
+    Parse(#[from] serde_json::Error),
+    /// The file is absent or unreadable.
+    #[error("its store file is {0}")]
+    Unavailable(String),
+}
+
+/// The fields needed from docs/inspect-json.md.
+#[derive(Deserialize)]
+struct Report {
+    backend: Store,
+}
+
+#[derive(Deserialize)]
+struct Store {
+    integrity: Integrity,
+    compacted_revision: Option<i64>,
+    hash: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct Integrity {
+    state: String,
+}
+
+/// R5: the health of a node that answers reads. The CORRUPT alarm is cluster-wide, so it makes every member unhealthy except
+/// those of a majority that has outvoted another member.
+pub(crate) fn health_of_answering(name: &str, probe: &Probe, state: &ControlState) -> Fact<Health> {
+    let errors = probe.status.known().into_iter().flat_map(|status| &status.errors);
+    let alarm = errors.into_iter().find(|text| text.contains("CORRUPT"));
+    let agrees = |it: &Divergence| it.majority.iter().any(|node| node == name);
+    Fact::Known(match (state.divergence(name), alarm) {
+        (Some(divergence), _) => Health::Unhealthy(divergence.to_string()),
+        (None, Some(alarm)) if !state.divergent.values().any(agrees) => {
+            Health::Unhealthy(alarm.clone())
+        }
+        (None, _) => Health::Healthy,
+    })
+}
+
+/// R8: reads the store file of a stopped node, independently of the process and the network that produced the outvoted hash.
+///
+/// # Errors
+/// See [`ExamineError`].
+pub async fn examine_store(
+    host: &Host,
+    node: &str,
+    divergence: &Divergence,
+) -> Result<Finding, ExamineError> {
+    let place = promise::place(host, node).ok_or(ExamineError::NoDirectory)?;
+    let inspector = Binary::InTree.resolve(&host.settings.manager);
+    let revision = divergence.revision;
+    let inspect = move || child::inspect_with_hash(&inspector, &place, revision);
+    let document = tokio::task::spawn_blocking(inspect).await.map_err(std::io::Error::other)??;
+    finding(serde_json::from_slice::<Report>(&document)?.backend, divergence)
+}
+
+fn finding(store: Store, divergence: &Divergence) -> Result<Finding, ExamineError> {
+    let is_comparable = store.compacted_revision.unwrap_or(0).max(0) == divergence.compacted;
+    match (store.integrity.state.as_str(), store.hash.filter(|_| is_comparable)) {
+        ("corrupt", _) => Ok(Finding::Damaged),
+        ("intact", None) => Ok(Finding::Incomparable),
+        ("intact", Some(hash)) if hash == divergence.hash => Ok(Finding::Matches),
+        ("intact", Some(_)) => Ok(Finding::Differs),
+        _ => Err(ExamineError::Unavailable(store.integrity.state)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// R8
+    #[test]
+    fn only_a_damaged_or_differing_store_file_confirms_a_verdict() {
+        let divergence = Divergence {
+            cluster: 1.into(),
+            member: 2.into(),
+            revision: 9,
+            compacted: 4,
+            hash: 77,
+            majority: Vec::new(),
+            answer: String::new(),
+            finding: None,
+        };
+        let confirms = |state: &str, compacted, hash| {
+            let integrity = Integrity { state: state.to_owned() };
+            let store = Store { integrity, compacted_revision: Some(compacted), hash };
+            finding(store, &divergence).is_ok_and(Finding::confirms)
+        };
+        assert!(confirms("corrupt", 4, None) && confirms("intact", 4, Some(78)));
+        assert!(!confirms("intact", 4, Some(77)) && !confirms("intact", 5, Some(78)));
+        assert!(!confirms("intact", 4, None) && !confirms("unreadable", 4, None));
+    }
+}

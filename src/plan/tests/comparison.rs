@@ -1,0 +1,127 @@
+//! The verdict on members' hashes, and the plans for a divergent member.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use spec::Goal;
+
+use crate::{
+    Answer, Digest, Verdict,
+    fixture::{Scene, steps},
+};
+
+fn named(answers: &[Answer]) -> BTreeMap<String, Answer> {
+    answers.iter().enumerate().map(|(at, answer)| (format!("n{at}"), answer.clone())).collect()
+}
+
+fn hash(compacted: i64, hash: u32) -> Answer {
+    Answer::Hash(Digest { compacted, hash })
+}
+
+fn silent() -> Answer {
+    Answer::Unavailable(String::new())
+}
+
+fn any_answer() -> impl Strategy<Value = Answer> {
+    prop_oneof![
+        6 => (0..2_i64, 0..3_u32).prop_map(|(compacted, value)| hash(compacted, value)),
+        1 => Just(Answer::Behind),
+        1 => Just(silent()),
+    ]
+}
+
+#[test]
+fn two_of_three_outvote_the_third_and_two_of_five_outvote_nobody() {
+    let answers = named(&[hash(0, 1), hash(0, 2), hash(0, 1)]);
+    assert_eq!(Verdict::of(3, &answers).majority().unwrap().outvoted, ["n1"]);
+    assert_eq!(Verdict::of(5, &answers), Verdict::Disputed);
+    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(0, 2), silent()])), Verdict::Disputed);
+    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(4, 2)])), Verdict::Inconclusive);
+}
+
+proptest! {
+    /// R8. An intact member's hash depends on its compaction only; a faulty minority answers anything, even in collusion.
+    #[test]
+    fn a_faulty_minority_never_outvotes_an_intact_member(
+        intact in prop::collection::vec(prop::option::of(0..2_i64), 1..6),
+        faulty in prop::collection::vec(any_answer(), 0..5),
+    ) {
+        let faulty = &faulty[..faulty.len().min(intact.len())];
+        let honest = intact.iter().map(|it| it.map_or_else(silent, |compacted| hash(compacted, 0)));
+        let answers: Vec<Answer> = honest.chain(faulty.iter().cloned()).collect();
+        let verdict = Verdict::of(answers.len(), &named(&answers));
+        if let Some(majority) = verdict.majority() {
+            prop_assert_eq!(majority.digest.hash, 0);
+            for at in 0..intact.len() {
+                let node = format!("n{at}");
+                prop_assert!(!majority.outvoted.contains(&node));
+            }
+        }
+        prop_assert!(!faulty.is_empty() || !verdict.has_disagreement());
+    }
+
+    #[test]
+    fn an_intact_majority_outvotes_exactly_the_comparable_dissenters(
+        others in prop::collection::vec(any_answer(), 0..4),
+        rotation in 0..7_usize,
+    ) {
+        let mut answers = vec![hash(1, 0); others.len() + 1];
+        answers.extend(others);
+        let count = answers.len();
+        answers.rotate_left(rotation % count);
+        let answers = named(&answers);
+        let verdict = Verdict::of(count, &answers);
+        let majority = verdict.majority().unwrap();
+        for (node, answer) in &answers {
+            let dissents = [Answer::Behind, hash(1, 1), hash(1, 2)].contains(answer);
+            prop_assert_eq!(majority.outvoted.contains(node), dissents);
+            prop_assert_eq!(majority.agreeing.contains(node), *answer == hash(1, 0));
+        }
+    }
+
+    #[test]
+    fn voters_that_do_not_answer_count_against_a_majority(
+        answers in prop::collection::vec(any_answer(), 0..6),
+        missing in 0..4_usize,
+    ) {
+        let voters = answers.len() + missing;
+        if let Some(majority) = Verdict::of(voters, &named(&answers)).majority() {
+            prop_assert!(2 * majority.agreeing.len() > voters);
+        }
+    }
+}
+
+fn diverge(scene: &mut Scene, node: &str) {
+    scene.history.divergent.insert(node.to_owned());
+    scene.ill(node, "its data differs");
+}
+
+fn removals(scene: &Scene) -> usize {
+    let plan = scene.converge();
+    assert!(!plan.is_refused(), "{plan:?}");
+    let is_removal =
+        |step: &&crate::action::Step| matches!(step.action, crate::Action::RemoveMember { .. });
+    plan.steps.iter().filter(is_removal).count()
+}
+
+/// R5
+#[test]
+fn divergent_members_are_replaced_beside_a_healthy_majority_only() {
+    let mut scene = Scene::healthy(5);
+    diverge(&mut scene, "n1");
+    assert_eq!(steps(&scene.converge())[0], "move leadership from n1 to n2");
+    assert_eq!(removals(&scene), 1);
+    scene.ill("n4", "alarm:CORRUPT");
+    assert_eq!(removals(&scene), 0, "n4 is not known to agree with the majority");
+    diverge(&mut scene, "n4");
+    assert_eq!(removals(&scene), 2, "two divergent members do not block each other");
+}
+
+#[test]
+fn a_divergent_member_is_not_started_beside_a_quorum() {
+    let mut scene = Scene::healthy(3);
+    diverge(&mut scene, "n3");
+    scene.down("n3", "stopped");
+    let plan = scene.plan(&Goal::Start { nodes: ["n3".to_owned()].into() });
+    assert!(plan.steps.is_empty() && !plan.is_converged(), "{plan:?}");
+}
