@@ -2,6 +2,7 @@
 //! acknowledged but for what it declares as lost; or, where no data is left to go on from, it begins nothing.
 
 mod faults;
+mod flips;
 
 use std::time::Duration;
 
