@@ -3,13 +3,14 @@
 //! Facts: docs/etcd-behaviour.md, "Hashes and snapshots".
 //!
 //! All is made under other names, made durable, and renamed at the end: first the log if it lies elsewhere, then `member`.
-//! Cut off before the last rename it leaves nothing that starts, and says so at the next start and the next restore
+//! Cut off before the last rename it leaves nothing that starts, a start reports that, and the next restore removes it
 //! (docs/on-disk.md).
 
 pub mod command;
 mod file;
 mod owner;
 mod source;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod unpacked;
@@ -32,7 +33,7 @@ use wire::{
 };
 
 pub use self::source::Source;
-use self::{owner::Owner, source::Checked, unpacked::Unpacked};
+use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
 use crate::{
     config::Config,
     image::ImageError,
@@ -108,76 +109,34 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let new = NewCluster::checked(config)?;
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
-    let is_inside = layout.wal.starts_with(&layout.member);
-    is_free(&**disk, &layout, is_inside)?;
     let owner =
         Owner::find(&**disk, &layout).map_err(disk_error("look at the owner of", &layout.data))?;
+    let staging = Staging::begin(&**disk, &layout)?;
+    let unfinished = &staging.at;
+    let give = |made: &[&Path]| {
+        owner.give(&**disk, made).map_err(disk_error("change the owner of", &unfinished.member))
+    };
+    // A retry takes the owner from the data directory.
+    give(&[])?;
     let unpacked = Unpacked::of(&**disk, source, &layout.data)?;
     let source = unpacked.as_ref().map_or(source, Unpacked::source);
     let source = source.check(disk, terms.skip_hash_check)?;
 
-    let unfinished = unfinished(&layout);
-    for folder in [&unfinished.member, &unfinished.snap, &unfinished.kv] {
+    for folder in [&unfinished.snap, &unfinished.kv] {
         disk.create_dir_all(folder).map_err(disk_error("make the folder", folder))?;
     }
     disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
         .map_err(disk_error("write", &unfinished.guard))?;
-    let work = Work { disk, new: &new, at: &unfinished, config };
+    let work = Work { disk, new: &new, at: unfinished, config };
     let (snapshot, revision) = work.fill_store(&source, terms.bump)?;
     work.make_log(&snapshot)?;
     drop(source);
     drop(unpacked);
 
-    let made: &[&Path] =
-        if is_inside { &[&unfinished.member] } else { &[&unfinished.member, &unfinished.wal] };
-    owner.give(&**disk, made).map_err(disk_error("change the owner of", &unfinished.member))?;
-    if !is_inside {
-        disk.rename(&unfinished.wal, &layout.wal)
-            .map_err(disk_error("give its name to", &layout.wal))?;
-    }
-    disk.rename(&unfinished.member, &layout.member)
-        .map_err(disk_error("give its name to", &layout.member))?;
+    let made = std::iter::once(unfinished.member.as_path()).chain(staging.outside_wal());
+    give(&made.collect::<Vec<_>>())?;
+    staging.commit()?;
     Ok(Restored { member: new.member, cluster: new.cluster, revision })
-}
-
-/// Nothing may be where it goes, as with etcd; an empty data dir may.
-fn is_free(disk: &dyn Disk, layout: &Layout, is_inside: bool) -> Result<(), RestoreError> {
-    let look = |path: &Path| disk.exists(path).map_err(disk_error("look for", path));
-    if look(&layout.data)? {
-        let items = disk.list(&layout.data).map_err(disk_error("list", &layout.data))?;
-        if let Some(item) = items.first() {
-            let left = items.iter().any(|item| item.name.ends_with(UNFINISHED));
-            let more = if left {
-                ": a restore was cut off there, or runs; if none runs, remove that"
-            } else {
-                ""
-            };
-            return Err(RestoreError::Occupied(format!(
-                "data-dir {:?} not empty or could not be read (it holds {:?}{more})",
-                layout.data.display().to_string(),
-                item.name
-            )));
-        }
-    }
-    if !is_inside {
-        for path in [layout.wal.clone(), beside(&layout.wal)] {
-            if look(&path)? {
-                let path = path.display().to_string();
-                return Err(RestoreError::Occupied(format!("wal-dir {path:?} exists")));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The same places under names that nothing starts from.
-fn unfinished(layout: &Layout) -> Layout {
-    let member = beside(&layout.member);
-    let wal = match layout.wal.strip_prefix(&layout.member) {
-        Ok(inside) => member.join(inside),
-        Err(_outside) => beside(&layout.wal),
-    };
-    Layout::with_member(&layout.data, member, &wal)
 }
 
 fn beside(path: &Path) -> PathBuf {

@@ -31,7 +31,9 @@ impl Owner {
     /// Gives all of `made`, and the folders above that were made for it.
     pub(super) fn give(&self, disk: &dyn Disk, made: &[&Path]) -> io::Result<()> {
         for folder in &self.missing {
-            disk.chown_like(folder, &self.like)?;
+            if disk.exists(folder)? {
+                disk.chown_like(folder, &self.like)?;
+            }
         }
         made.iter().try_for_each(|folder| self.give_tree(disk, folder))
     }

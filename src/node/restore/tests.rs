@@ -48,19 +48,7 @@ async fn started(disk: &SimDisk, more: &[&str]) -> Result<Vec<Row>, StartupError
     Ok(rows)
 }
 
-/// What a person does who was told that a restore was cut off there.
-fn clear(disk: &SimDisk) {
-    disk.create_dir_all(Path::new("/aside")).unwrap();
-    for (dir, aside) in
-        [("/data", "/aside/1"), ("/log/a", "/aside/2"), ("/log/a.restoring", "/aside/3")]
-    {
-        if disk.exists(Path::new(dir)).unwrap() {
-            disk.rename(Path::new(dir), Path::new(aside)).unwrap();
-        }
-    }
-}
-
-/// Cuts it at this step; returns whether what it left stood in the next one's way.
+/// Cuts it at this step; returns whether it left an unfinished member.
 async fn cut(step: u64, (more, whole): (&[&str], &[Row])) -> bool {
     let disk = host();
     disk.power_off_after(step);
@@ -77,10 +65,13 @@ async fn cut(step: u64, (more, whole): (&[&str], &[Row])) -> bool {
     }
     let refused = started(&disk, more).await.unwrap_err().to_string();
     assert!(refused.contains("restore again"), "{at}: {refused}");
-    let Err(RestoreError::Occupied(text)) = restore_on(&disk, more) else { panic!("{at}") };
-    assert!(text.contains("a restore was cut off there"), "{at}: {text}");
-    if step.is_multiple_of(4) {
-        clear(&disk);
+    let has_log = disk.exists(Path::new("/log/a")).unwrap();
+    if has_log {
+        let Err(RestoreError::Occupied(text)) = restore_on(&disk, more) else { panic!("{at}") };
+        assert!(text.contains("remove it and restore again"), "{at}: {text}");
+        disk.rename(Path::new("/log/a"), Path::new("/log/aside")).unwrap();
+    }
+    if has_log || step.is_multiple_of(4) {
         assert!(restore_on(&disk, more).unwrap().revision > 1000, "{at}");
         disk.crash(step);
         assert!(started(&disk, more).await.unwrap() == whole, "{at}: done again");
@@ -105,6 +96,24 @@ async fn a_restore_cut_off_at_any_step_leaves_a_whole_member_or_nothing_that_sta
         }
         assert!(in_the_way > 20, "{in_the_way} of {steps}");
     }
+}
+
+#[test]
+fn a_running_restore_is_left_alone_and_a_failed_one_leaves_nothing() {
+    let disk = host();
+    let layout = Layout::new(Path::new("/data"), Path::new("/log/a"));
+    let running = Staging::begin(&disk, &layout).unwrap();
+    let files = ["/data/member.restoring/kv/state.redb", "/log/a.restoring/0.wal"];
+    for file in files {
+        write(&disk, file, b"unfinished");
+    }
+    let refused = restore_on(&disk, &[OUTSIDE]).unwrap_err().to_string();
+    assert!(refused.contains("another restore into /data is running"), "{refused}");
+    assert!(files.iter().all(|file| disk.exists(Path::new(file)).unwrap()));
+    drop(running);
+    assert!(!disk.exists(Path::new("/data")).unwrap());
+    assert!(disk.list(Path::new("/log")).unwrap().is_empty());
+    restore_on(&disk, &[OUTSIDE]).unwrap();
 }
 
 /// Replaces the backup by a minimal one that records these cluster and storage versions.
