@@ -34,6 +34,10 @@ impl RestartPolicy for StopOnly {
         false
     }
 
+    fn is_data_missing(&self, _: &ShimOrder) -> bool {
+        false
+    }
+
     fn is_adopted(&self) -> bool {
         false
     }

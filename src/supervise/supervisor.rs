@@ -37,6 +37,8 @@ use crate::{
 
 /// Pause between two looks at what cannot be made out.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// Interval between checks for a data directory that is missing.
+const DATA_POLL: Duration = Duration::from_secs(1);
 
 /// What a supervisor may not decide for itself.
 pub trait RestartPolicy: Send + Sync {
@@ -47,6 +49,8 @@ pub trait RestartPolicy: Send + Sync {
     /// # Errors
     /// Why it must not be restarted by itself.
     fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, String>;
+    /// Whether the node's data or log is missing, for example because its disk is not mounted yet.
+    fn is_data_missing(&self, last: &ShimOrder) -> bool;
     /// Whether committed entries want this node to run.
     fn is_wanted(&self, node: &str) -> bool;
     /// Whether the cluster ran before the manager kept it: a process that somebody else has started on a node's data is its own.
@@ -307,6 +311,8 @@ impl Task {
         let Live::Pausing { order, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
             return;
         };
+        // Checked first, so that data which appears between the two checks is not missed.
+        let is_data_missing = self.context.policy.is_data_missing(&order);
         match self.context.policy.restart_order(&order) {
             // It was in the way of an order that nobody counts on any more.
             Ok(_) if !self.context.policy.is_wanted(&self.node) => self.set_phase(Phase::Stopped),
@@ -317,8 +323,15 @@ impl Task {
                 }
             }
             Err(reason) => {
-                self.event(format!("not restarted: {reason}"));
-                self.publish.send_modify(|state| state.phase = Phase::Held);
+                let is_reported = matches!(self.publish.borrow().phase, Phase::Held);
+                if !(is_data_missing && is_reported) {
+                    self.event(format!("not restarted: {reason}"));
+                    self.publish.send_modify(|state| state.phase = Phase::Held);
+                }
+                if is_data_missing {
+                    let until = tokio::time::Instant::now() + DATA_POLL;
+                    self.live = Live::Pausing { until, order };
+                }
             }
         }
     }

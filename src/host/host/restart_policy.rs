@@ -68,7 +68,10 @@ impl RestartPolicy for CommittedPolicy {
         let (data_dir, wal_dir) = (last.data_dir.clone(), last.wal_dir.clone());
         let place = DataPlace { data_dir, wal_dir };
         if let Some(lost) = crate::data_dir::lost(&*host.settings.disk, &place).filter(|_| formed) {
-            return Err(format!("{} lost what it held; a plan decides", lost.display()));
+            return Err(format!(
+                "{} lost what it held; the node starts when its data is back",
+                lost.display()
+            ));
         }
         // No group is asked for this: the host's own record must allow it (R3, R13, R17).
         let settings = &host.settings;
@@ -87,6 +90,11 @@ impl RestartPolicy for CommittedPolicy {
         order.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
         order.launch.environment.extend(awaited_restore(&state));
         Ok(order)
+    }
+
+    fn is_data_missing(&self, last: &ShimOrder) -> bool {
+        let lost = |host: Arc<Host>| crate::data_dir::lost(&*host.settings.disk, &last.place());
+        self.host.upgrade().and_then(lost).is_some()
     }
 
     fn is_wanted(&self, node: &str) -> bool {
