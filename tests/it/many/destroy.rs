@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::{SOON, flags, pids};
 use crate::harness::{
     hosts::{Hosts, joined},
-    wait,
+    note, wait,
 };
 
 const DESTROY: [&str; 5] = ["destroy", "cluster.toml", "--confirm", "many", "--timeout"];
@@ -30,16 +30,22 @@ fn a_silent_host_keeps_a_cluster_alive_and_killed_leaders_do_not() -> Result<()>
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before), "nothing was touched");
 
-    let ending = hosts.run_beside(&destroy("120s"));
+    let mut ending = hosts.run_beside(&destroy("120s"));
     for steps in [7, 12] {
         let leader = wait::until_blocking(SOON, "an agent leads", || hosts.leader_by_anyone())?;
         hosts.kill_at(leader, steps)?;
-        let is_over = |hosts: &mut Hosts| -> Result<bool> {
-            let somebody = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
-            Ok(hosts.is_dead(leader) || hosts.status_of(somebody)?["destroyed"].is_object())
-        };
+        let somebody = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
         wait::until_blocking(SOON, "it ends, or all is destroyed", || {
-            ensure!(is_over(&mut hosts)?, "{leader} lives");
+            if hosts.is_dead(leader) {
+                return Ok(());
+            }
+            let status = hosts.status_of(somebody)?;
+            // The death of the previous leader may have lost the request, or failed it. A destroy is never resumed unasked.
+            if ending.is_finished() && status["goal"].is_null() && status["destroyed"].is_null() {
+                note(&format!("destroy is repeated after {}", status["last"]));
+                ending = hosts.run_beside(&destroy("120s"));
+            }
+            ensure!(status["destroyed"].is_object(), "{leader} lives: {status:#}");
             Ok::<_, anyhow::Error>(())
         })?;
         if hosts.spare(leader)? {

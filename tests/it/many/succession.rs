@@ -55,7 +55,12 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     ensure!(said.code == 0 && said.err.contains("the agents decide again"), "{said:?}");
     let again = hosts.run(&["control", "recover", "--agent", &agent(17)])?;
     ensure!(again.code == 0 && again.out.contains("nothing to recover"), "{again:?}");
-    assert_eq!(pids(&hosts.status_of(17)?), before, "no node was touched");
+    // An agent gets its vote independently of taking its node over, and reports no pid until then.
+    wait::until_blocking(SOON, "the same processes are supervised again", || {
+        let status = hosts.status_of(17)?;
+        ensure!(pids(&status) == before, "{before:?}: {status:#}");
+        Ok::<_, anyhow::Error>(())
+    })?;
     load.check()?;
     hosts.apply()?;
     let after = pids(&hosts.await_converged(16)?);
