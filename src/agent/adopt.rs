@@ -1,5 +1,7 @@
 //! Takes over a cluster that ran before there was a manager: its members stay what they are, and its processes go on.
 
+mod identity;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -7,11 +9,12 @@ use std::{
 
 use base::{ClusterId, Epoch, MemberId};
 use control::{ControlState, Entry};
-use plan::{DataDir, Fact, Member, Observation};
-use spec::{ClusterSpec, Lineage, Loaded, tls::MANAGER_TRUSTS};
+use plan::{DataDir, Fact, History, Member, NoteKind, Observation};
+use spec::{ClusterSpec, Goal, Lineage, Loaded, tls::MANAGER_TRUSTS};
 use uuid::Uuid;
+use wire::agentpb::AdoptRequest;
 
-use crate::{cluster::Cluster, hosts, pause::commit_soon};
+use crate::{cluster::Cluster, form_group, hosts, pause::commit_soon};
 
 /// Records the cluster as this manager's, if the spec names its members as they are. Nothing is recorded if that was done before, or if
 /// this is only a look.
@@ -21,7 +24,7 @@ use crate::{cluster::Cluster, hosts, pause::commit_soon};
 pub(crate) async fn record(
     cluster: &Cluster,
     loaded: &Loaded,
-    looks_only: bool,
+    request: &AdoptRequest,
 ) -> Result<(), String> {
     let state = cluster.control.state();
     if let Some(lineage) = state.lineage() {
@@ -40,21 +43,51 @@ pub(crate) async fn record(
     if state.paused.is_some() {
         return Err("nothing is changed while it is paused: `etcd-manager resume` first".to_owned());
     }
-    let observation = hosts::observe_draft(cluster, loaded, true).await;
-    let held = held(&loaded.spec, &observation)?;
-    let members = members(cluster, &loaded.spec, held.id).await?;
-    compare(&held, &members)?;
-    if looks_only {
-        return Ok(());
+    let spec = &loaded.spec;
+    if let Some(group) = &cluster.group {
+        form_group::check(cluster, group, spec).await?;
     }
+    let answers = hosts::ask_all_hosts(cluster, spec, Some((&loaded.text, true))).await;
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+    let held = held(spec, &observation)?;
+    if request.stopped {
+        identity::check_programs(&answers).map_err(|it| it.to_string())?;
+    }
+    let members = match members(cluster, spec, held.id).await {
+        Err(_) if request.stopped => held.members(spec),
+        listed => listed?,
+    };
+    compare(&held, &members)?;
     let members: Vec<(String, MemberId, Vec<String>, bool)> = members
         .into_iter()
         .map(|member| (member.name, member.id, member.peer_urls, !member.learner))
         .collect();
-    let lineage =
-        Lineage::adopted(&loaded.spec, (Uuid::new_v4(), epoch_before(&state)), held.id, &members);
+    let before = epoch_before(&state);
+    let mut lineage = Lineage::adopted(spec, (Uuid::new_v4(), before), held.id, &members);
+    if let Some(identity) = identity::common(&answers, before).map_err(|it| it.to_string())? {
+        lineage = lineage.with_identity(identity);
+    }
+    check_start(spec, &observation, (&state, &lineage))?;
+    if request.looks_only {
+        return Ok(());
+    }
     let recorded = commit_soon(cluster, Entry::Adopted { lineage }).await;
     recorded.map(drop).map_err(|error| base::ErrorChain(&error).to_string())
+}
+
+/// Plans the start that follows the adoption, so that a dry run reports its obstacles and a real run records nothing in vain.
+fn check_start(
+    spec: &ClusterSpec,
+    observation: &Observation,
+    (state, lineage): (&ControlState, &Lineage),
+) -> Result<(), String> {
+    let mut history =
+        History { lineage: Fact::Known(Some(lineage.clone())), ..host::history(state) };
+    history.stopped.clear();
+    let nodes = spec.nodes.iter().map(|node| node.name.clone()).collect();
+    let plan = plan::plan(&Goal::Start { nodes }, spec, observation, &history);
+    let obstacle = [NoteKind::Refused, NoteKind::Blocked].into_iter().find(|kind| plan.has(*kind));
+    obstacle.map_or(Ok(()), |kind| Err(plan.notes_of(kind)))
 }
 
 /// The cluster is kept without this manager again: its processes run on, and each host puts back what started them at boot.
@@ -87,6 +120,22 @@ struct Held {
     nodes: BTreeMap<String, MemberId>,
 }
 
+impl Held {
+    /// The member list according to the spec and the data directories, for a cluster that cannot be asked.
+    fn members(&self, spec: &ClusterSpec) -> Vec<Member> {
+        let members = spec.nodes.iter().filter_map(|node| {
+            Some(Member {
+                id: *self.nodes.get(&node.name)?,
+                name: node.name.clone(),
+                peer_urls: node.advertise_peer_urls.clone(),
+                client_urls: node.advertise_client_urls.clone(),
+                learner: false,
+            })
+        });
+        members.collect()
+    }
+}
+
 fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, String> {
     let (mut nodes, mut clusters, mut trouble) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for node in &spec.nodes {
@@ -100,6 +149,9 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, String> {
                 trouble.push(format!("{}: {} holds no member", node.name, node.data_dir.display()));
             }
         }
+    }
+    if nodes.values().collect::<BTreeSet<_>>().len() < nodes.len() {
+        trouble.push("two data directories hold the same member: one is a copy".to_owned());
     }
     let ids: Vec<String> = clusters.iter().map(ToString::to_string).collect();
     match (clusters.first(), clusters.len()) {

@@ -136,7 +136,12 @@ impl Cluster {
 
     /// Why this agent decides nothing any more: its cluster went on without it.
     pub(crate) fn superseded(&self) -> Option<String> {
-        self.group.as_ref()?.superseded.is_over()
+        self.clone_refusal().or_else(|| self.group.as_ref()?.superseded.is_over())
+    }
+
+    /// Why this agent refuses all work: its machine is a clone.
+    pub(crate) fn clone_refusal(&self) -> Option<String> {
+        self.group.as_ref()?.clones.refusal()
     }
 
     /// Who asked for this goal wants it held.

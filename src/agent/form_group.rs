@@ -10,11 +10,39 @@ use wire::agentpb::{GreetResponse, GroupAgent, greet_response::Standing};
 
 use crate::{calls, cluster::Cluster, connection::Target, group::AgentGroup};
 
-/// One attempt; this agent is in the group afterwards.
+/// Why a group is formed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// For a new cluster. An agent that lost its records takes no part, because its old cluster may still exist (R2).
+    Create,
+    /// To adopt a cluster that exists. Every host of that cluster answers and none is in a group, so no other group manages it.
+    Adopt,
+}
+
+impl Purpose {
+    /// Promises to form the group.
+    ///
+    /// # Errors
+    /// As [`LocalAgent::promise`].
+    pub(crate) fn promise(
+        self,
+        local: &mut LocalAgent,
+        proposal: GroupProposal,
+        host: &str,
+    ) -> Result<(), String> {
+        let lost = local.lost;
+        local.lost &= self == Self::Create;
+        let promised = local.promise(proposal, host);
+        local.lost = lost;
+        promised
+    }
+}
+
+/// Checks that the group for an adoption exists or could be formed now. Changes nothing.
 ///
 /// # Errors
-/// What it waits for: try again, or correct it.
-pub(crate) async fn form_group(
+/// The obstacle.
+pub(crate) async fn check(
     cluster: &Cluster,
     group: &AgentGroup,
     spec: &ClusterSpec,
@@ -22,6 +50,15 @@ pub(crate) async fn form_group(
     if cluster.control.membership().is_some() {
         return Ok(());
     }
+    founders((cluster, group), spec, Purpose::Adopt).await.map(drop)
+}
+
+/// The agents of all hosts with their addresses, if they are free to form a group.
+async fn founders(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    purpose: Purpose,
+) -> Result<Vec<(String, GreetResponse)>, String> {
     let own = &group.file.host;
     let hosts = hosts(spec);
     if !hosts.contains(own) {
@@ -30,15 +67,33 @@ pub(crate) async fn form_group(
             hosts.into_iter().collect::<Vec<_>>().join(", ")
         ));
     }
-    let greetings = greet_all((cluster, group), spec, &hosts).await?;
+    let greetings = greet_all((cluster, group), spec, &hosts, purpose).await?;
     let member = greetings.iter().find(|(_, greeting)| greeting.standing() == Standing::Seated);
     if let Some((address, greeting)) = member {
         // The others have a group: they admit this agent, or tell it to begin.
         return Err(format!(
-            "the agent of {} ({address}) is in group {:x} already; it must admit this one: apply there",
+            "the agent of {} ({address}) is in group {:x} already; it must admit this one: apply there. If most agents have lost their state, run `etcd-manager control recover`",
             greeting.host, greeting.group
         ));
     }
+    Ok(greetings)
+}
+
+/// One attempt; this agent is in the group afterwards.
+///
+/// # Errors
+/// What it waits for: try again, or correct it.
+pub(crate) async fn form_group(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    spec: &ClusterSpec,
+    purpose: Purpose,
+) -> Result<(), String> {
+    if cluster.control.membership().is_some() {
+        return Ok(());
+    }
+    let own = &group.file.host;
+    let greetings = founders((cluster, group), spec, purpose).await?;
     let ballot = greetings.iter().map(|(_, greeting)| greeting.ballot).max().unwrap_or(0) + 1;
     let contact = |(address, greeting): &(String, GreetResponse)| Contact {
         member: greeting.member,
@@ -49,11 +104,12 @@ pub(crate) async fn form_group(
     members.sort_by_key(|member| member.member);
     let record = GroupProposal { ballot, group: rand::random_range(1..=u64::MAX), members };
     let others = record.members.iter().filter(|member| member.host != *own);
-    let promises = others.map(|member| group.peers.prepare(Target::of(member), &record));
+    let promises = others
+        .map(|member| group.peers.prepare(Target::of(member), &record, purpose == Purpose::Adopt));
     for promise in join_all(promises).await {
         promise?;
     }
-    let here = |local: &mut LocalAgent| local.promise(record.clone(), own);
+    let here = |local: &mut LocalAgent| purpose.promise(local, record.clone(), own);
     group.change_local_agent(&cluster.control, here).await?;
     let by_all = |local: &mut LocalAgent| {
         if !local.stands_by(&record) {
@@ -95,6 +151,7 @@ async fn greet_all(
     (cluster, group): (&Cluster, &AgentGroup),
     spec: &ClusterSpec,
     hosts: &BTreeSet<String>,
+    purpose: Purpose,
 ) -> Result<Vec<(String, GreetResponse)>, String> {
     let calls = hosts.iter().map(|host| async move {
         if *host == group.file.host {
@@ -108,13 +165,16 @@ async fn greet_all(
     });
     let mut greetings = Vec::new();
     let mut missing = Vec::new();
+    let is_barred = |greeting: &GreetResponse| greeting.lost && purpose == Purpose::Create;
     for (host, address, greeting) in join_all(calls).await {
         match greeting {
-            Ok(greeting) if greeting.host == *host && !greeting.lost => {
+            Ok(greeting) if greeting.host == *host && !is_barred(&greeting) => {
                 greetings.push((address, greeting));
             }
-            Ok(greeting) if greeting.lost => {
-                missing.push(format!("{host} ({address}) has lost its records"));
+            Ok(greeting) if is_barred(&greeting) => {
+                missing.push(format!(
+                    "{host} ({address}) has lost its records (see `etcd-manager status` there)"
+                ));
             }
             Ok(greeting) => {
                 missing.push(format!(

@@ -13,6 +13,7 @@ use tokio::{
 use wire::agentpb::ImageRequest;
 
 use crate::{
+    clone_state::Clones,
     connection::Target,
     peers::Peers,
     superseded::Superseded,
@@ -61,6 +62,7 @@ pub(crate) struct AgentGroup {
     contacts: parking_lot::Mutex<Vec<Contact>>,
     pub(crate) vouchers: Vouchers,
     pub(crate) superseded: Superseded,
+    pub(crate) clones: Clones,
     /// What is to be said of hosts whose agents are in a group that was given up.
     pub(crate) returned: parking_lot::Mutex<BTreeMap<String, String>>,
     /// Told when this agent has to start again, by what was written down for it.
@@ -103,6 +105,7 @@ impl AgentGroup {
             contacts,
             vouchers,
             superseded,
+            clones: Clones::default(),
             returned: parking_lot::Mutex::default(),
             begins_anew: Notify::new(),
             has_tried_port: Notify::new(),
@@ -120,6 +123,11 @@ impl AgentGroup {
     /// Whether the others answer that this agent is none of theirs.
     pub(crate) fn is_turned_away(&self) -> bool {
         self.raft_transport.is_turned_away()
+    }
+
+    /// Stops sending raft messages, permanently.
+    pub(crate) fn mute(&self) {
+        self.raft_transport.mute();
     }
 
     /// Where other agents reach this one: by its host, whatever it listens on.
@@ -174,7 +182,7 @@ impl OtherHosts for AgentGroup {
     }
 
     fn keeps_nodes_down(&self) -> Option<String> {
-        self.superseded.keeps_nodes_down()
+        self.clones.refusal().or_else(|| self.superseded.keeps_nodes_down())
     }
 
     fn epoch_elsewhere(&self) -> u64 {

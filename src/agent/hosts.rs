@@ -39,6 +39,11 @@ pub(crate) struct HostAnswer {
 }
 
 impl HostAnswer {
+    /// Whether this host reports that the node has lost its key space.
+    pub(crate) fn lacks_key_space(&self, node: &str) -> bool {
+        self.facts.iter().flat_map(|facts| &facts.without_key_space).any(|name| name == node)
+    }
+
     /// For the status page, of the nodes that are here.
     pub(crate) fn reports(&self) -> impl Iterator<Item = &MemberReport> {
         let reports = self.facts.iter().flat_map(|facts| &facts.reports);
@@ -357,6 +362,8 @@ mod tests {
         HostFacts {
             uploads: Vec::new(),
             manager: MANAGER.into(),
+            identities: [].into(),
+            without_key_space: Vec::new(),
             nodes: scene.observation.nodes.clone(),
             members: scene.observation.members.clone(),
             reports: Vec::new(),

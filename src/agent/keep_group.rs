@@ -22,6 +22,7 @@ use wire::{
 };
 
 use crate::{
+    clones,
     cluster::Cluster,
     connection::Target,
     form_group,
@@ -48,15 +49,17 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
         tokio::time::sleep(POLL_INTERVAL).await;
         register(&cluster, &group).await;
         form_group::begin_all(&cluster, &group).await;
+        let mut suspects = BTreeMap::new();
         if cluster.leader_term().is_some()
             && let Ok(Some(spec)) = cluster.spec()
         {
-            keep_group((&cluster, &group), &spec, &mut silent).await;
+            keep_group((&cluster, &group), &spec, &mut silent, &mut suspects).await;
             if looked.elapsed() > RETURN_INTERVAL {
                 looked = Instant::now();
                 look_for_returned(&cluster, &group, &spec).await;
             }
         }
+        *group.clones.suspects.lock() = suspects;
     }
 }
 
@@ -142,6 +145,7 @@ async fn keep_group(
     (cluster, group): (&Cluster, &AgentGroup),
     spec: &ClusterSpec,
     silent: &mut BTreeMap<String, Instant>,
+    suspects: &mut BTreeMap<String, String>,
 ) {
     let state = cluster.control.state();
     let Some((own, number)) = cluster.control.membership() else { return };
@@ -168,11 +172,15 @@ async fn keep_group(
             continue;
         }
         let answering = state.group.agents.get(&greeting.member);
+        // Its machine has got this name, which may still be another's in the log.
+        if let Some(recorded) = answering.filter(|agent| agent.host != *host) {
+            match clones::check_moved((cluster, group), spec, recorded, &greeting).await {
+                Ok(()) => return rename(cluster, greeting, address).await,
+                Err(clone) => suspects.insert(greeting.host, clone.to_string()),
+            };
+            continue;
+        }
         match known {
-            // Its machine has got this name, which may still be another's in the log.
-            _ if answering.is_some_and(|agent| agent.host != *host) => {
-                return rename(cluster, greeting, address).await;
-            }
             Some((member, _)) if member != greeting.member && answering.is_some() => {}
             Some((member, _)) if member != greeting.member => {
                 tracing::warn!("the agent of {host} lost its records: agent {member:x} leaves");
@@ -193,6 +201,17 @@ async fn keep_group(
         }
     }
     forget_moved(cluster, spec, silent).await;
+    dismiss_unwanted((cluster, group), spec, (&state, own), silent).await;
+}
+
+/// Removes an agent whose host has no node in the spec any more.
+async fn dismiss_unwanted(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    (state, own): (&ControlState, u64),
+    silent: &mut BTreeMap<String, Instant>,
+) {
+    let wanted: BTreeSet<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
     let gone = state.group.agents.iter().find(|(member, agent)| {
         **member != own && !agent.host.is_empty() && !wanted.contains(agent.host.as_str())
     });
@@ -209,7 +228,7 @@ async fn keep_group(
         && holds_no_member(cluster, spec, (host, &|_| true), silent).await
         && is_idle(cluster)
     {
-        hand_over(cluster, &state, &wanted);
+        hand_over(cluster, state, &wanted);
     }
 }
 

@@ -6,7 +6,13 @@ use host::{Look, is_renewed};
 use plan::{DataDir, Fact};
 use spec::{ClusterSpec, DataPlace, Loaded, NodeSpec};
 
-use crate::{cluster::Cluster, connection::Target, form_group, hosts::observe_here};
+use crate::{
+    clones::{self, CloneError},
+    cluster::Cluster,
+    connection::Target,
+    form_group,
+    hosts::observe_here,
+};
 
 /// The first version of control entries whose builds know a machine by its new name.
 const NAMES_SINCE: u32 = 7;
@@ -84,7 +90,13 @@ async fn is_same_machine(
         return Err(format!("the agent there is that of {:?}", greeting.host));
     }
     let state = cluster.control.state();
-    if let Some((member, _)) = state.group.of_host(before) {
+    if let Some((member, recorded)) = state.group.of_host(before) {
+        if member == greeting.member
+            && let Err(clone @ CloneError::Certain { .. }) =
+                clones::check_moved((cluster, group), spec, recorded, &greeting).await
+        {
+            return Err(clone.to_string());
+        }
         return Ok(member == greeting.member);
     }
     let own = state.node(&node.name).and_then(NodeRecord::member);

@@ -22,7 +22,7 @@ use crate::{
     backups,
     calls::{self, Caller, Membership},
     cluster::Cluster,
-    form_group::greeting,
+    form_group::{Purpose, greeting},
     group::AgentGroup,
     hosts, peers, succession,
 };
@@ -65,12 +65,16 @@ impl Peers for PeerService {
     ) -> Result<Response<PrepareResponse>, Status> {
         let caller = Caller::of_request(&request);
         self.judge(caller.as_ref(), "Prepare", None).await?;
-        let proposal = proposal(&request.into_inner().record)?;
+        let PrepareRequest { record, adopts } = request.into_inner();
+        let proposal = proposal(&record)?;
+        let purpose = if adopts { Purpose::Adopt } else { Purpose::Create };
         calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
         let host = &self.group.file.host;
         let promised = self
             .group
-            .change_local_agent(&self.cluster.control, |local| local.promise(proposal, host))
+            .change_local_agent(&self.cluster.control, |local| {
+                purpose.promise(local, proposal, host)
+            })
             .await;
         Ok(Response::new(PrepareResponse { refused: promised.err().unwrap_or_default() }))
     }
@@ -246,7 +250,10 @@ impl PeerService {
         call: &str,
         member: Option<u64>,
     ) -> Result<(), Status> {
-        calls::judge((&self.cluster, &self.group), caller, call, member).await
+        calls::judge((&self.cluster, &self.group), caller, call, member).await?;
+        self.cluster
+            .clone_refusal()
+            .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))
     }
 
     fn check_group(&self, group: u64) -> Result<(), Status> {

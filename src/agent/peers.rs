@@ -104,10 +104,12 @@ impl Peers {
         &self,
         target: Target<'_>,
         record: &GroupProposal,
+        adopts: bool,
     ) -> Result<(), String> {
         let record = serde_json::to_string(record).map_err(|error| error.to_string())?;
         let answer =
-            bounded(ANSWER_MAX, self.client(target)?.prepare(PrepareRequest { record })).await?;
+            bounded(ANSWER_MAX, self.client(target)?.prepare(PrepareRequest { record, adopts }))
+                .await?;
         refusal(answer.refused)
     }
 

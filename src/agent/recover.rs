@@ -382,7 +382,7 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     let mut silent = BTreeSet::new();
     for node in spec.nodes.iter().filter(|node| state.is_wanted(&node.name)) {
         match observation.node(&node.name) {
-            Some(seen) if seen.is_healthy() => {}
+            Some(seen) if is_healthy_voter(seen) => {}
             Some(seen) if seen.process.known().is_some() => return Served::NotYet,
             _ => {
                 silent.insert(node.host.as_str());
@@ -404,6 +404,15 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     let lost = recovery.question.confirmed.iter();
     let lost = lost.filter_map(|member| recovery.question.voters.get(member));
     let lost: Vec<&str> = lost.map(|asked| asked.node.as_str()).collect();
+    let is_back = |name: &str| observation.node(name).is_some_and(is_healthy_voter);
+    let names = spec.nodes.iter().map(|node| node.name.as_str());
+    let absent: Vec<&str> = names.filter(|name| !is_back(name) && !lost.contains(name)).collect();
+    if !absent.is_empty() {
+        let absent = absent.join(", ");
+        return Served::ByAll(format!(
+            "the cluster serves without {absent}: see etcd-manager status; {report}"
+        ));
+    }
     if lost.is_empty() {
         return Served::ByAll(format!("every node is healthy; {report}"));
     }
@@ -412,6 +421,11 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
          machine, `member remove` takes it out",
         lost.join(", ")
     ))
+}
+
+/// A learner answers reads, but adds no fault tolerance. The role is unknown if a restored backup locks the manager out.
+fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
+    node.is_healthy() && node.status.known().is_none_or(|it| it.role != plan::Role::Learner)
 }
 
 fn given_up(recovery: &Recovery) -> String {

@@ -24,7 +24,7 @@ use crate::{
     cluster::Cluster,
     connection::Target,
     current::NO_QUORUM,
-    form_group,
+    form_group::{self, Purpose},
     group::AgentGroup,
     hosts, moved_nodes, pause,
     progress::{
@@ -56,6 +56,9 @@ impl RequestRouter {
         call: Call,
         origin: Origin,
     ) -> Result<Response<ProgressStream>, Status> {
+        if let Some(refusal) = self.cluster.clone_refusal() {
+            return Ok(Response::new(ended(Outcome::Refused, refusal)));
+        }
         if let Some(spec) = call.spec()
             && let Err((outcome, text)) = self.check(spec).await
         {
@@ -109,7 +112,7 @@ impl RequestRouter {
             Ok(loaded) => loaded,
             Err((outcome, text)) => return ended(outcome, text),
         };
-        match adopt::record(&self.cluster, &loaded, true).await {
+        match adopt::record(&self.cluster, &loaded, request).await {
             Ok(()) => {
                 ended(Outcome::Converged, "it can be adopted; nothing was changed".to_owned())
             }
@@ -132,7 +135,10 @@ impl RequestRouter {
             Ok(loaded) => loaded,
             Err((outcome, text)) => return progress.end(outcome, text).await,
         };
-        while let Err(reason) = form_group::form_group(&self.cluster, group, &loaded.spec).await {
+        let purpose = if matches!(call, Call::Adopt(_)) { Purpose::Adopt } else { Purpose::Create };
+        while let Err(reason) =
+            form_group::form_group(&self.cluster, group, &loaded.spec, purpose).await
+        {
             if self.cluster.control.membership().is_some() {
                 break;
             }
@@ -259,7 +265,7 @@ impl RequestRouter {
                     Ok(loaded) => loaded,
                     Err((outcome, text)) => return Ok(ended(outcome, text)),
                 };
-                if let Err(reason) = adopt::record(&self.cluster, &loaded, false).await {
+                if let Err(reason) = adopt::record(&self.cluster, &loaded, &request).await {
                     return Ok(ended(Outcome::Refused, reason));
                 }
                 let nodes = loaded.spec.nodes.iter().map(|node| node.name.clone()).collect();

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use wire::agentpb::agent_server::AgentServer;
 
 use crate::{
-    backups, boot_check,
+    backups, boot_check, clones,
     cluster::Cluster,
     comparison,
     connection::Dialer,
@@ -36,7 +36,7 @@ use crate::{
     reconcile::{REQUESTS_MAX, Reconciler},
     requests::RequestRouter,
     service::Service,
-    space, spec_watch,
+    slow_leader, space, spec_watch,
     state_dir::{self, Predecessor, SOCKET},
     superseded::{Superseded, ask},
     transport::{RaftTransport, TransportThread},
@@ -95,6 +95,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     // Before anything is served: whoever has had an answer may send a signal.
     let asked = asked_to_end(ending.clone());
     let cluster = Cluster::new(settings, control, group, events_in, options.variables);
+    clones::check_at_start(&cluster).await;
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     let mut tasks = JoinSet::new();
     beside_the_loop(&mut tasks, &router);
@@ -152,6 +153,8 @@ fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &Request
     tasks.spawn(never_over(backups::record_deltas(cluster.clone())));
     tasks.spawn(never_over(comparison::run(cluster.clone())));
     tasks.spawn(never_over(comparison::examine::run(cluster.clone())));
+    tasks.spawn(never_over(slow_leader::run(cluster.clone())));
+    tasks.spawn(state_dir::await_late_mount(cluster.clone()));
     tasks.spawn(never_over(space::run(cluster.clone())));
     tasks.spawn(never_over(space::ballast::run(cluster.clone())));
 }
@@ -174,6 +177,7 @@ fn among_others(
     tasks.spawn(never_over(control::keep_mark(cluster.control.clone(), marks)));
     tasks.spawn(never_over(keep_group::run(cluster.clone(), group.clone())));
     tasks.spawn(never_over(ask::run(cluster.clone(), group.clone())));
+    tasks.spawn(never_over(clones::run(cluster.clone(), group.clone())));
     let given_up = group.clone();
     tasks.spawn(async move {
         given_up.begins_anew.notified().await;

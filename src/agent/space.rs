@@ -203,7 +203,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
 const NO_CLUSTER: &str = "there is no cluster: etcd-manager apply cluster.toml";
 
 /// Why nothing is done to members now.
-fn busy(cluster: &Cluster) -> Option<String> {
+pub(crate) fn busy(cluster: &Cluster) -> Option<String> {
     let state = cluster.control.state();
     cluster.superseded().or_else(|| engaged(&state))
 }

@@ -2,8 +2,9 @@
 
 use std::{
     io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::error::AgentError;
+use crate::{cluster::Cluster, error::AgentError};
 
 /// Name of the socket in the state dir.
 pub const SOCKET: &str = "agent.sock";
@@ -29,6 +30,8 @@ const END_MAX: Duration = Duration::from_secs(20);
 const STOP_MAX: Duration = Duration::from_secs(600);
 /// Longest wait for the process of an agent that has ended.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
+/// Interval between checks for a disk that was mounted over the state directory.
+const MOUNT_POLL: Duration = Duration::from_secs(1);
 
 /// What becomes of an agent that has the state dir already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +94,25 @@ pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
     while Control::is_in_use(disk, control_dir) && Instant::now() < deadline {
         tokio::time::sleep(LOOK_PAUSE).await;
     }
+}
+
+/// Restarts an agent without a cluster when its real state directory appears. If the directory is on a disk that is mounted late, the
+/// agent has created an empty one below the mount point.
+///
+/// # Errors
+/// [`AgentError::BeginsAnew`]; it does not return otherwise.
+pub(crate) async fn await_late_mount(cluster: Arc<Cluster>) -> Result<(), AgentError> {
+    let control = cluster.host.settings.state_dir.join("control");
+    let inode = || std::fs::metadata(&control).ok().map(|found| (found.dev(), found.ino()));
+    let opened = inode();
+    while cluster.control.state().spec.is_none() {
+        if inode().is_some_and(|now| Some(now) != opened) {
+            tracing::warn!("{} was mounted or replaced; restarting to use it", control.display());
+            return Err(AgentError::BeginsAnew);
+        }
+        tokio::time::sleep(MOUNT_POLL).await;
+    }
+    std::future::pending().await
 }
 
 /// Whoever listens on the socket; none while an agent is still starting.

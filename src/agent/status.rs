@@ -1,11 +1,13 @@
 //! What `status` says: a stable JSON document (docs/status-json.md), and a table of it for people.
 
+mod advice;
 pub(crate) mod backups;
 mod comparison;
 pub(crate) mod gather;
 mod restorable;
 mod space;
 pub(crate) mod table;
+mod unmanaged;
 mod warnings;
 
 #[cfg(test)]
@@ -76,8 +78,33 @@ pub struct StatusReport {
     /// What somebody should see to before it becomes an outage.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Members of this host whose cluster the agent has no record of, because its state was lost.
+    #[serde(default)]
+    pub unmanaged: Vec<String>,
+    /// The operator's next step; absent if none is needed or known.
+    #[serde(default)]
+    pub advice: Option<Advice>,
     /// The newest journal lines, oldest first.
     pub journal: Vec<JournalReport>,
+}
+
+/// The operator's next step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advice {
+    /// The situation and its remedy.
+    pub text: String,
+    /// The command to run; absent if the remedy is not a command.
+    pub command: Option<String>,
+}
+
+impl Advice {
+    fn run(text: impl Into<String>, arguments: &str) -> Self {
+        Self { text: text.into(), command: Some(format!("etcd-manager {arguments}")) }
+    }
+
+    fn manual(text: impl Into<String>) -> Self {
+        Self { text: text.into(), command: None }
+    }
 }
 
 /// How the last request ended.

@@ -42,6 +42,9 @@ pub(crate) struct Found {
 pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<Found, Status> {
     let alone = "one agent has all nodes of this cluster: there is no majority to lose";
     let group = cluster.group.as_ref().ok_or_else(|| Status::failed_precondition(alone))?;
+    if let Some(refusal) = group.clones.refusal() {
+        return Err(Status::failed_precondition(refusal));
+    }
     let none = || Status::failed_precondition(peers::NO_GROUP_YET);
     let (own, number) = cluster.control.membership().ok_or_else(none)?;
     if let Some((why, host)) = group.superseded.choice() {

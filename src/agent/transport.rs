@@ -58,6 +58,8 @@ pub(crate) struct RaftTransport {
     queues: Mutex<BTreeMap<u64, mpsc::Sender<Message>>>,
     /// Whether the newest answer of any agent was that this one is not in the group.
     turned_away: Arc<AtomicBool>,
+    /// Set on a cloned machine, which must not speak in the original's name.
+    is_muted: AtomicBool,
 }
 
 impl RaftTransport {
@@ -70,6 +72,7 @@ impl RaftTransport {
             contacts: Arc::default(),
             queues: Mutex::default(),
             turned_away: Arc::default(),
+            is_muted: AtomicBool::new(false),
         }
     }
 
@@ -92,8 +95,13 @@ impl RaftTransport {
         self.turned_away.load(Ordering::Relaxed)
     }
 
+    /// Drops all further messages.
+    pub(crate) fn mute(&self) {
+        self.is_muted.store(true, Ordering::Relaxed);
+    }
+
     fn queue(&self, to: u64) -> Option<mpsc::Sender<Message>> {
-        let control = self.control.get()?;
+        let control = self.control.get().filter(|_| !self.is_muted.load(Ordering::Relaxed))?;
         let mut queues = self.queues.lock();
         let queue = queues.entry(to).or_insert_with(|| {
             let (queue, inbox) = mpsc::channel(QUEUE_MAX);

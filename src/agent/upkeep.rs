@@ -77,7 +77,8 @@ pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
     let lost = group.file.fault().map(|why| format!("it would not start again: {why}"));
     let refused = group.refused_edit.lock().clone();
     let returned = group.returned.lock().clone().into_values();
-    [unused, unserved, lost, refused].into_iter().flatten().chain(returned).collect()
+    let clones = group.clones.suspects.lock().clone().into_values();
+    [unused, unserved, lost, refused].into_iter().flatten().chain(returned).chain(clones).collect()
 }
 
 /// Tells the log of certificates that end soon, each day anew; for the agent's life.

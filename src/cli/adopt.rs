@@ -9,7 +9,8 @@ use clap::Args;
 use host::{FoundMember, MemberReport};
 use tonic::transport::Channel;
 use wire::agentpb::{
-    AdoptRequest, FoundRequest, RestartRequest, StartRequest, agent_client::AgentClient,
+    AdoptRequest, ApplyRequest, FoundRequest, PlanRequest, RestartRequest, StartRequest,
+    agent_client::AgentClient,
 };
 
 use self::{
@@ -51,6 +52,9 @@ pub(crate) struct Adopt {
     /// Give the cluster back: its processes run on, and what started etcd at boot before does so again
     #[arg(long, conflicts_with_all = ["restart", "dry_run"])]
     undo: bool,
+    /// Take back a cluster whose members do not all run: they are identified by the spec file and their data directories, and started
+    #[arg(long, conflicts_with_all = ["restart", "undo", "endpoints"])]
+    stopped: bool,
     /// Authorities of nodes that serve with TLS and name none themselves: a file on each host
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
@@ -69,6 +73,9 @@ pub(crate) async fn adopt(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
+    if arguments.stopped {
+        return adopt_stopped(arguments, environment, screen).await;
+    }
     let mut members = gather(arguments, environment).await?;
     members.sort_by(|one, other| one.listed.name.cmp(&other.listed.name));
     if arguments.undo {
@@ -78,7 +85,7 @@ pub(crate) async fn adopt(
         go_on(arguments, members, screen).await?
     } else {
         refuse_hindered(&members)?;
-        let draft = Draft::of(arguments, &members)?;
+        let draft = Draft::of(arguments, &members, environment)?;
         let announcement = draft.announcement(arguments, &members, environment)?;
         if let Some(warning) = agent::v2_warning(&draft.loaded.spec, None) {
             screen.error(&format!("warning: {warning}"));
@@ -89,12 +96,56 @@ pub(crate) async fn adopt(
         }
         screen.line(&announcement);
         let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
-        take_over((arguments, has_starters), &draft, environment, screen).await?
+        let (mut agent, mut outcome) =
+            take_over((arguments, has_starters), &draft, environment, screen).await?;
+        if outcome.code() == 0 && draft::was_managed(&members) {
+            outcome = confirm_spec(arguments, &draft, &mut agent, screen).await?;
+        }
+        (agent, outcome)
     };
     if !arguments.restart || outcome.code() != 0 {
         return Ok(outcome);
     }
     renew(arguments, &mut agent, screen).await
+}
+
+/// Takes over the members that the spec file lists, without asking their processes.
+async fn adopt_stopped(
+    arguments: &Adopt,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let file = std::path::absolute(arguments.spec.file())?;
+    let draft = Draft { loaded: spec::load(&file)?, file, is_new: false };
+    if arguments.dry_run {
+        // Only an agent can check the data directories.
+        connect::require_agent(&draft.loaded.spec, &arguments.reach).await?;
+        return look(arguments, &draft, screen).await;
+    }
+    let (mut agent, outcome) = take_over((arguments, false), &draft, environment, screen).await?;
+    if outcome.code() != 0 {
+        return Ok(outcome);
+    }
+    confirm_spec(arguments, &draft, &mut agent, screen).await
+}
+
+/// Applies the spec of a cluster that was taken back, if that changes nothing. The agents replace lost members automatically only
+/// after an apply has completed.
+async fn confirm_spec(
+    arguments: &Adopt,
+    draft: &Draft,
+    agent: &mut AgentClient<Channel>,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let AdoptRequest { text, source, timeout_ms, .. } = draft.request(arguments);
+    let plan =
+        agent.plan(PlanRequest { text: text.clone(), source: source.clone() }).await?.into_inner();
+    if plan.steps > 0 || !plan.refused.is_empty() {
+        screen.error("the cluster differs from the spec: review `etcd-manager plan`, then run `etcd-manager apply`");
+        return Ok(Outcome::Done);
+    }
+    let request = ApplyRequest { text, source, timeout_ms, ..ApplyRequest::default() };
+    screen::follow(agent.apply(request).await?.into_inner(), arguments.output, screen).await
 }
 
 /// The manager keeps the cluster: the spec in force counts, and no file. Nodes that an adoption has not come to are taken over.

@@ -280,6 +280,7 @@ fn agents_tell_each_other_no_less() {
 #[test]
 fn programs_are_told_no_less() {
     let more = [
+        ".advice",
         ".awaits_restore",
         ".backup",
         ".builds",
@@ -296,6 +297,7 @@ fn programs_are_told_no_less() {
         ".members.quota_full_s",
         ".members.uncompacted",
         ".trials",
+        ".unmanaged",
         ".warnings",
     ];
     assert_eq!(added_to::<StatusReport>(&text("said/status.json")), more);

@@ -96,7 +96,7 @@ pub(crate) async fn restore(
 ) -> Result<Outcome, Failure> {
     match &arguments.prefix {
         Some(prefix) => Box::pin(prefix::restore(prefix, arguments, environment, screen)).await,
-        None => restore_cluster(arguments, environment, screen).await,
+        None => Box::pin(restore_cluster(arguments, environment, screen)).await,
     }
 }
 
@@ -107,7 +107,7 @@ async fn restore_cluster(
 ) -> Result<Outcome, Failure> {
     let loaded = spec::load(&arguments.place.spec.file)?;
     let (spec, reach) = (loaded.spec.clone(), &arguments.place.reach);
-    let is_new = form::is_new((&spec, reach), environment).await?;
+    let is_new = form::is_new_and_formable((&loaded, reach), arguments, environment).await?;
     let known = backups(arguments, is_new, (environment, screen)).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
     let source = match &arguments.from_snapshot {

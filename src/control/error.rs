@@ -24,7 +24,7 @@ pub enum ControlError {
         source: serde_json::Error,
     },
     /// Something was there, and a part of it is gone.
-    #[error("the control state in {} was lost ({what}), so nothing is done", root.display())]
+    #[error("the control state in {} was lost ({what}), so nothing is done. Restore it, or move the whole state directory aside, start the agent and follow `etcd-manager status`", root.display())]
     Lost {
         /// Where.
         root: PathBuf,

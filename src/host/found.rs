@@ -24,6 +24,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// One of them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct FoundMember {
     /// How it runs.
     pub node: FoundNode,
@@ -39,6 +40,9 @@ pub struct FoundMember {
     pub kept_starters: Result<Vec<PathBuf>, String>,
     /// Whether this host's manager keeps it already.
     pub is_kept: bool,
+    /// Whether a manager started it.
+    #[serde(default)]
+    pub was_managed: bool,
     /// What this host's manager calls its cluster, or called it.
     pub cluster: Option<String>,
     /// Whether this host's agent is started at boot.
@@ -108,6 +112,7 @@ async fn member(
             let in_force = host.spec().ok().flatten().map(|spec| spec.name.clone());
             in_force.or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
+        was_managed: found::has_shim(process.pid),
         is_agent_started: at_boot::is_agent_started(),
         starters,
         node,

@@ -19,6 +19,10 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(20);
 /// The same while it does not answer yet.
 const INTERVAL_STARTING: Duration = Duration::from_secs(1);
+/// The same while its disk is slow, so that a lasting problem is soon distinguished from a spike.
+const INTERVAL_SLOW: Duration = Duration::from_secs(5);
+/// A mean sync time above this delays heartbeats and every write.
+pub const SLOW_FSYNC: Duration = Duration::from_millis(100);
 /// Longest wait for an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Largest page that is read.
@@ -75,7 +79,11 @@ pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Mea
                 uncompacted: growth.uncompacted(),
             });
             last = total;
-            let pause = if page.is_empty() { INTERVAL_STARTING } else { INTERVAL };
+            let pause = match publish.borrow().fsync {
+                _ if page.is_empty() => INTERVAL_STARTING,
+                Some(mean) if mean > SLOW_FSYNC => INTERVAL_SLOW,
+                _ => INTERVAL,
+            };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 changed = node.changed() => if changed.is_err() { return },

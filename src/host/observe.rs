@@ -80,6 +80,11 @@ pub enum Look {
 }
 
 impl Look {
+    /// Whether it is a draft of a caller who may apply it.
+    fn is_full_draft(self) -> bool {
+        matches!(self, Self::Draft { asks_programs: true })
+    }
+
     fn asks_programs(self) -> bool {
         matches!(self, Self::Wanted | Self::Draft { asks_programs: true })
     }
@@ -128,6 +133,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     };
     let mut facts = facts_from(&sources, spec).await;
     facts.trouble = damaged_key_spaces(&sources, spec);
+    facts.identities = crate::orphans::identities(host, spec, look.is_full_draft());
     let allow = host.wanted.rules().map(|(allow, _)| allow);
     if look != Look::Wanted {
         hide(&mut facts, spec, allow);
@@ -277,6 +283,8 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         manager: sources.manager.to_owned(),
         members: members(nodes, recorded, sources.credential.clone()).await,
         nodes: observed,
+        identities: BTreeMap::new(),
+        without_key_space: without_key_space(sources),
         reports: Vec::new(),
         takes_backup: false,
         uploads: Vec::new(),
@@ -285,6 +293,13 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         certificate: None,
         comparison: None,
     }
+}
+
+fn without_key_space(sources: &Sources<'_>) -> Vec<String> {
+    let nodes = sources.nodes.iter();
+    let lost =
+        nodes.filter(|(_, (node, probe))| crate::key_space::is_lost(sources.disk, node, probe));
+    lost.map(|(name, _)| name.clone()).collect()
 }
 
 /// Adds to each node the version that was noted of it, and notes the one that it runs: while it does not run, its next upgrade is judged by

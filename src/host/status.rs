@@ -32,6 +32,12 @@ pub struct HostFacts {
     /// Warnings about the agent's delta recorder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorder_warnings: Vec<String>,
+    /// Nodes that have lost their key space, and wait for another member's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_key_space: Vec<String>,
+    /// By node, the cluster identity that an earlier manager left in its data directory. Filled only while no cluster is on record.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: BTreeMap<String, Result<lineage::Identity, String>>,
     /// What is wrong with the agent itself.
     #[serde(default)]
     pub trouble: Vec<String>,

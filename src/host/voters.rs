@@ -104,7 +104,7 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Strin
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
         let Some(subject) = promise::subject(host, &asked.node, *member) else { continue };
         let runs = kept.is_some();
-        let running = kept.map(|kept| running(&kept, question.replaces));
+        let running = kept.map(|kept| running(host, &kept, question.replaces));
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());
         let epoch = subject.epoch(&order).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
         let word = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
@@ -117,11 +117,13 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Strin
 }
 
 /// As if it were stopped just now.
-fn running(kept: &Node, epoch: Epoch) -> Seen {
-    let last = kept.state.borrow().last_end.as_ref().map(|end| end.cause);
-    match &kept.probe.borrow().status {
+fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
+    let (state, probe) = (kept.state.borrow().clone(), kept.probe.borrow().clone());
+    let last = state.last_end.as_ref().map(|end| end.cause);
+    let is_lost = crate::key_space::is_lost(&*host.settings.disk, &state, &probe);
+    match &probe.status {
         Fact::Known(status) => attest::running((status.term, status.commit), status.applied, epoch),
-        Fact::Unknown(_) if last == Some(Cause::KeySpaceLost) => {
+        Fact::Unknown(_) if is_lost || last == Some(Cause::KeySpaceLost) => {
             let what = "its key space is lost, and no other member has given its own";
             Seen { log: LogState::Corrupt(what.to_owned()), ..Seen::unread(String::new()) }
         }

@@ -301,7 +301,7 @@ pub(crate) fn block_note(
         BlockReason::NoRecord => (
             Some(2),
             format!("there is no record of its cluster, and it has a process or data in {dir}"),
-            "bring back the agent's state dir, or name an empty data dir; a cluster of real etcds is taken over by `etcd-manager adopt`".to_owned(),
+            "bring back the agent's state dir, or name an empty data dir; to keep the data, take the cluster over with `etcd-manager adopt` (add `--stopped` if a member is down)".to_owned(),
         ),
         BlockReason::OtherDir => (
             Some(3),

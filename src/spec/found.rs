@@ -155,6 +155,8 @@ pub struct Surroundings {
     pub agent_port: u16,
     /// Authorities by which the manager knows nodes that name none themselves.
     pub trusted: Option<PathBuf>,
+    /// The program that a spec without `binary` runs, if that key is to be omitted for it.
+    pub default_binary: Option<PathBuf>,
 }
 
 /// The text of a spec by which these nodes run as they do.
@@ -172,9 +174,10 @@ pub fn describe(nodes: &[ListedNode], around: &Surroundings) -> Result<String, S
     }
     let binary = common(nodes.iter().map(|node| &node.found.binary));
     let user = one_user(nodes)?;
-    if binary.is_some() || user.is_some() {
+    let named = binary.filter(|binary| Some(*binary) != around.default_binary.as_ref());
+    if named.is_some() || user.is_some() {
         text.push_str("\n[defaults]\n");
-        binary.iter().for_each(|binary| line(&mut text, "binary", &path(binary)));
+        named.iter().for_each(|binary| line(&mut text, "binary", &path(binary)));
         user.iter().for_each(|user| line(&mut text, "user", &quoted(user)));
     }
     let tls = tls(nodes, around)?;

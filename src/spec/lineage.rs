@@ -117,6 +117,12 @@ impl Lineage {
         Self { joined, initial_cluster, adopted: Some(cluster.get()), ..first }
     }
 
+    /// Keeps the identity that an earlier manager wrote into the members' data directories. Their records permit no other (R3).
+    #[must_use]
+    pub fn with_identity(self, identity: lineage::Identity) -> Self {
+        Self { uuid: identity.cluster, epoch: identity.epoch, token: identity.token, ..self }
+    }
+
     /// The record of another cluster in the place of one that was destroyed in this epoch: a higher epoch, and so a token,
     /// cluster id and member ids that nothing of the old one has (R2, R9).
     #[must_use]

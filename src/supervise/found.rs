@@ -2,7 +2,7 @@
 //! variables and configuration file.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -16,6 +16,7 @@ use spec::{ClusterSpec, FoundNode};
 use crate::{
     child,
     process::{ProcessId, data_dir_owner, has_open, pids},
+    record::NodeDir,
 };
 
 /// Variables that programs written in Go obey, and etcd's own HTTP client. All others of a login shell are left behind.
@@ -69,6 +70,19 @@ pub fn member_processes() -> Vec<i32> {
         |target: &Path, _: &Path| KEY_SPACES.iter().any(|key_space| target.ends_with(key_space));
     let is_meant = |pid: &i32| spaces(&pid.to_string()) == own && has_open(*pid, &is_key_space);
     pids().into_iter().filter(is_meant).collect()
+}
+
+/// Names of the nodes that have a running shim which was started for this state directory.
+#[must_use]
+pub fn nodes_with_shim(state_dir: &Path) -> BTreeSet<String> {
+    let node_of = |pid: i32| {
+        let words = words(&fs::read(format!("/proc/{pid}/cmdline")).ok()?);
+        let [_, command, dir, ..] = words.as_slice() else { return None };
+        let name = Path::new(dir).file_name()?.to_str()?;
+        let is_own = command == "shim" && NodeDir::of(state_dir, name).root() == Path::new(dir);
+        is_own.then(|| name.to_owned())
+    };
+    pids().into_iter().filter_map(node_of).collect()
 }
 
 /// What a process runs with.

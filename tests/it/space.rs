@@ -220,6 +220,11 @@ async fn a_restore_of_a_full_quota_says_how_it_is_cured() -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
     let said = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
     ensure!(said.contains("takes no writes: `etcd-manager defrag --compact`"), "{said}");
+    let status = managed.status()?;
+    ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
+    assert_eq!(status["members"][0]["health"], "unhealthy");
+    assert_eq!(status["advice"]["command"], "etcd-manager defrag --compact");
+    ensure!(managed.ended(&["status"], 0)?.contains("NO WRITES"));
     managed.ended(&["defrag", "--compact"], 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())

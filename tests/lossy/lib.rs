@@ -47,6 +47,9 @@ pub const KILL_ORDER: &str = "LOSSY_KILL_ORDER";
 /// Variable with a number of seconds, which may be negative: the wall clock of a process that has it is ahead by so much.
 pub const CLOCK_AHEAD: &str = "LOSSY_CLOCK_AHEAD";
 
+/// Variable that names a file: while that file exists, each sync of a process that has the variable takes 200 ms longer.
+pub const SLOW_SYNCS: &str = "LOSSY_SLOW_SYNCS";
+
 /// The notes on one tree. Any number of processes and threads may share them.
 #[derive(Debug)]
 pub struct UndoLog {

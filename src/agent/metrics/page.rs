@@ -86,7 +86,11 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         let count = report.members.iter().filter(|member| member.state == word).count();
         page.sample("nodes", &[("state", word)], count);
     }
-    page.head("node_healthy", "gauge", "Whether a linearizable read through the node succeeds.");
+    page.head(
+        "node_healthy",
+        "gauge",
+        "Whether a linearizable read through the node succeeds and no alarm blocks writes.",
+    );
     for member in &report.members {
         let healthy = u8::from(member.health == "healthy");
         page.sample("node_healthy", &[("node", &member.name)], healthy);

@@ -219,3 +219,11 @@ fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
     assert!(found[&MemberId::new(2)].contains("MiB free"), "{found:?}");
     assert!(found[&MemberId::new(3)].contains("it is a swap file"), "{found:?}");
 }
+
+#[test]
+fn a_recovery_is_not_complete_while_a_node_is_a_learner() {
+    let mut scene = Scene::healthy(3);
+    assert!(super::is_healthy_voter(scene.see("n3")));
+    scene.status("n3").role = plan::Role::Learner;
+    assert!(scene.see("n3").is_healthy() && !super::is_healthy_voter(scene.see("n3")));
+}

@@ -23,13 +23,13 @@ use crate::{
     progress,
     recover::suspicion,
     status::{
-        AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
-        QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport,
+        Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
+        QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport, advice,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings, uploads},
         comparison::add_comparison,
         restorable::add_restorable,
-        space::space_warnings,
-        warnings,
+        space::{mark_full_quota, space_warnings},
+        unmanaged, warnings,
     },
 };
 
@@ -67,6 +67,16 @@ async fn add_backups(
 
 /// One look at everything, as a document.
 pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
+    let state = cluster.control.state();
+    let mut report = frame(cluster, &state);
+    report.advice = cluster.clone_refusal().map(Advice::manual);
+    if report.advice.is_some() || unmanaged::describe(cluster, &state, &mut report).await {
+        return report;
+    }
+    Box::pin(gather_managed(cluster)).await
+}
+
+async fn gather_managed(cluster: &Cluster) -> StatusReport {
     let current = current::catch_up(cluster).await;
     let state = cluster.control.state();
     let mut report = frame(cluster, &state);
@@ -123,6 +133,9 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));
     add_comparison(&mut report, &state, &spec, &answers);
+    mark_full_quota(&mut report);
+    let situation = advice::Situation::of(&state, &spec, (&answers, &observation, &plan), now_ms);
+    report.advice = advice::next_step(&report, &situation, is_current);
     report
 }
 
@@ -182,6 +195,8 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         members: Vec::new(),
         notes: Vec::new(),
         warnings: Vec::new(),
+        unmanaged: Vec::new(),
+        advice: None,
         journal: state
             .journal
             .iter()
@@ -280,6 +295,10 @@ fn members(
                 None => unknown_member(name),
             };
             (member.health, member.reason) = health_words(seen);
+            if member.pid.is_some() && answers.iter().any(|answer| answer.lacks_key_space(name)) {
+                member.reason =
+                    Some("its key space is lost; it is waiting for another member's".to_owned());
+            }
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, seen));
             placed(&mut member, spec, listed);

@@ -3,12 +3,35 @@
 use base::shown_bytes;
 use host::{MemberReport, tells_full_quota};
 
+use crate::status::StatusReport;
+
 /// Percent of the quota from which on somebody should know.
 const NEAR: u64 = 80;
 /// A quota that is full sooner is a reason to do something now.
 const SOON_S: u64 = 7 * 24 * 60 * 60;
 /// Fewer revisions are no burden, however old.
 const REVISIONS_MIN: u64 = 10_000;
+
+/// Whether the cluster refuses writes because a quota is full.
+pub(super) fn is_quota_full(report: &StatusReport) -> bool {
+    report.members.iter().any(|member| tells_full_quota(&member.errors))
+}
+
+/// A member that refuses writes is reported as unhealthy, as by etcd's `/health`. The planner still counts it as healthy: it votes, and
+/// raising the quota takes a rolling restart.
+pub(super) fn mark_full_quota(report: &mut StatusReport) {
+    for member in report.members.iter_mut().filter(|member| tells_full_quota(&member.errors)) {
+        report.converged = false;
+        if member.health != "healthy" {
+            continue;
+        }
+        "unhealthy".clone_into(&mut member.health);
+        member.reason = Some("it refuses writes, because the space quota is full".to_owned());
+        if member.role.as_deref() != Some("learner") {
+            report.quorum.healthy = report.quorum.healthy.saturating_sub(1);
+        }
+    }
+}
 
 /// One sentence for each trouble, however many members share it. `is_cured`: agents do that by themselves.
 pub(super) fn space_warnings(members: &[MemberReport], is_cured: bool) -> Vec<String> {

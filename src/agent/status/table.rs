@@ -10,7 +10,7 @@ use host::MemberReport;
 
 use crate::{
     current::NO_QUORUM,
-    status::{BackupReport, StatusReport, TrialReport},
+    status::{Advice, BackupReport, StatusReport, TrialReport, space::is_quota_full},
 };
 
 const COLUMNS: [&str; 12] = [
@@ -21,6 +21,22 @@ const COLUMNS: [&str; 12] = [
 /// One line per member, with a heading, and below it what is to be known besides.
 #[must_use]
 pub fn status_table(report: &StatusReport) -> String {
+    let advice = report.advice.as_ref().map(advice_lines).unwrap_or_default();
+    // An unmanaged cluster, or a cloned machine.
+    if report.members.is_empty() && !advice.is_empty() {
+        return advice;
+    }
+    let separator = if advice.is_empty() { "" } else { "\nNext: " };
+    format!("{}{separator}{advice}", cluster_lines(report))
+}
+
+fn advice_lines(Advice { text, command }: &Advice) -> String {
+    command
+        .as_ref()
+        .map_or_else(|| format!("{text}.\n"), |command| format!("{text}:\n  {command}\n"))
+}
+
+fn cluster_lines(report: &StatusReport) -> String {
     let mut text = String::new();
     let mut line = |line: String| {
         text.push_str(line.trim_end());
@@ -124,6 +140,7 @@ fn heading(report: &StatusReport) -> String {
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
         ..0 => "NO QUORUM".to_owned(),
+        _ if is_quota_full(report) => "NO WRITES (space quota full)".to_owned(),
         0 => "survives no further failure".to_owned(),
         1 => "survives 1 failure".to_owned(),
         more => format!("survives {more} failures"),

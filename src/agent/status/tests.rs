@@ -96,6 +96,8 @@ pub(crate) fn report() -> StatusReport {
         awaits_restore: false,
         comparison: Some(ComparisonReport::default()),
         divergent: Vec::new(),
+        unmanaged: Vec::new(),
+        advice: None,
         spec_revision: 1,
         spec_source: None,
         converged: false,

@@ -5,8 +5,6 @@ use host::MemberReport;
 
 use crate::status::StatusReport;
 
-/// Slower syncs than this make leaders lose their place: a heartbeat waits for them.
-const FSYNC_MS_MAX: u64 = 100;
 /// Free bytes below which a log, which grows by 64 MiB at a time, soon finds no room.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
 /// Versions of etcd with data that may differ between members after a crash.
@@ -86,7 +84,14 @@ fn full(member: &MemberReport) -> Option<String> {
 }
 
 fn slow(member: &MemberReport) -> Option<String> {
-    let (name, took) = (&member.name, member.fsync_ms.filter(|took| *took > FSYNC_MS_MAX)?);
+    let (name, took) =
+        (&member.name, member.fsync_ms.filter(|took| *took > base::millis(host::SLOW_FSYNC))?);
+    if member.role.as_deref() == Some("leader") {
+        return Some(format!(
+            "{name}: its disk takes {took} ms to sync a write of its log, and it is the leader, so every write is slow. If this lasts, \
+             leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)"
+        ));
+    }
     Some(format!(
         "{name}: its disk takes {took} ms to sync a write of its log, so that leaders lose their place: give it a faster disk, or one of its own"
     ))

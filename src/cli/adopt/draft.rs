@@ -7,7 +7,8 @@ use std::{
 
 use disk::{Disk, replace};
 use spec::{
-    FoundNode, LaunchChange, ListedNode, Loaded, Surroundings, describe, differences, tls::bare,
+    Binary, FoundNode, LaunchChange, ListedNode, Loaded, Surroundings, describe, differences,
+    tls::bare,
 };
 use wire::agentpb::AdoptRequest;
 
@@ -31,7 +32,11 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn of(arguments: &Adopt, members: &[Adoptee]) -> Result<Self, Failure> {
+    pub(crate) fn of(
+        arguments: &Adopt,
+        members: &[Adoptee],
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
         let file = std::path::absolute(arguments.spec.file())?;
         // An empty one is what a shell makes for the output of a dry run.
         if fs::metadata(&file).is_ok_and(|found| found.len() > 0) {
@@ -54,6 +59,8 @@ impl Draft {
             dir: file.starts_with("/etc").then(|| PACKAGED_DIR.into()),
             agent_port: connect::agent_port(),
             trusted: arguments.trusted_ca_file.clone(),
+            default_binary: was_managed(members)
+                .then(|| Binary::InTree.resolve(&environment.manager)),
         };
         let refused =
             |reason: String| Failure::new(REFUSED, format!("no spec can say what runs: {reason}"));
@@ -69,6 +76,7 @@ impl Draft {
             timeout_ms: base::millis(arguments.timeout),
             looks_only: false,
             release: false,
+            stopped: arguments.stopped,
         }
     }
 
@@ -100,6 +108,12 @@ impl Draft {
             for (_, change) in changes.iter().filter(|(node, _)| *node == member.listed.name) {
                 text.push_str(&format!("\n    its next restart changes {change}"));
             }
+        }
+        if self.is_new && was_managed(members) {
+            text.push_str(
+                "\nwarning: a manager ran this cluster before, and the new spec lacks its settings, such as [backup] and [recovery]. If you \
+                 have the old spec file, adopt with that file instead",
+            );
         }
         Ok(text)
     }
@@ -144,6 +158,11 @@ impl Draft {
         }
         Ok(changes)
     }
+}
+
+/// Whether a manager started any of the members.
+pub(super) fn was_managed(members: &[Adoptee]) -> bool {
+    members.iter().any(|member| member.found.was_managed)
 }
 
 /// A process, and what starts it at boot.

@@ -173,7 +173,9 @@ fn nothing_runs(host: &str, there: &HostFound) -> String {
     if there.agent.is_none() && !Uid::effective().is_root() {
         return format!("no etcd that you may look at runs on {host}: become root");
     }
-    format!("no etcd runs on {host}: start it first")
+    format!(
+        "no etcd runs on {host}: start it first. If the agents have lost their state, use `adopt --stopped`"
+    )
 }
 
 /// What the host's agent finds there; on this machine, where none answers, what this command finds.

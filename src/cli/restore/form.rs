@@ -12,6 +12,7 @@ use crate::{
     offline,
     options::{AgentOption, Environment},
     outcome::{Failure, Outcome, REFUSED},
+    requests,
     screen::{self, Screen},
     variables,
 };
@@ -35,6 +36,50 @@ pub(super) async fn is_new(
         Some("started") => Err(Failure::new(REFUSED, HALF_FORMED)),
         _ => Ok(true),
     }
+}
+
+/// As [`is_new`], but refuses a new cluster that cannot be formed.
+pub(super) async fn is_new_and_formable(
+    (loaded, reach): (&Loaded, &AgentOption),
+    arguments: &Restore,
+    environment: &Environment,
+) -> Result<bool, Failure> {
+    let is_new = is_new((&loaded.spec, reach), environment).await?;
+    if is_new {
+        Box::pin(check_plan(loaded, reach, arguments.dry_run, environment)).await?;
+    }
+    Ok(is_new)
+}
+
+/// Refuses to announce a new cluster that cannot be formed, for example because the data directories hold an unmanaged one.
+async fn check_plan(
+    loaded: &Loaded,
+    reach: &AgentOption,
+    is_dry_run: bool,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    // An earlier restore has started to form it; that one is resumed.
+    let lineage = match connect::find_agent(&loaded.spec, reach).await {
+        Some(mut agent) => connect::lineage(&mut agent).await?,
+        None => offline::state(&environment.disk, &loaded.spec.agent.state_dir)?.lineage().cloned(),
+    };
+    if lineage.is_some() {
+        return Ok(());
+    }
+    let shown = requests::plan_of(loaded, reach, environment).await?;
+    let plan: serde_json::Value = serde_json::from_str(&shown.json).unwrap_or_default();
+    let has_note = |kind: &str| {
+        plan["notes"].as_array().is_some_and(|notes| notes.iter().any(|note| note["kind"] == kind))
+    };
+    // A real run waits for unreachable hosts. A dry run must not report that nothing is in the way.
+    if shown.refused || has_note("blocked") || is_dry_run && has_note("wait") {
+        let text = format!(
+            "nothing was touched: no new cluster can be formed.\n{}",
+            shown.text.trim_end()
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    Ok(())
 }
 
 /// The agent that is named, or on a workstation any agent; otherwise that of this machine.

@@ -65,6 +65,19 @@ impl Start<'_> {
         }
     }
 
+    /// Creates or removes the note that the key space is lost. It is only a hint, so a failure does not stop the start.
+    pub(super) fn note_key_space_lost(&self, is_lost: bool) {
+        let (disk, note) = (&self.around.disk, self.layout.lost_note());
+        let updated = match disk.exists(&note) {
+            Ok(false) if is_lost => disk.open(&note, Open::Create).map(drop),
+            Ok(true) if !is_lost => disk.remove_file(&note),
+            unchanged => unchanged.map(drop),
+        };
+        if let Err(error) = updated {
+            tracing::warn!(%error, path = %note.display(), "cannot update the note on the lost key space");
+        }
+    }
+
     /// Whether an earlier start ended while it read the store.
     pub(super) fn was_cut_off_reading(&self) -> Result<bool, StartupError> {
         let note = self.layout.reading_note();

@@ -84,6 +84,12 @@ impl Layout {
         self.kv.join("running")
     }
 
+    /// Exists from when a start finds the key space lost until a start succeeds. The manager reads it, because the client port is
+    /// closed meanwhile.
+    pub(super) fn lost_note(&self) -> PathBuf {
+        self.kv.join("lost")
+    }
+
     /// Looks without touching anything.
     pub(super) fn look(&self, disk: &dyn Disk) -> Result<Found, StartupError> {
         let exists = |path: &Path| disk.exists(path).map_err(StartupError::disk("look for", path));
@@ -105,7 +111,7 @@ impl Layout {
         let unfinished = self.data.join(format!("member{UNFINISHED}"));
         if exists(&unfinished)? {
             return Err(StartupError::DataDir(format!(
-                "{} is there: `etcd-node restore` was cut off in this data dir, or runs; remove what it left and restore again",
+                "{} is there: `etcd-node restore` was cut off in this data dir, or runs; restore again",
                 unfinished.display()
             )));
         }

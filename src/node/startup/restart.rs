@@ -80,6 +80,7 @@ pub(super) async fn restart(
     if let Some(managed) = managed {
         managed.compare(&log.position(), log.cluster)?; // R17
     }
+    start.note_key_space_lost(true);
     from_peer::take(start, log, &lost.why).await?;
     let log = Log::open(start)?;
     let opened = start.take_received(ids, log.begins(), lost.aside.as_deref())?;
@@ -87,6 +88,7 @@ pub(super) async fn restart(
 }
 
 fn go_on(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, StartupError> {
+    start.note_key_space_lost(false);
     let from = log.begins();
     let Log { mut wal, mut replay, snaps, newest, member, cluster } = log;
     check_log_end(&opened.machine, &replay, from)?;

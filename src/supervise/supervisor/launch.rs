@@ -92,6 +92,11 @@ impl Task {
             Record::Known(order) => order.run,
             Record::Absent | Record::Unreadable(_) => 0,
         };
+        // A shim that outlived the loss of the state directory records its exit under its own, higher number.
+        let ordered = match self.dir.exit(disk) {
+            Record::Known(exit) => ordered.max(exit.run),
+            Record::Absent | Record::Unreadable(_) => ordered,
+        };
         match self.dir.run(disk) {
             Record::Known(run) => ordered.max(run.run),
             Record::Absent | Record::Unreadable(_) => ordered,

@@ -1,5 +1,6 @@
 //! A cluster over several hosts, each with an agent of its own, and an operator's machine besides.
 
+mod advice;
 mod asking;
 mod builds;
 mod killing;

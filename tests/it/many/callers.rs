@@ -47,7 +47,7 @@ fn named(hosts: &[u8]) -> (String, String) {
 
 async fn prepare(channel: Channel, hosts: &[u8]) -> Answer {
     let record = named(hosts).0;
-    answer(PeersClient::new(channel).prepare(PrepareRequest { record }).await)
+    answer(PeersClient::new(channel).prepare(PrepareRequest { record, adopts: false }).await)
 }
 
 async fn begin(channel: Channel, hosts: &[u8]) -> Answer {

@@ -1,6 +1,7 @@
 //! Any faults on any hosts at once, while clients write and read: the cluster comes back whole, with all that was
 //! acknowledged but for what it declares as lost; or, where no data is left to go on from, it begins nothing.
 
+mod advice;
 mod faults;
 mod flips;
 

@@ -84,6 +84,16 @@ fn is_ordered() -> bool {
     DONE.fetch_add(1, Ordering::Relaxed) + 1 >= number
 }
 
+/// Delays a sync while the file of [`lossy::SLOW_SYNCS`] exists.
+#[expect(clippy::disallowed_methods, reason = "a disk takes real time")]
+pub(crate) fn delay_if_slow() {
+    static SWITCH: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let switch = SWITCH.get_or_init(|| std::env::var_os(lossy::SLOW_SYNCS).map(PathBuf::from));
+    if switch.as_ref().is_some_and(|file| file.exists()) {
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
 /// Stands for the sync of a file or folder.
 #[expect(clippy::disallowed_methods, reason = "a disk takes real time")]
 #[expect(clippy::unnecessary_wraps, reason = "as a system call")]

@@ -129,6 +129,7 @@ pub unsafe extern "C" fn ftruncate64(fd: c_int, bytes: off64_t) -> c_int {
 /// In the watched tree a sync takes its time and does nothing else: whatever the kernel holds is as
 /// good as on the disk, until a cut says otherwise. So tests share one real disk without queueing for it.
 fn sync(fd: c_int, call: impl FnOnce() -> io::Result<i64>) -> c_int {
+    door::delay_if_slow();
     let Some(tree) = tree() else { return answer(call()) };
     if let Some(folder) = folder_of_watched(fd) {
         return answer(tree.sync_folder(&folder, door::sync_takes_its_time));

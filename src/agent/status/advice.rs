@@ -1,0 +1,216 @@
+//! Chooses the one next step that `status` recommends. Pure.
+
+use control::ControlState;
+use plan::{Action, DataDir, Fact, Observation, Plan, Process};
+use spec::{ClusterSpec, RecoveryMode};
+
+use crate::{
+    current::NO_QUORUM,
+    hosts::HostAnswer,
+    recover::suspicion::{self, Grounds},
+    status::{Advice, StatusReport, space::is_quota_full},
+};
+
+/// Facts that the status document does not contain.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Situation {
+    /// Set if restarts cannot bring a quorum back.
+    quorum_loss: Option<QuorumLoss>,
+    /// Whether the agents are at work on the problem, or will be.
+    is_handled: bool,
+    /// Whether the operator stopped a node.
+    has_stopped_nodes: bool,
+    /// Whether `apply` would change something now.
+    has_steps: bool,
+}
+
+#[derive(Debug)]
+struct QuorumLoss {
+    grounds: Grounds,
+    recovery: Recovery,
+}
+
+/// Who can recover the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Recovery {
+    Automatic,
+    ByCommand,
+    /// Stock etcd.
+    ByHand,
+}
+
+impl Situation {
+    pub(super) fn of(
+        state: &ControlState,
+        spec: &ClusterSpec,
+        (answers, observation, plan): (&[HostAnswer], &Observation, &Plan),
+        now_ms: u64,
+    ) -> Self {
+        let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
+        let voters: Vec<String> = members.map(str::to_owned).collect();
+        let is_stock =
+            |node: &plan::NodeObservation| node.program.known().is_some() && !node.is_program_ours;
+        let recovery = if observation.nodes.iter().any(is_stock) {
+            Recovery::ByHand
+        } else if spec.recovery.mode == RecoveryMode::Auto
+            && suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
+        {
+            Recovery::Automatic
+        } else {
+            Recovery::ByCommand
+        };
+        let grounds = total_loss(&voters, answers, observation)
+            .or_else(|| suspicion::grounds(&voters, observation));
+        let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
+        let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
+        let stopped = state.stopped();
+        Self {
+            quorum_loss: grounds.map(|grounds| QuorumLoss { grounds, recovery }),
+            is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
+            has_stopped_nodes: spec.nodes.iter().any(|node| stopped.contains(&node.name)),
+            has_steps: !plan.is_refused()
+                && !was_rolled_back
+                && state.deferred.is_none()
+                && plan.steps.iter().any(|step| is_change(&step.action)),
+        }
+    }
+}
+
+/// The grounds if no reachable voter has intact data. A node without a key space counts only here, because any intact member would
+/// repair it.
+fn total_loss(
+    voters: &[String],
+    answers: &[HostAnswer],
+    observation: &Observation,
+) -> Option<Grounds> {
+    let mut observation = observation.clone();
+    for node in &mut observation.nodes {
+        if answers.iter().any(|answer| answer.lacks_key_space(&node.name)) {
+            node.process = Fact::Known(Process::Stopped { ended: None });
+            node.data_dir = Fact::Known(DataDir::Damaged);
+        }
+    }
+    suspicion::grounds(voters, &observation)
+        .filter(|it| it.lost.len() + it.silent.len() == it.voters)
+}
+
+/// `is_current`: whether this agent's state is up to date.
+pub(super) fn next_step(
+    report: &StatusReport,
+    situation: &Situation,
+    is_current: bool,
+) -> Option<Advice> {
+    let unreachable = report.hosts.iter().filter(|host| !host.answers);
+    let unreachable = unreachable.map(|host| host.host.as_str()).collect::<Vec<_>>().join(", ");
+    if report.notes.iter().any(|note| note == NO_QUORUM) {
+        return Some(without_control_group(&unreachable));
+    }
+    if !is_current || report.converged || situation.is_handled {
+        return None;
+    }
+    if report.paused.is_some() {
+        return Some(Advice::run("changes are paused. To allow them again", "resume"));
+    }
+    if let Some(loss) = &situation.quorum_loss {
+        return after_quorum_loss(loss, report);
+    }
+    if situation.has_steps {
+        let source = report.spec_source.as_deref().unwrap_or("cluster.toml");
+        let is_plain = source.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+        let file = if is_plain {
+            source.to_owned()
+        } else {
+            format!("'{}'", source.replace('\'', r"'\''"))
+        };
+        return Some(Advice::run("carry out the steps above", &format!("apply {file}")));
+    }
+    if situation.has_stopped_nodes {
+        return Some(Advice::run("start the nodes that were stopped", "start"));
+    }
+    is_quota_full(report).then(|| {
+        let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
+        Advice::run(text, "defrag --compact")
+    })
+}
+
+fn without_control_group(unreachable: &str) -> Advice {
+    if unreachable.is_empty() {
+        return Advice::run(
+            "all agents answer, but have no quorum. Recover the control group",
+            "control recover",
+        );
+    }
+    Advice::manual(format!(
+        "start the agents on {unreachable}. For hosts that are permanently lost, run `etcd-manager control recover --confirm-lost HOST`"
+    ))
+}
+
+fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice> {
+    let Grounds { lost, silent, voters, depends_on_silent } = &loss.grounds;
+    let has_no_data = lost.len() + silent.len() == *voters;
+    if !silent.is_empty() && (*depends_on_silent || has_no_data) {
+        return Some(Advice::manual(format!(
+            "bring back the hosts of {}. For hosts that are permanently lost, run `etcd-manager recover --confirm-lost HOST`",
+            silent.join(", ")
+        )));
+    }
+    let backup = report.backup.as_ref();
+    Some(match (has_no_data, loss.recovery) {
+        (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Advice::manual(
+            "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is on record. If you have a \
+             snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
+        ),
+        (_, Recovery::ByHand) => Advice::manual(
+            "mount any missing disks. Otherwise recover this stock etcd cluster by hand (docs/recovery.md)",
+        ),
+        (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Advice::run(
+            "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
+            "backup list",
+        ),
+        (true, _) => Advice::run(
+            "no voter has intact data. Unless a disk is only unmounted, restore the latest backup, on a voter's host",
+            "restore",
+        ),
+        (false, Recovery::Automatic) => return None,
+        (false, Recovery::ByCommand) => Advice::run(
+            "the quorum is lost. Unless a disk is only unmounted, recover from the remaining data",
+            "recover",
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::tests::report;
+
+    #[test]
+    fn quorum_loss_has_one_remedy_per_situation() {
+        let advise = |lost: usize, silent: usize, recovery| {
+            let names = |count| vec!["n".to_owned(); count];
+            let grounds = Grounds {
+                lost: names(lost),
+                silent: names(silent),
+                voters: 3,
+                depends_on_silent: lost < 2,
+            };
+            after_quorum_loss(
+                &QuorumLoss { grounds, recovery },
+                &StatusReport { backup: None, ..report() },
+            )
+        };
+        let command = advise(2, 0, Recovery::ByCommand).unwrap().command;
+        assert_eq!(command.as_deref(), Some("etcd-manager recover"));
+        assert_eq!(advise(2, 0, Recovery::Automatic), None);
+        for (lost, silent, recovery, text) in [
+            (2, 0, Recovery::ByHand, "by hand"),
+            (3, 0, Recovery::Automatic, "the data is gone"),
+            (2, 1, Recovery::ByCommand, "bring back the hosts"),
+            (1, 1, Recovery::Automatic, "bring back the hosts"),
+        ] {
+            let advice = advise(lost, silent, recovery).unwrap();
+            assert!(advice.text.contains(text) && advice.command.is_none(), "{advice:?}");
+        }
+    }
+}

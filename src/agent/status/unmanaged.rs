@@ -1,0 +1,84 @@
+//! The status of a host whose members outlived the agent's state.
+
+use std::collections::BTreeSet;
+
+use control::ControlState;
+use futures::future::join_all;
+use host::{FoundMember, Orphans};
+use plan::Member;
+use spec::host_and_port;
+
+use crate::{
+    cluster::Cluster,
+    connection::Target,
+    status::{Advice, StatusReport},
+};
+
+/// Fills the report if this host has members of a cluster that is not on record. Returns whether it has.
+pub(super) async fn describe(
+    cluster: &Cluster,
+    state: &ControlState,
+    report: &mut StatusReport,
+) -> bool {
+    if state.lineage().is_some() || state.destroyed.is_some() {
+        return false;
+    }
+    let Orphans { names, running } = host::find_orphans(&cluster.host).await;
+    if names.is_empty() {
+        return false;
+    }
+    let serving = running.iter().find_map(|found| Some((found, found.members.as_ref().ok()?)));
+    let condition =
+        if serving.is_some() { "has a quorum and serves" } else { "does not serve here" };
+    let all_run = running.len() == names.len();
+    report.unmanaged = names.into_iter().collect();
+    let situation = format!(
+        "this agent has lost its state, and does not manage {}. The cluster {condition}",
+        report.unmanaged.join(", ")
+    );
+    let members = serving.map(|(_, members)| members.as_slice()).unwrap_or_default();
+    if let Some((found, _)) = serving {
+        let voters = members.iter().filter(|member| !member.learner).count();
+        report.quorum.voters = u32::try_from(voters).unwrap_or(u32::MAX);
+        // A linearizable member list proves a quorum, and no more.
+        report.quorum.tolerance = 0;
+        report.cluster_id = Some(base::ClusterId::new(found.ids.0).to_string());
+    }
+    let endpoint =
+        serving.filter(|_| all_run).and_then(|(found, members)| client_url(found, members));
+    report.advice = Some(match (host_with_state(cluster, members).await, endpoint) {
+        (Some(host), _) => Advice::run(
+            format!(
+                "{situation}. The agent of {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group"
+            ),
+            "control recover",
+        ),
+        (None, Some(url)) => Advice::run(
+            format!("{situation}. Take it back with its spec file; no member is restarted"),
+            &format!("adopt cluster.toml --endpoints {url}"),
+        ),
+        (None, None) => Advice::run(
+            format!("{situation}. Take it back with its spec file; stopped members are started"),
+            "adopt cluster.toml --stopped",
+        ),
+    });
+    true
+}
+
+fn client_url<'a>(found: &FoundMember, members: &'a [Member]) -> Option<&'a String> {
+    members.iter().find(|member| member.id.get() == found.ids.1)?.client_urls.first()
+}
+
+/// Another member's host whose agent still manages a cluster.
+async fn host_with_state(cluster: &Cluster, members: &[Member]) -> Option<String> {
+    let group = cluster.group.as_ref()?;
+    let urls = members.iter().flat_map(|member| &member.peer_urls);
+    let hosts: BTreeSet<&str> = urls.filter_map(|url| Some(host_and_port(url)?.0)).collect();
+    let others = hosts.into_iter().filter(|host| *host != group.file.host);
+    let greetings = others.map(|host| async move {
+        let address = format!("{host}:{}", group.file.listen.port());
+        let greeting = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        (!greeting.cluster.is_empty()).then_some(greeting.host)
+    });
+    join_all(greetings).await.into_iter().flatten().next()
+}

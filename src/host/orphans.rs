@@ -1,0 +1,92 @@
+//! Finds members that an earlier agent of this host managed, after the agent's state directory was lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use base::ErrorChain;
+use lineage::Identity;
+use records::{BootstrapPhase, Charter, Marker, Record, record_dir};
+use spec::{ClusterSpec, NodeSpec};
+use supervise::found;
+
+use crate::{
+    found::{FoundMember, find_members},
+    host::{Host, HostSettings},
+};
+
+/// Members of this host that the control state does not know.
+#[derive(Debug, Default)]
+pub struct Orphans {
+    /// The names of all of them.
+    pub names: BTreeSet<String>,
+    /// The ones that run.
+    pub running: Vec<FoundMember>,
+}
+
+/// Finds orphans by their shims and their records. Meaningful only while the control state has no cluster.
+pub async fn find_orphans(host: &Host) -> Orphans {
+    let recorded = recorded_nodes(&host.settings);
+    let supervised = found::nodes_with_shim(&host.settings.state_dir);
+    if recorded.is_empty() && supervised.is_empty() {
+        return Orphans::default();
+    }
+    let (mut running, _) = find_members(&*host.settings.disk, None, None).await;
+    running.retain(|FoundMember { node, .. }| {
+        supervised.contains(&node.name) || recorded.get(&node.name) == Some(&node.data_dir)
+    });
+    let names = running.iter().map(|member| member.node.name.clone());
+    Orphans { names: names.chain(recorded.into_keys()).collect(), running }
+}
+
+/// Nodes whose record and data directory still belong together, with that directory.
+fn recorded_nodes(settings: &HostSettings) -> BTreeMap<String, PathBuf> {
+    let HostSettings { disk, records, .. } = settings;
+    let children = |dir: &Path| disk.list(dir).unwrap_or_default();
+    let dirs = children(records).into_iter().flat_map(|cluster| children(&cluster.path));
+    let intact = dirs.filter_map(|dir| {
+        let charter: Charter = Record::look(disk.clone(), &dir.path).read().ok()??;
+        let marker = Marker::read(&**disk, &charter.data_dir).ok()??;
+        let is_intact =
+            charter.bootstrap == BootstrapPhase::Formed && marker.claim == charter.claim;
+        is_intact.then_some((charter.node, charter.data_dir))
+    });
+    intact.collect()
+}
+
+/// The cluster identity in each managed data directory of this host, or why this agent could not start the node with it.
+pub(crate) fn identities(
+    host: &Host,
+    spec: &ClusterSpec,
+    is_full_draft: bool,
+) -> BTreeMap<String, Result<Identity, String>> {
+    // Only an adoption needs them.
+    if host.control.state().lineage().is_some() || !is_full_draft {
+        return BTreeMap::new();
+    }
+    let is_own = |node: &&NodeSpec| host.name().is_none_or(|own| node.host == own);
+    let is_allowed = |node: &&NodeSpec| {
+        host.wanted.rules().is_none_or(|(allow, _)| allow.permits(spec, node).is_ok())
+    };
+    let nodes = spec.nodes.iter().filter(is_own).filter(is_allowed);
+    nodes
+        .filter_map(|node| Some((node.name.clone(), identity(&host.settings, node).transpose()?)))
+        .collect()
+}
+
+fn identity(settings: &HostSettings, node: &NodeSpec) -> Result<Option<Identity>, String> {
+    let text = |error| ErrorChain(&error).to_string();
+    let Some(marker) = Marker::read(&*settings.disk, &node.data_dir).map_err(text)? else {
+        return Ok(None);
+    };
+    let own = record_dir(&settings.records, marker.identity.cluster, &node.name).map_err(text)?;
+    if own == marker.record {
+        return Ok(Some(marker.identity));
+    }
+    Err(format!(
+        "its record is {}, but this agent keeps records in {}. Use the `state-dir` and `record-dir` that the cluster had before",
+        marker.record.display(),
+        settings.records.display()
+    ))
+}

@@ -1,0 +1,79 @@
+//! An operator who does nothing but run the command that `status` prints.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use super::{Hosts, joined};
+use crate::harness::{ctl::Said, note, wait};
+
+/// How long the way back to health may take.
+const LIMIT: Duration = Duration::from_secs(150);
+
+/// Where the advice led.
+#[derive(Debug)]
+pub(crate) struct Followed {
+    /// The subcommands that were run.
+    pub(crate) commands: Vec<String>,
+    /// The final status; none if it states that the data is gone.
+    pub(crate) healthy: Option<Value>,
+}
+
+impl Hosts {
+    /// Follows the advice of `status` on a host until the cluster is healthy or its data is declared gone. Each command runs only
+    /// after its dry run has succeeded, and must then succeed too.
+    ///
+    /// # Errors
+    /// A dead end, or a dry run that did not predict the real run.
+    pub(crate) fn follow_advice(&self, number: u8) -> Result<Followed> {
+        let mut commands = Vec::new();
+        let healthy = wait::until_blocking(LIMIT, "the advice leads to health", || {
+            let status = self.status_of(number)?;
+            if status["converged"] == true && status["quorum"]["healthy"] == self.numbers.len() {
+                return Ok(Ok(Some(status)));
+            }
+            let advice = &status["advice"];
+            if advice["text"].as_str().is_some_and(|text| text.starts_with("the data is gone")) {
+                return Ok(Ok(None));
+            }
+            let command = advice["command"].as_str().with_context(|| format!("{status:#}"))?;
+            let words: Vec<&str> = command.split(' ').skip(1).collect();
+            let (dry_run, real_run) = variants(&words);
+            let predicted = self.run_at(number, &dry_run)?;
+            ensure!(predicted.code == 0, "{dry_run:?}: {predicted:?}\n{status:#}");
+            let result = self.run_at(number, &real_run)?;
+            note(&format!("{command}: exit status {}", result.code));
+            commands.push(words[0].to_owned());
+            if result.code != 0 {
+                return Ok(Err(format!("{command}\ndry run: {predicted:?}\nreal run: {result:?}")));
+            }
+            bail!("not healthy after {commands:?}: {status:#}")
+        })?;
+        Ok(Followed { commands, healthy: healthy.map_err(anyhow::Error::msg)? })
+    }
+
+    /// Runs `etcd-manager` on a host.
+    ///
+    /// # Errors
+    /// If it cannot be started; a failed command is an answer.
+    pub(crate) fn run_at(&self, number: u8, arguments: &[&str]) -> Result<Said> {
+        joined(self.run_on(number, self.manager(), arguments))
+    }
+}
+
+/// A command's dry run, and the command with the flags that replace its prompt.
+fn variants<'a>(words: &[&'a str]) -> (Vec<&'a str>, Vec<&'a str>) {
+    let dry_run = match words {
+        ["apply", rest @ ..] => [&["plan"], rest].concat(),
+        ["start" | "resume", ..] => vec!["plan"],
+        _ => [words, &["--dry-run"]].concat(),
+    };
+    let consent: &[&str] = match words {
+        ["recover", ..] => &["--yes", "--accept-loss", "any"],
+        ["restore", ..] => &["--confirm", "many"],
+        ["control", ..] => &["--yes"],
+        _ => &[],
+    };
+    (dry_run, [words, consent, &["--timeout", "90s"]].concat())
+}

@@ -1,0 +1,58 @@
+//! A disk that is mounted only after the agent of a single machine has started.
+
+use std::{fs, time::Duration};
+
+use anyhow::{Result, ensure};
+
+use crate::harness::{
+    child::Process,
+    ctl,
+    manager::Managed,
+    oracle::{self, Version},
+    wait,
+};
+
+const SOON: Duration = Duration::from_secs(60);
+
+/// Boots without `dir`, waits until `status` contains `waiting`, and then provides the directory.
+#[expect(clippy::disallowed_methods, reason = "a rename stands in for a mount")]
+fn boot_without(managed: &Managed, dir: &str, waiting: &str) -> Result<()> {
+    managed.ended(&["apply"], 0)?;
+    ctl::ok(Version::V35, &managed.endpoints(), &["put", "k", "v"])?;
+    managed.ended(&["agent", "--stop"], 0)?;
+    let root = managed.root();
+    let (dir, unmounted) = (root.join(dir), root.join("unmounted"));
+    fs::rename(&dir, &unmounted)?;
+    let arguments = ["agent".to_owned(), "--file".to_owned(), managed.spec().display().to_string()];
+    let _agent = Process::start(&oracle::manager(), &arguments, &[], &root.join("agent.log"))?;
+    wait::until_blocking(SOON, waiting, || {
+        let status = managed.run(&["status"])?;
+        ensure!(status.out.contains(waiting), "{status:?}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    if dir.exists() {
+        fs::rename(&dir, root.join("below-the-mount-point"))?;
+    }
+    fs::rename(&unmounted, &dir)?;
+    let value = wait::until_blocking(SOON, "the node serves", || {
+        ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--print-value-only"])
+    })?;
+    assert_eq!(value.trim(), "v");
+    Ok(())
+}
+
+#[test]
+fn a_node_starts_when_its_data_appears() -> Result<()> {
+    let stock =
+        format!("binary = {:?}\n", oracle::tool(Version::V35, "etcd")?.display().to_string());
+    for binary in ["", &stock] {
+        let managed = Managed::new(1, &format!("[defaults]\n{binary}"))?;
+        boot_without(&managed, "data/n1", " held ")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_agent_restarts_when_its_state_directory_appears() -> Result<()> {
+    boot_without(&Managed::new(1, "")?, "data", "no cluster yet")
+}

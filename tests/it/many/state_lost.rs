@@ -1,0 +1,137 @@
+//! All agents lose their state, while the members and their data are intact.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{SOON, disaster, etcdctl, flags, pids};
+use crate::harness::{
+    hosts::Hosts,
+    oracle::{self, Version},
+    wait,
+};
+
+fn lose_all(hosts: &mut Hosts, lose: impl Fn(&mut Hosts, u8) -> Result<()>) -> Result<()> {
+    let numbers = hosts.numbers.clone();
+    for number in &numbers {
+        hosts.kill_agent(*number);
+    }
+    for number in &numbers {
+        lose(hosts, *number)?;
+    }
+    numbers.into_iter().try_for_each(|number| hosts.start_agent(number))
+}
+
+/// Follows `status`, which must advise exactly one `adopt`.
+fn take_back(hosts: &Hosts, before: &Value) -> Result<Value> {
+    let followed = hosts.follow_advice(15)?;
+    ensure!(followed.commands == ["adopt"], "{followed:?}");
+    let after = followed.healthy.context("the data is not gone")?;
+    assert_eq!(after["cluster_id"], before["cluster_id"]);
+    // Automatic replacement of members depends on a completed apply.
+    ensure!(
+        after["last"]["goal"] == "converge" && after["last"]["outcome"] == "reached",
+        "{after:#}"
+    );
+    Ok(after)
+}
+
+#[test]
+fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Result<()> {
+    let mut hosts = Hosts::new(3, &flags(5000))?;
+    hosts.apply()?;
+    etcdctl(&hosts, &["put", "k", "v"])?;
+    let snapshot = hosts.spec().with_file_name("saved.db").display().to_string();
+    let endpoint = format!("--endpoints={}", hosts.urls()[0]);
+    let tool = oracle::tool(Version::V35, "etcdctl")?;
+    crate::harness::hosts::joined(hosts.run_on(
+        15,
+        tool,
+        &[&endpoint, "snapshot", "save", &snapshot],
+    ))?;
+    let before = hosts.await_converged(15)?;
+    lose_all(&mut hosts, |hosts, number| hosts.lose_state(number))?;
+
+    let restore = hosts.run_at(15, &["restore", "--from-snapshot", &snapshot, "--dry-run"])?;
+    ensure!(restore.code == 5 && restore.err.contains("etcd-manager adopt"), "{restore:?}");
+    // This forms a control group and records the spec, which must not get in the way.
+    let apply = hosts.run(&["apply", "--timeout", "20s"])?;
+    ensure!(apply.code != 0, "{apply:?}");
+    let status = hosts.run_at(15, &["status"])?.out;
+    ensure!(
+        status.contains("has a quorum and serves") && status.contains("etcd-manager adopt"),
+        "{status}"
+    );
+    let after = take_back(&hosts, &before)?;
+    assert_eq!((pids(&after), &after["uuid"]), (pids(&before), &before["uuid"]));
+
+    let restart = hosts.run(&["restart", "n15", "--timeout", "60s"])?;
+    ensure!(restart.code == 0, "{restart:?}");
+    disaster::strike(&hosts, &[16, 17], disaster::wipe)?;
+    wait::until_blocking(SOON, "the quorum is lost", || {
+        let status = hosts.status_of(15)?;
+        ensure!(status["converged"] == false, "{status:#}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    hosts.follow_advice(15)?.healthy.context("the data is not gone")?;
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
+    Ok(())
+}
+
+/// The agents know that they lost something, and form no group for a new cluster.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test loses a directory")]
+fn stock_etcd_with_tls_is_taken_back_after_the_control_logs_are_lost() -> Result<()> {
+    let mut hosts = Hosts::with_tls_of(oracle::tool(Version::V35, "etcd")?, 3, "")?;
+    hosts.apply()?;
+    let before = hosts.await_converged(15)?;
+    lose_all(&mut hosts, |hosts, number| {
+        Ok(fs::remove_dir_all(hosts.state_dir(number).join("control"))?)
+    })?;
+    assert_eq!(pids(&take_back(&hosts, &before)?), pids(&before));
+    let restart = hosts.run(&["restart", "n16", "--timeout", "60s"])?;
+    ensure!(restart.code == 0, "{restart:?}");
+    Ok(())
+}
+
+#[test]
+fn a_stopped_cluster_is_taken_back_and_started() -> Result<()> {
+    let stock = oracle::tool(Version::V35, "etcd")?;
+    let mut hosts = Hosts::new(3, &flags(5000))?;
+    hosts.allow = format!("binaries = \"{}\"", stock.display());
+    hosts.apply()?;
+    etcdctl(&hosts, &["put", "k", "v"])?;
+    let before = hosts.await_converged(15)?;
+    lose_all(&mut hosts, |hosts, number| {
+        hosts.power_off(number).and_then(|()| hosts.lose_state(number))
+    })?;
+    hosts.kill_agent(17);
+    let dry_run = hosts.run(&["adopt", "--stopped", "--dry-run"])?;
+    ensure!(dry_run.code == 5 && dry_run.err.contains("10.0.34.17"), "{dry_run:?}");
+    hosts.start_agent(17)?;
+    hosts.write_spec(&format!("[defaults]\nbinary = \"{}\"\n", stock.display()))?;
+    let dry_run = hosts.run(&["adopt", "--stopped", "--dry-run"])?;
+    ensure!(dry_run.code == 5 && dry_run.err.contains("not the kind of etcd"), "{dry_run:?}");
+    hosts.write_spec(&flags(5000))?;
+    assert_eq!(take_back(&hosts, &before)?["uuid"], before["uuid"]);
+    assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
+    Ok(())
+}
+
+#[test]
+fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Result<()> {
+    let mut hosts = Hosts::new(3, &flags(5000))?;
+    hosts.apply()?;
+    let before = hosts.await_converged(15)?;
+    lose_all(
+        &mut hosts,
+        |hosts, number| if number == 17 { Ok(()) } else { hosts.lose_state(number) },
+    )?;
+    let adopt = hosts.run_at(15, &["adopt", "--dry-run", "--endpoints", &hosts.urls()[0]])?;
+    ensure!(adopt.code == 5 && adopt.err.contains("control recover"), "{adopt:?}");
+    let followed = hosts.follow_advice(15)?;
+    ensure!(followed.commands.iter().all(|command| command == "control"), "{followed:?}");
+    assert_eq!(pids(&followed.healthy.context("the data is not gone")?), pids(&before));
+    Ok(())
+}
