@@ -23,6 +23,8 @@ pub(super) struct Situation {
     has_stopped_nodes: bool,
     /// Whether `apply` would change something now.
     has_steps: bool,
+    /// Whether changes wait for a maintenance window.
+    has_windows: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl Situation {
             quorum_loss: grounds.map(|grounds| QuorumLoss { grounds, recovery }),
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             has_stopped_nodes: spec.nodes.iter().any(|node| stopped.contains(&node.name)),
+            has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
                 && state.deferred.is_none()
@@ -114,6 +117,11 @@ pub(super) fn next_step(
     }
     if let Some(loss) = &situation.quorum_loss {
         return after_quorum_loss(loss, report);
+    }
+    if let Some(node) = report.divergent.first() {
+        let now = if situation.has_windows { " --now" } else { "" };
+        let text = "replace the member whose data differs from the majority's";
+        return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
     if situation.has_steps {
         let source = report.spec_source.as_deref().unwrap_or("cluster.toml");
