@@ -16,6 +16,9 @@ const BYTES_PER_SECOND: u64 = 1 << 20;
 /// Routine reads of one round stop after this much.
 const ROUND_BYTES: u64 = 3 * BYTES_PER_SECOND;
 
+/// A new file below this size is read at once. The writer of a larger one has just read it back.
+const SMALL_BYTES: u64 = 1 << 20;
+
 /// The size and modification time of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
@@ -48,8 +51,7 @@ pub(super) fn stamps(source: &Source) -> io::Result<BTreeMap<FileId, Stamp>> {
 }
 
 impl Scrub {
-    /// Returns the files to read now, and counts them as read: all that were modified, and those whose turn it is. Files that appear
-    /// later than the first listing were read back by their writer.
+    /// Returns the files to read now, and counts them as read: all that were modified, small new ones, and those whose turn it is.
     pub(super) fn due(&mut self, stamps: &BTreeMap<FileId, Stamp>, now: Instant) -> Vec<FileId> {
         let before = self.files.take();
         let (mut files, mut due) = (BTreeMap::new(), Vec::new());
@@ -58,7 +60,7 @@ impl Scrub {
                 None => None,
                 Some(Some((old, read_at))) if old == stamp => *read_at,
                 Some(known) => {
-                    due.extend(known.map(|_| *file));
+                    due.extend((known.is_some() || stamp.bytes < SMALL_BYTES).then_some(*file));
                     Some(now)
                 }
             };
@@ -105,8 +107,8 @@ mod tests {
         assert_eq!(scrub.due(&stamps, at(0)), [file(2)]);
         stamps.insert(file(3), stamp(1));
         assert_eq!(scrub.due(&stamps, at(5)), []);
-        stamps.insert(file(3), stamp(2));
-        assert_eq!(scrub.due(&stamps, at(6)), [file(3)]);
+        stamps.extend([(file(3), stamp(2)), (file(4), stamp(0))]);
+        assert_eq!(scrub.due(&stamps, at(6)), [file(3), file(4)]);
         assert_eq!(scrub.due(&stamps, at(10)), [file(1)]);
         assert_eq!(scrub.due(&stamps, at(1000)), []);
         assert_eq!(scrub.due(&stamps, start + PERIOD), [file(2)]);

@@ -251,6 +251,7 @@ fn a_time_inside_a_gap_is_refused_unless_another_host_has_it() {
         Hosts::new(18, &[2], &[2, 3].map(|delta_size| Recorder { delta_size, ahead_ms: 0 }));
     let (lost, _) = hosts.source(0).inventory.deltas[2];
     hosts.stores[0].remove_delta(lost).unwrap();
+    assert_eq!(hosts.source(0).lost_since(&[(lost, 1)], &keep_everything(), 0), [lost]);
     let at_ms = written_ms(lost.after + 1) + 3000;
     let moment = hosts.catalog().state_at(at_ms).unwrap();
     assert_eq!((moment.state.revision, moment.certainty), (lost.after + 1, Certainty::Exact));

@@ -159,9 +159,9 @@ fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
     let said = ended(&hosts, &["backup", "export", "out.db"], 2)?;
     ensure!(said.contains("revision 3 of epoch 1, cannot be reached"), "{said}");
     ensure!(ended(&hosts, &["backup", "verify"], 1)?.contains("Revision 3 cannot be restored"));
-    wait::until_blocking(SOON, "status names the files", || {
+    wait::until_blocking(SOON, "status admits the loss", || {
         let warnings = hosts.status_of(15)?["warnings"].to_string();
-        ensure!(warnings.contains("between revisions 2 and 3 were deleted"), "{warnings}");
+        ensure!(warnings.contains("3 was recorded, but only revision 1 can be"), "{warnings}");
         Ok(())
     })
 }
