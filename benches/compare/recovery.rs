@@ -1,5 +1,6 @@
 //! What it takes to be back after two of three data dirs are gone: `etcd-manager recover` with the third against
-//! `etcdutl snapshot restore` of a backup for each member and their start, as people do it by hand.
+//! `etcdutl snapshot restore` of a backup for each member and their start, as people do it by hand. Also how long
+//! an automatic recovery takes beyond `[recovery] after`.
 
 use std::{
     fs,
@@ -14,7 +15,10 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::Value;
-use wire::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
+use tokio::time::{sleep, timeout};
+use wire::etcdserverpb::{
+    PutRequest, SnapshotRequest, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
 
 use crate::{
     managed::{Managed, median},
@@ -24,6 +28,13 @@ use crate::{
 
 /// Keys of a small cluster.
 const FEW: u64 = 1000;
+/// `[recovery] after` of the automatic recoveries.
+const AFTER: Duration = Duration::from_secs(2);
+/// The time limit of one attempt to write, and the pause after a failed one.
+const WRITE_MAX: Duration = Duration::from_millis(250);
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
+/// An automatic recovery that takes longer has failed.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
 
 /// Measures and prints: so many recoveries of a small cluster, and one with `keys` keys.
 pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -> Result<()> {
@@ -51,6 +62,60 @@ pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -
         print(&name, median(ours), median(theirs));
         print(&format!("{keys} keys, longest"), most, most_by_hand);
     }
+    let mut outages = Vec::new();
+    for round in 0..rounds {
+        report::progress(&format!("automatic recovery {} of {rounds}", round + 1));
+        outages.push(automatic().await?.saturating_sub(AFTER));
+    }
+    if let Some(longest) = outages.iter().max().copied() {
+        for (name, time) in
+            [(&*format!("median of {rounds}"), median(outages)), ("longest", longest)]
+        {
+            let name = format!("automatic, loss to first write less `after`, {name}");
+            report::row_of(&[&name, &format!("{:.2}", time.as_secs_f64()), "", ""]);
+        }
+    }
+    Ok(())
+}
+
+/// The time from the loss of two data directories to the first successful write, with `mode = "auto"`.
+#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+async fn automatic() -> Result<Duration> {
+    let after = AFTER.as_secs();
+    let cluster = Managed::with(&format!("[recovery]\nmode = \"auto\"\nafter = \"{after}s\"\n"))?;
+    let (url, members) = filled(&cluster, FEW).await?;
+    let start = Instant::now();
+    lose_majority(&cluster, &members)?;
+    let write = async || {
+        let put = PutRequest { key: "recovered".into(), ..PutRequest::default() };
+        KvClient::new(servers::connect(&url).await?).put(put).await?;
+        anyhow::Ok(())
+    };
+    while !matches!(timeout(WRITE_MAX, write()).await, Ok(Ok(()))) {
+        ensure!(start.elapsed() < OUTAGE_MAX, "the cluster did not recover in {OUTAGE_MAX:?}");
+        sleep(WRITE_PAUSE).await;
+    }
+    Ok(start.elapsed())
+}
+
+/// Starts the cluster and writes keys. Returns the first member's client URL, and the members as `status` lists them.
+async fn filled(cluster: &Managed, keys: u64) -> Result<(String, Vec<Value>)> {
+    cluster.apply()?;
+    let status: Value = serde_json::from_str(&cluster.run(&["status", "--output", "json"])?)?;
+    let members = status["members"].as_array().context("members")?;
+    let url = members[0]["client_urls"][0].as_str().context("a client URL")?;
+    million::fill(url, keys, 0).await?;
+    Ok((url.to_owned(), members.clone()))
+}
+
+/// Kills all members but the first, and deletes their data directories.
+fn lose_majority(cluster: &Managed, members: &[Value]) -> Result<()> {
+    for member in &members[1..] {
+        let pid = member["pid"].as_i64().context("a pid")?;
+        kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGKILL)?;
+        let dir = member["data_dir"].as_str().context("a data dir")?;
+        lose(&cluster.root().join(dir))?;
+    }
     Ok(())
 }
 
@@ -66,18 +131,9 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("backup.db");
     let cluster = Managed::new()?;
-    cluster.apply()?;
-    let status: Value = serde_json::from_str(&cluster.run(&["status", "--output", "json"])?)?;
-    let members = status["members"].as_array().context("members")?;
-    let url = members[0]["client_urls"][0].as_str().context("a client URL")?;
-    million::fill(url, keys, 0).await?;
-    save(url, &backup).await?;
-    for member in &members[1..] {
-        let pid = member["pid"].as_i64().context("a pid")?;
-        kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGKILL)?;
-        let dir = member["data_dir"].as_str().context("a data dir")?;
-        lose(&cluster.root().join(dir))?;
-    }
+    let (url, members) = filled(&cluster, keys).await?;
+    save(&url, &backup).await?;
+    lose_majority(&cluster, &members)?;
     // Its agent has to notice.
     let shown = || cluster.run(&["recover", "--dry-run"]);
     let is_seen = || shown().is_ok_and(|shown| shown.matches("LOST").count() == 2);
@@ -86,6 +142,10 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     let word = ["recover", "--yes", "--accept-loss", "any"];
     tokio::task::block_in_place(|| cluster.run(&word))?;
     let own = start.elapsed();
+    if keys > FEW {
+        // Its timeline shows where the time goes.
+        report::progress(&cluster.run(&["report"])?);
+    }
     drop(cluster);
     let start = Instant::now();
     let servers = Servers::restored(real, &backup, 3).await?;
