@@ -193,6 +193,9 @@ impl Reconciler {
             return Ok(Some(TICK_MANY));
         }
         self.watch_quorum().await?;
+        if let Some(pause) = self.recovery_is_due() {
+            return Ok(Some(pause));
+        }
         self.complete_members().await?;
         let pause = self.start_what_is_down().await?;
         Ok(self.watch.sooner(pause))

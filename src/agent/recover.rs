@@ -1,7 +1,12 @@
 //! `recover` and `report`, as the agents answer them: what is known, what would follow, and a recovery by hand.
 
+pub(crate) mod flush;
+pub(crate) mod outcome;
+pub(crate) mod outlook;
 pub(crate) mod preview;
 pub(crate) mod restore;
+pub(crate) mod salvage;
+mod sources;
 pub(crate) mod suspicion;
 pub(crate) mod view;
 
@@ -32,6 +37,7 @@ use crate::{
     progress::{ProgressSender, ProgressStream, commit_failure, in_task},
     reconcile::recover::watch,
     recover::{
+        outlook::{Outlook, Seed},
         preview::{Preview, Snapshot},
         view::View,
     },
@@ -41,9 +47,9 @@ use crate::{
 /// Longest wait for a host that is said to be off.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Between two looks at how far it is.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// So many times in a row the agent of a host must have been silent before it is not waited for.
-const LOOKS: u32 = 10;
+const LOOKS: u32 = 20;
 
 /// What the hosts would tell, and what would follow. Any agent says it, with a quorum of agents or without.
 ///
@@ -82,7 +88,11 @@ pub(crate) async fn evidence(
         bytes: request.snapshot_bytes,
     };
     let preview = preview.with_snapshot(snapshot).map_err(Status::not_found)?;
-    let view = View::of_look(&preview, &observation);
+    let mut view = View::of_look(&preview, &observation);
+    if !request.restores && view.verdict != "serves" {
+        let seed = view.seed.as_deref().zip(view.seed_end).map(|(node, end)| Seed { node, end });
+        view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
+    }
     if request.restores {
         let known = cluster.control.all_understand(restore::entry_version(true)).await;
         refused = known
@@ -196,13 +206,20 @@ async fn serves(cluster: &Cluster, spec: &ClusterSpec, (node, member): (&str, Me
 /// # Errors
 /// If there is none.
 pub(crate) fn report(state: &ControlState, id: u64) -> Result<ReportResponse, String> {
+    #[derive(serde::Serialize)]
+    struct Document<'a> {
+        #[serde(flatten)]
+        recovery: &'a Recovery,
+        outcome: Option<outcome::Outcome>,
+    }
     let newest = || state.recovery.as_ref().or_else(|| state.recoveries.last());
     let found = if id == 0 { newest() } else { state.recovery_of(id) };
     let recovery = found.ok_or_else(|| match id {
         0 => "there was no recovery".to_owned(),
         _ => format!("there is no recovery {id} on record"),
     })?;
-    let json = serde_json::to_string(recovery).map_err(|error| error.to_string())?;
+    let document = Document { recovery, outcome: outcome::Outcome::of(recovery) };
+    let json = serde_json::to_string(&document).map_err(|error| error.to_string())?;
     Ok(ReportResponse { text: view::report(recovery), json })
 }
 

@@ -142,7 +142,8 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
 fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &RequestRouter) {
     let cluster = &router.cluster;
     tasks.spawn(never_over(spec_watch::run(router.clone())));
-    tasks.spawn(never_over(host::carry_out_orders(cluster.host.clone())));
+    let salvager = Arc::new(crate::recover::salvage::FromBackups(cluster.clone()));
+    tasks.spawn(never_over(host::carry_out_orders(cluster.host.clone(), salvager)));
     tasks.spawn(never_over(host::follow_fences(cluster.host.clone())));
     tasks.spawn(never_over(boot_check::run(cluster.clone())));
     tasks.spawn(never_over(metrics::run(cluster.clone())));

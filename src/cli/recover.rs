@@ -263,11 +263,19 @@ fn consent(
     #[derive(Deserialize)]
     struct Shown {
         loss: Option<LossView>,
+        #[serde(default)]
+        objections: Vec<ShownObjection>,
+    }
+    #[derive(Deserialize)]
+    struct ShownObjection {
+        kind: String,
     }
     let shown: Shown = serde_json::from_str(&evidence.json).map_err(|error| {
         Failure::failed(format!("the agent's evidence is not understood: {error}"))
     })?;
-    let loss = shown.loss.and_then(|loss| loss.entries);
+    // No number of entries covers a lost change to access control.
+    let weakens_access = shown.objections.iter().any(|it| it.kind == "access-control");
+    let loss = shown.loss.and_then(|loss| loss.entries).filter(|_| !weakens_access);
     let enough = loss.map_or_else(|| "any".to_owned(), |loss| loss.to_string());
     let refused = |text: &str| {
         let text =
@@ -282,6 +290,9 @@ fn consent(
         return match loss {
             Some(loss) if loss <= accepted => Ok(Some(accepted)),
             Some(loss) => refused(&format!("up to {loss} log entries may be lost;")),
+            None if weakens_access => {
+                refused("a change to users, roles or authentication may be lost;")
+            }
             None => refused("how much is lost is not known;"),
         };
     }

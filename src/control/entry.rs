@@ -8,7 +8,10 @@ use lineage::{Attempt, Choice, FenceOrder};
 use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 
-use crate::{backup::BackupEntry, divergence::DivergenceEntry, recovery::RecoveryEntry};
+use crate::{
+    backup::BackupEntry, divergence::DivergenceEntry, recovery::RecoveryEntry,
+    salvage::SALVAGE_VERSION,
+};
 
 /// Version of the entries this build writes, and the highest it understands.
 pub const ENTRY_VERSION: u32 = 12;
@@ -433,6 +436,7 @@ impl Entry {
     pub fn version(&self) -> u32 {
         match self {
             Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
+            Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { question, .. }) if question.restores() => 9,

@@ -13,9 +13,11 @@ mod error;
 mod fold;
 mod group;
 mod local_agent;
+mod loss_limit;
 pub mod majority;
 mod mark;
 pub mod recovery;
+pub mod salvage;
 mod state;
 mod storage;
 

@@ -7,10 +7,12 @@ use std::{
 };
 
 use base::{Epoch, MemberId};
-use lineage::{Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, Word};
+use lineage::{Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, Word};
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
 use uuid::Uuid;
+
+use crate::salvage::Salvage;
 
 /// Version of the entries with which recoveries came.
 pub const RECOVERY_VERSION: u32 = 7;
@@ -38,6 +40,12 @@ pub struct Recovery {
     /// Voters whose hosts have accepted the choice, durably.
     #[serde(default)]
     pub accepted: BTreeSet<MemberId>,
+    /// The hosts whose delta recorders have stored their buffers, and the access control that each observed last. Since version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub recorders: BTreeMap<String, Option<Access>>,
+    /// How the log was combined with backups and deltas. Since version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<Salvage>,
     /// The image of the seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Image>,
@@ -138,6 +146,9 @@ pub struct Image {
     pub bytes: u64,
     /// The revision of the key space in it.
     pub revision: i64,
+    /// Whether no member has served it yet. No lineage is opened until one has. Since version 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unverified: bool,
 }
 
 /// A node of the new lineage.
@@ -204,6 +215,16 @@ impl Recovery {
     #[must_use]
     pub fn has_heard(&self, member: MemberId) -> bool {
         self.words.get(&member).is_some_and(|word| !matches!(word, Word::Silent { .. }))
+    }
+
+    /// The highest revision that is known to have been committed, by the voters' high-water marks and by backups and deltas.
+    #[must_use]
+    pub fn highest_revision(&self) -> i64 {
+        let marks = self.words.values().filter_map(|word| match word {
+            Word::Attested(word) => word.mark.map(|mark| mark.revision.get()),
+            Word::Confirmed { .. } | Word::Silent { .. } => None,
+        });
+        marks.chain(self.salvage.as_ref().map(Salvage::highest)).max().unwrap_or_default()
     }
 
     /// The member that a node was.
@@ -328,6 +349,27 @@ pub enum RecoveryEntry {
         /// The voter.
         member: MemberId,
     },
+    /// A host's delta recorder has stopped and stored its buffer. By its agent. Since version 12.
+    Flushed {
+        /// Under which attempt.
+        attempt: Attempt,
+        /// The host.
+        host: String,
+        /// The access control that it observed last.
+        access: Option<Access>,
+    },
+    /// The content of the image is decided. By the seed's agent. Since version 12.
+    Salvaged {
+        /// Under which attempt.
+        attempt: Attempt,
+        /// The content.
+        salvage: Box<Salvage>,
+    },
+    /// A member that was made of the image has served a write and a read. By the seed's agent. Since version 12.
+    Verified {
+        /// Under which attempt.
+        attempt: Attempt,
+    },
     /// The image is made.
     Imaged {
         /// Under which attempt.
@@ -384,6 +426,15 @@ pub enum RecoveryEntry {
 }
 
 impl RecoveryEntry {
+    /// Whether only agents of [`crate::salvage::SALVAGE_VERSION`] understand it.
+    pub(crate) const fn needs_salvage_version(&self) -> bool {
+        match self {
+            Self::Flushed { .. } | Self::Salvaged { .. } | Self::Verified { .. } => true,
+            Self::Imaged { image, .. } => image.is_unverified,
+            _ => false,
+        }
+    }
+
     /// Its attempt.
     #[must_use]
     pub(crate) const fn attempt(&self) -> Attempt {
@@ -393,6 +444,9 @@ impl RecoveryEntry {
             | Self::Silent { attempt, .. }
             | Self::Chosen { attempt, .. }
             | Self::Accepted { attempt, .. }
+            | Self::Flushed { attempt, .. }
+            | Self::Salvaged { attempt, .. }
+            | Self::Verified { attempt }
             | Self::Imaged { attempt, .. }
             | Self::Staged { attempt, .. }
             | Self::Open { attempt, .. }

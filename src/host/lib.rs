@@ -64,7 +64,9 @@ pub use probe::Probe;
 pub use programs::is_program_unasked;
 pub use promise::follow_fences;
 pub use reach::{client_of, member_clients};
-pub use rebuild::{clear_member, image_pieces, rebuild_bytes};
+pub use rebuild::{
+    ImageFacts, LogImage, Salvager, SeedLog, clear_member, image_pieces, rebuild_bytes,
+};
 pub use scratch_member::{Restored, StoreFacts, try_backup};
 pub use status::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,

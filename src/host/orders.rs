@@ -17,7 +17,9 @@ use crate::{
     host::{Host, Node},
     member_client, node_records,
     programs::{self, NEVER_BEGINS},
-    promise, rebuild, relocate,
+    promise,
+    rebuild::{self, Salvager, image},
+    relocate,
 };
 
 /// Pause before an outcome that found no quorum is proposed again.
@@ -28,7 +30,7 @@ pub const MOVE_LEADER_MAX: Duration = Duration::from_secs(5);
 pub const MOVE_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs until the control group is gone.
-pub async fn carry_out_orders(host: Arc<Host>) {
+pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
     let mut states = host.control.watch();
     let mut changes = host.changes.subscribe();
     let mut is_current = false;
@@ -58,7 +60,12 @@ pub async fn carry_out_orders(host: Arc<Host>) {
         }
         for (node, order) in orders() {
             if host.orders_in_hand.take(node, order.id) {
-                tokio::spawn(carry_out(host.clone(), node.clone(), order.clone()));
+                tokio::spawn(carry_out(
+                    host.clone(),
+                    node.clone(),
+                    order.clone(),
+                    salvager.clone(),
+                ));
             }
         }
         tokio::select! {
@@ -69,12 +76,12 @@ pub async fn carry_out_orders(host: Arc<Host>) {
     }
 }
 
-async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord) {
+async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: Arc<dyn Salvager>) {
     let OrderRecord { id, task, .. } = order;
     let is_open = || host.control.state().orders.get(&node).is_some_and(|open| open.id == id);
     // It may have become void between the look and the hand: then nothing is done.
     if is_open() {
-        let result = perform(&host, &node, &task).await;
+        let result = perform(&host, &node, &task, &*salvager).await;
         host.orders_in_hand.done(&node);
         let (done, text) = match result {
             Ok(text) => (true, text),
@@ -100,7 +107,12 @@ async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord) {
 ///
 /// # Errors
 /// Why it has not had its effect.
-async fn perform(host: &Arc<Host>, name: &str, task: &Task) -> Result<String, String> {
+async fn perform(
+    host: &Arc<Host>,
+    name: &str,
+    task: &Task,
+    salvager: &dyn Salvager,
+) -> Result<String, String> {
     let spec = host.spec()?;
     host.keep_nodes(spec.as_deref()).await;
     let kept = || host.node(name).ok_or_else(|| format!("there is no node {name} here"));
@@ -143,7 +155,7 @@ async fn perform(host: &Arc<Host>, name: &str, task: &Task) -> Result<String, St
             ))
         }
         Task::StartUnchecked => host.start_unchecked(name).await,
-        Task::Image { attempt, choice } => rebuild::image(host, name, (*attempt, choice)).await,
+        Task::Image { attempt, choice } => image(host, name, (*attempt, choice), salvager).await,
         Task::Stage { attempt, choice, from_host, sha256, bytes, members } => {
             let wanted = rebuild::StageOrder {
                 from_host: from_host.clone(),

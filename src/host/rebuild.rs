@@ -2,7 +2,7 @@
 //! there, and put in its place once the new lineage is opened (docs/decisions/0024-a-recovery-builds-one-image.md).
 //!
 //! ```text
-//!  seed's agent    Image ──> DATA.eN.image ──┐  (verified: a member of it reads and writes, and goes)
+//!  seed's agent    Image ──> DATA.eN.image ──┐  (verified before OPEN: a temporary member of it reads and writes)
 //!  every agent     Stage ──> DATA.eN.image <─┘ ──> etcd-node restore ──> DATA.eN (WAL.eN)
 //!                  Install: fence opened, record retired, DATA and WAL archived (R4), WAL.eN and DATA.eN take their names
 //! ```
@@ -10,6 +10,7 @@
 mod fetch;
 mod image;
 mod install;
+mod seed_log;
 mod stage;
 
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ pub(crate) use fetch::StageOrder;
 pub use fetch::image_pieces;
 pub(crate) use image::image;
 pub(crate) use install::install;
+pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 pub use stage::clear_member;
 pub(crate) use stage::stage;
 

@@ -35,6 +35,7 @@ const HASH_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Nobody is there, and nobody is looked for: it is alone.
 const PEER_URL: &str = "http://127.0.0.1:1";
+const NAME: &str = "--name=verify";
 const KEY: &[u8] = b"etcd-manager/recovery";
 
 /// Where it is made.
@@ -88,35 +89,53 @@ impl ScratchMember {
         runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<(StoreFacts, T)> {
-        clear_member(&self.data_dir)?;
-        let told = self.build_and_ask(snapshot, runtime, ask);
-        clear_member(&self.data_dir).and(told)
-    }
-
-    fn build_and_ask<T>(
-        &self,
-        snapshot: &Path,
-        runtime: &Handle,
-        ask: impl AsyncFnOnce(&Path) -> T,
-    ) -> io::Result<(StoreFacts, T)> {
         /// What is needed of an inspection.
         #[derive(Deserialize)]
         struct Inspected {
             backend: StoreFacts,
         }
-        let data_dir = format!("--data-dir={}", self.data_dir.display());
-        let cluster = format!("--initial-cluster=verify={PEER_URL}");
-        let peer = format!("--initial-advertise-peer-urls={PEER_URL}");
-        let snapshot = snapshot.display().to_string();
-        let name = "--name=verify".to_owned();
-        let restore =
-            ["restore".to_owned(), name.clone(), data_dir.clone(), cluster, peer, snapshot];
-        child::tool(&self.program, &restore)?;
-        let known = child::inspect(&self.program, &self.data_dir, None)?;
-        let known: Inspected = serde_json::from_slice(&known)?;
+        self.with_data_dir(snapshot, || {
+            let known = child::inspect(&self.program, &self.data_dir, None)?;
+            let known: Inspected = serde_json::from_slice(&known)?;
+            Ok((known.backend, self.start_and_ask(runtime, ask)?))
+        })
+    }
+
+    /// Builds it, writes and reads, and removes it. This saves the pass over the store that [`Self::carry_out`] needs for its counts.
+    ///
+    /// # Errors
+    /// The snapshot cannot be restored, or the member does not serve.
+    pub(crate) fn verify(&self, snapshot: &Path, runtime: &Handle) -> io::Result<()> {
+        self.with_data_dir(snapshot, || self.start_and_ask(runtime, async |_| ()))
+    }
+
+    /// Restores the snapshot, runs `work`, and removes the data directory.
+    fn with_data_dir<T>(
+        &self,
+        snapshot: &Path,
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        clear_member(&self.data_dir)?;
+        let restore = [
+            "restore".to_owned(),
+            NAME.to_owned(),
+            format!("--data-dir={}", self.data_dir.display()),
+            format!("--initial-cluster=verify={PEER_URL}"),
+            format!("--initial-advertise-peer-urls={PEER_URL}"),
+            snapshot.display().to_string(),
+        ];
+        let result = child::tool(&self.program, &restore).and_then(|_| work());
+        clear_member(&self.data_dir).and(result)
+    }
+
+    fn start_and_ask<T>(
+        &self,
+        runtime: &Handle,
+        ask: impl AsyncFnOnce(&Path) -> T,
+    ) -> io::Result<T> {
         let serve = [
-            name,
-            data_dir,
+            NAME.to_owned(),
+            format!("--data-dir={}", self.data_dir.display()),
             format!("--listen-client-urls=unix://{}", self.socket.display()),
             format!("--advertise-client-urls={PEER_URL}"),
             "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
@@ -138,7 +157,7 @@ impl ScratchMember {
         for left in [&self.socket, &self.log] {
             RealDisk.remove_file(left)?;
         }
-        Ok((known.backend, told))
+        Ok(told)
     }
 
     /// What a slow or a small machine is to blame for is `TimedOut` or `Interrupted`.

@@ -14,6 +14,7 @@ mod identity;
 mod loss;
 mod mark;
 mod missing;
+mod salvage;
 mod seed;
 pub mod start;
 #[cfg(test)]
@@ -29,4 +30,7 @@ pub use identity::Identity;
 pub use loss::{Loss, bound};
 pub use mark::{EntryId, HighWater, LogPosition, Reservation, Stale, staleness};
 pub use missing::Missing;
+pub use salvage::{
+    Access, BackupReach, Base, Combination, Objection, Point, Recorded, SeedState, combine,
+};
 pub use seed::choose;

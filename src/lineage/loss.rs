@@ -24,6 +24,18 @@ pub enum Loss {
     Unknown,
 }
 
+impl Loss {
+    /// The bound after `revisions` committed revisions beyond the end of the seed's log are accounted for. Each took one log entry.
+    #[must_use]
+    pub fn less(self, revisions: i64) -> Self {
+        let Self::AtMost { entries, kept } = self else { return self };
+        match entries.saturating_sub(u64::try_from(revisions).unwrap_or(0)) {
+            0 => Self::None,
+            entries => Self::AtMost { entries, kept },
+        }
+    }
+}
+
 /// The bound for a choice of this seed, whatever the reason for choosing it.
 ///
 /// An acknowledged entry lies on a quorum. If every quorum holds a log that is proved whole and is not ahead of the seed's,

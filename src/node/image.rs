@@ -19,7 +19,7 @@ use backend::{Backend, BackendError, Options};
 use base::{ClusterId, ErrorChain, MemberId};
 use bolt::BoltError;
 use disk::{Disk, DiskLock, Open};
-use lineage::EntryId;
+use lineage::{Access, EntryId, Point, SeedState};
 use prost::Message;
 use state::{LeaseOptions, Machine, MachineOptions, StateError};
 use wal::{Replay, WalError, snap::SnapDir};
@@ -97,17 +97,27 @@ pub struct Image {
     pub bytes: u64,
     /// Revision of the key space in it.
     pub revision: i64,
+    /// The committed state, and the state in the file.
+    pub log: SeedState,
 }
 
-/// Makes the image of a stopped member's dir at `out`, which is replaced if it is there. `layout` says where the dir is;
-/// its log must end at `end`, if that is given.
+/// The part of a log that an image is made of.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Extent {
+    /// The entry at which the log must end.
+    pub end: Option<EntryId>,
+    /// Leaves out the first uncommitted entry that leads beyond this revision, and all entries after it.
+    pub until_revision: Option<i64>,
+}
+
+/// Makes the image of a stopped member's dir at `out`, which is replaced if it is there. `layout` says where the dir is.
 ///
 /// # Errors
 /// See [`ImageError`].
 pub fn image(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    (end, out): (Option<EntryId>, &Path),
+    (Extent { end, until_revision }, out): (Extent, &Path),
 ) -> Result<Image, ImageError> {
     let source = Source::open(disk, layout)?;
     if let Some(wanted) = end.filter(|end| *end != source.end()) {
@@ -115,7 +125,7 @@ pub fn image(
     }
     let copy = beside(out, ".store");
     let draft = beside(out, ".unfinished");
-    let made = source.make(disk, (&copy, &draft));
+    let made = source.make(disk, (&copy, &draft), until_revision);
     let removed = remove(&**disk, &copy);
     let image = match made {
         Ok(image) => image,
@@ -207,7 +217,7 @@ impl Source {
         (store, options): (&Path, Options),
     ) -> Result<(), ImageError> {
         let backend = self.copy_store(disk, (store, options))?;
-        self.catch_up(&backend)?;
+        self.catch_up(&backend, usize::MAX)?;
         Ok(backend.close()?)
     }
 
@@ -215,17 +225,25 @@ impl Source {
         &self,
         disk: &Arc<dyn Disk>,
         (copy, draft): (&Path, &Path),
+        until_revision: Option<i64>,
     ) -> Result<Image, ImageError> {
         // The copy is thrown away: nothing of it has to last.
         let options = Options { sync: false, ..Options::default() };
+        let mut tail_max = usize::MAX;
+        if let Some(revision) = until_revision {
+            // An entry cannot be undone, so a first copy finds the place.
+            let backend = self.copy_store(disk, (copy, options.clone()))?;
+            tail_max = self.tail_within(&backend, revision)?;
+            backend.close()?;
+        }
         let backend = self.copy_store(disk, (copy, options))?;
-        let revision = self.catch_up(&backend)?;
+        let log = self.catch_up(&backend, tail_max)?;
         let mut writer = bolt::Writer::create(&**disk, draft)?;
         export::fill(&mut writer, &backend.view()?)?;
         writer.finish()?;
         backend.close()?;
         let (sha256, bytes) = seal(&**disk, draft)?;
-        Ok(Image { sha256, bytes, revision })
+        Ok(Image { sha256, bytes, revision: log.end.revision, log })
     }
 
     /// The store as a start would find it, elsewhere.
@@ -250,7 +268,7 @@ impl Source {
                 disk::copy(&**disk, store, copy).map_err(disk_error("copy", store))?;
             }
             let backend = Backend::open(Arc::clone(disk), copy, options.clone())?;
-            if self.machine(&backend)?.consistent_index().get() >= begins {
+            if Machine::stored_index(&backend)?.get() >= begins {
                 return Ok(backend);
             }
             backend.close()?;
@@ -279,8 +297,36 @@ impl Source {
         Ok(Machine::open(backend.clone(), options)?)
     }
 
-    /// Applies all that the store has not seen, committed or not. Returns the revision.
-    fn catch_up(&self, backend: &Backend) -> Result<i64, ImageError> {
+    /// Applies the committed entries, and at most `tail_max` of the others.
+    fn catch_up(&self, backend: &Backend, tail_max: usize) -> Result<SeedState, ImageError> {
+        let (mut machine, tail) = self.apply_committed(backend)?;
+        let committed = point(&machine);
+        apply_all(&mut machine, &tail[..tail_max.min(tail.len())], 0)?;
+        backend.flush()?;
+        Ok(SeedState { committed, end: point(&machine) })
+    }
+
+    /// The number of uncommitted entries that do not lead beyond a revision.
+    fn tail_within(&self, backend: &Backend, revision: i64) -> Result<usize, ImageError> {
+        let (mut machine, tail) = self.apply_committed(backend)?;
+        let committed = machine.kv.revision();
+        if committed > revision {
+            let text = format!(
+                "cannot stop at revision {revision}: the log is committed up to revision {committed}"
+            );
+            return Err(ImageError::Unfit(text));
+        }
+        for (count, entry) in tail.iter().enumerate() {
+            apply_all(&mut machine, std::slice::from_ref(entry), 0)?;
+            if machine.kv.revision() > revision {
+                return Ok(count);
+            }
+        }
+        Ok(tail.len())
+    }
+
+    /// Applies the entries that are known to be committed, and returns the others. The store has applied none of those.
+    fn apply_committed(&self, backend: &Backend) -> Result<(Machine, &[Entry]), ImageError> {
         let mut machine = self.machine(backend)?;
         let consistent = machine.consistent_index().get();
         let end = self.end().index.get();
@@ -293,15 +339,28 @@ impl Source {
         if let Some(snapshot) = &self.snapshot {
             machine.restore(snapshot.data.as_deref().unwrap_or_default())?;
         }
-        for batch in self.replay.entries.chunks(BATCH_ENTRIES) {
-            for entry in batch {
-                apply(&mut machine, entry, consistent)?;
-            }
-            machine.finish_batch()?;
-        }
-        backend.flush()?;
-        Ok(machine.kv.revision())
+        let (entries, commit) =
+            (&self.replay.entries, self.replay.hard_state.commit.max(consistent));
+        let (committed, tail) = entries.split_at(entries.partition_point(|it| it.index <= commit));
+        apply_all(&mut machine, committed, consistent)?;
+        Ok((machine, tail))
     }
+}
+
+fn point(machine: &Machine) -> Point {
+    let access =
+        Access { revision: Some(machine.auth.revision()), enabled: machine.auth.is_enabled() };
+    Point { revision: machine.kv.revision(), access }
+}
+
+fn apply_all(machine: &mut Machine, entries: &[Entry], consistent: u64) -> Result<(), StateError> {
+    for batch in entries.chunks(BATCH_ENTRIES) {
+        for entry in batch {
+            apply(machine, entry, consistent)?;
+        }
+        machine.finish_batch()?;
+    }
+    Ok(())
 }
 
 /// An entry that the store has seen only rebuilds the membership, so that later ones find it.

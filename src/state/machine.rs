@@ -210,6 +210,14 @@ impl Machine {
         })
     }
 
+    /// The last entry whose effect is in a backend. Unlike [`Machine::open`], this reads no keys.
+    ///
+    /// # Errors
+    /// The backend's, or `Damaged`.
+    pub fn stored_index(backend: &Backend) -> Result<Index, StateError> {
+        meta_number(backend, CONSISTENT_INDEX).map(Index::new)
+    }
+
     /// Goes over to another backend, which a leader's snapshot brought. [`Machine::restore`] must
     /// follow. The shared parts stay the same objects; readers see the new content at once.
     ///

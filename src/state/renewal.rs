@@ -48,18 +48,54 @@ pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
 
 /// The newest revision of the key space: of its last row, or the last that was compacted.
 fn latest(backend: &Backend) -> Result<i64, StateError> {
-    let mut last = None;
-    backend.scan(Bucket::Key, Bound::Unbounded, Bound::Unbounded, &mut |key, _| {
-        last = Some(key.to_vec());
-        ControlFlow::Continue(())
-    })?;
-    let mut latest = 1;
-    if let Some(key) = last {
-        let damaged = || StateError::Damaged(format!("key row {key:02x?}"));
-        latest = Rev::decode(&key).ok_or_else(damaged)?.0.main;
+    // The backend scans only forwards. Bisection takes at most 63 seeks instead of a pass over all rows.
+    let (mut latest, mut most) = (1, i64::MAX);
+    while latest < most {
+        let middle = most - (most - latest) / 2;
+        match first_revision_from(backend, middle)? {
+            Some(found) => latest = found,
+            None => most = middle - 1,
+        }
     }
     for name in [SCHEDULED_COMPACTION, FINISHED_COMPACTION] {
         latest = latest.max(stored_revision(backend, name)?.unwrap_or(latest));
     }
     Ok(latest)
+}
+
+/// The revision of the first row at or after a revision.
+fn first_revision_from(backend: &Backend, revision: i64) -> Result<Option<i64>, StateError> {
+    let (from, mut first) = (Rev::new(revision, 0).encode(), None);
+    backend.scan(Bucket::Key, Bound::Included(&from[..]), Bound::Unbounded, &mut |key, _| {
+        first = Some(key.to_vec());
+        ControlFlow::Break(())
+    })?;
+    let decode = |key: Vec<u8>| {
+        let found = Rev::decode(&key).map(|(rev, _)| rev.main).filter(|main| *main >= revision);
+        found.ok_or_else(|| StateError::Damaged(format!("key row {key:02x?}")))
+    };
+    first.map(decode).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use backend::Options;
+    use disk::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn the_latest_revision_is_that_of_the_last_row() {
+        let backend =
+            Backend::open(Arc::new(SimDisk::new()), "/store".as_ref(), Options::default()).unwrap();
+        assert_eq!(latest(&backend).unwrap(), 1);
+        for revision in [2, 3, 4, 255, 256, 2_000_000_000, 2_000_000_001, i64::MAX] {
+            let mut batch = WriteBatch::default();
+            batch.put(Bucket::Key, Rev::new(revision, 3).encode().to_vec(), Vec::new());
+            backend.write(batch).unwrap();
+            assert_eq!(latest(&backend).unwrap(), revision);
+        }
+    }
 }

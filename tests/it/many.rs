@@ -27,6 +27,7 @@ mod pause;
 mod places;
 mod relayed;
 mod restorable;
+mod salvage;
 mod secured;
 mod space;
 mod state_lost;

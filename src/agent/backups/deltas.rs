@@ -61,6 +61,7 @@ pub(crate) async fn record_now(cluster: &Cluster) {
 async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
     loop {
         let Some(every) = wanted_interval(cluster) else {
+            crate::recover::flush::report(cluster).await;
             *cluster.backups.deltas.lock() = DeltaState::default();
             sleep(PACE).await;
             continue;

@@ -55,7 +55,7 @@ impl Reconciler {
         let state = self.cluster.control.state();
         let spec = self.cluster.spec().ok().flatten();
         self.cluster.host.keep_nodes(spec.as_deref()).await;
-        let is_hot = state.goal.is_some();
+        let is_hot = state.goal.is_some() || state.recovery.is_some();
         self.cluster.host.hot.send_if_modified(|hot| std::mem::replace(hot, is_hot) != is_hot);
         if std::mem::replace(&mut self.followed_goal, state.goal_number) == state.goal_number {
             return;

@@ -32,6 +32,8 @@ use crate::{
 
 /// Pause before a turn that went on.
 const AT_ONCE: Duration = Duration::from_millis(5);
+/// Pause before a turn that waits for nodes that were just started.
+const SOON: Duration = Duration::from_millis(100);
 /// Pause before a turn that waits for something.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,6 +52,8 @@ pub(crate) struct Course {
 pub(crate) enum Next {
     /// The committed state has moved on.
     Again,
+    /// Something is expected at any moment.
+    Soon,
     /// Something is waited for.
     Wait,
     /// What else there is to do can be done beside it.
@@ -77,6 +81,7 @@ impl Reconciler {
         };
         Ok(match next {
             Next::Again => Some(AT_ONCE),
+            Next::Soon => Some(SOON),
             Next::Wait => Some(POLL_INTERVAL),
             Next::Beside => None,
         })
@@ -148,6 +153,10 @@ impl Reconciler {
 
     /// Hosts whose agents answer now, and of the others why not.
     async fn answering(&self, spec: &ClusterSpec) -> BTreeMap<String, Result<(), String>> {
+        // An observation waits for a member list, which times out without a quorum.
+        if self.cluster.group.is_none() {
+            return [(self.cluster.host.name().unwrap_or_default().to_owned(), Ok(()))].into();
+        }
         let answers = hosts::ask_all_hosts(&self.cluster, spec, None).await;
         let answer = |answer: hosts::HostAnswer| (answer.host, answer.facts.map(drop));
         answers.into_iter().map(answer).collect()

@@ -97,6 +97,7 @@ mod tests {
             missing: missing.iter().map(|text| (*text).to_owned()).collect(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
+            outlook: crate::recover::outlook::Outlook::default(),
         };
         assert_eq!(refusal(&view("choose", "LIVE", &[])), None);
         for (view, word) in [

@@ -150,6 +150,14 @@ pub(crate) fn may_begin(spec: &RecoverySpec, past: &[Recovery], now_ms: u64) -> 
         let until = humantime::format_rfc3339_seconds(until);
         return Err(format!("recovery {} is not long ago; not before {until}: {BY_HAND}", last.id));
     }
+    // Another attempt would stop the nodes again, and most likely find the same.
+    if let Some(last) = own().next_back().filter(|it| it.phase == Phase::Aborted)
+        && let Some(salvage) = last.salvage.as_ref().filter(|it| !it.objections.is_empty())
+        && let Some(refusal) = last.refusal(salvage)
+        && since(ended(last)) < spec.cool_down
+    {
+        return Err(format!("recovery {} needs a decision: {refusal}", last.id));
+    }
     let vain = own().rev().take_while(|it| it.phase == Phase::Aborted).count();
     if let Some(last) = own().next_back().filter(|_| vain > 0) {
         let doubled = u32::try_from(vain - 1).unwrap_or(u32::MAX).min(10);

@@ -5,9 +5,10 @@ use std::time::Duration;
 use base::{Epoch, MemberId};
 use control::{
     Replacement,
-    recovery::{Asked, Phase, Question, Recovery, Told},
+    recovery::{Asked, Chosen, Image, Phase, Question, Recovery, Told},
+    salvage::{Dated, Salvage, SourceReach},
 };
-use lineage::Attempt;
+use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
 use plan::{DataDir, Fact, Storage};
 use spec::{RecoveryMode, RecoverySpec};
 use uuid::Uuid;
@@ -15,7 +16,7 @@ use uuid::Uuid;
 use crate::{
     fixture::Scene,
     recover::{
-        preview,
+        outcome, preview,
         suspicion::{grounds, may_begin, may_replace, misses_nothing},
     },
 };
@@ -149,6 +150,8 @@ fn past(id: u64, (phase, ended_ms): (Phase, u64), by_hand: bool) -> Recovery {
         words: [].into(),
         chosen: None,
         accepted: [].into(),
+        recorders: [].into(),
+        salvage: None,
         image: None,
         built: [].into(),
         timeline: vec![Told { at_ms: ended_ms, text: "why".into() }],
@@ -189,6 +192,73 @@ fn attempts_that_came_to_nothing_are_made_again_ever_more_rarely() {
     assert!(waits(1, 29) && !waits(1, 30));
     assert!(waits(2, 59) && !waits(2, 60));
     assert!(waits(20, 3599) && !waits(20, 3600), "no more rarely than the cool-down says");
+}
+
+#[test]
+fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
+    let auto = spec(RecoveryMode::Auto);
+    let objections = vec![Objection::Gap { after: 5, highest: 9 }];
+    let mut stopped = past(1, (Phase::Aborted, HOUR), false);
+    stopped.question.loss_max = Some(10_000);
+    stopped.salvage = Some(Salvage { objections, ..Salvage::default() });
+    let past = [stopped];
+    let why = may_begin(&auto, &past, 2 * HOUR - 1).unwrap_err();
+    assert!(why.contains("`etcd-manager recover --yes --accept-loss any`"), "{why}");
+    assert_eq!(may_begin(&auto, &past, 2 * HOUR), Ok(()));
+}
+
+/// A recovery from a log that ends at revision 50, with a bound of 100 entries.
+fn bounded(by_hand: bool, loss_max: Option<u64>) -> Recovery {
+    let mut recovery = past(1, (Phase::Closed, HOUR), by_hand);
+    let lineage = Identity {
+        cluster: Uuid::nil(),
+        epoch: Epoch::new(2),
+        token: String::new(),
+        cluster_id: None,
+    };
+    let image_end = EntryId { term: 2.into(), index: 60.into() };
+    let choice = Choice { lineage, seed: MemberId::new(1), image_end };
+    let loss = Loss::AtMost { entries: 100, kept: image_end.index };
+    recovery.chosen = Some(Chosen { choice, loss, is_adopted: false });
+    recovery.question.loss_max = loss_max;
+    recovery
+}
+
+fn salvaged(revision: i64, objections: Vec<Objection>) -> Salvage {
+    Salvage { log_revision: 50, revision, objections, ..Salvage::default() }
+}
+
+#[test]
+fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_to_any_loss() {
+    let refuses =
+        |by_hand, loss_max, salvage| bounded(by_hand, loss_max).refusal(&salvage).is_some();
+    assert!(refuses(false, Some(70), salvaged(79, vec![])));
+    assert!(!refuses(false, Some(70), salvaged(80, vec![])));
+    let gap = || salvaged(50, vec![Objection::Gap { after: 50, highest: 90 }]);
+    assert!(refuses(false, Some(100), gap()) && !refuses(true, Some(100), gap()));
+    let (recovered, observed) = (Access::default(), Access { revision: None, enabled: true });
+    let access = || salvaged(50, vec![Objection::AccessControl { recovered, observed }]);
+    assert!(refuses(true, Some(100), access()) && !refuses(true, None, access()));
+}
+
+#[test]
+fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
+    let mut recovery = bounded(true, None);
+    let (host, sha256) = (String::new(), String::new());
+    recovery.image = Some(Image { host, sha256, bytes: 1, revision: 70, is_unverified: false });
+    let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
+    let dated = Some(Dated { revision: 70, at_ms: HOUR });
+    recovery.salvage = Some(Salvage { sources, dated, ..salvaged(70, vec![]) });
+    assert_eq!(
+        outcome::Outcome::of(&recovery).unwrap().lines(),
+        [
+            "recovered: up to revision 70, written by 1970-01-01T01:00:00Z",
+            "known lost: revisions 71 to 90",
+            "possibly lost: at most 60 log entries of which no trace survives",
+        ]
+    );
+    recovery.phase = Phase::Aborted;
+    assert_eq!(outcome::Outcome::of(&recovery), None);
 }
 
 /// Before a node is stopped, and with the node whose disk it is.

@@ -14,7 +14,11 @@ use lineage::{
 use plan::Observation;
 use serde::{Deserialize, Serialize};
 
-use crate::recover::preview::{self, Preview};
+use crate::recover::{
+    outcome::Outcome,
+    outlook::Outlook,
+    preview::{self, Preview},
+};
 
 const SCHEMA: u32 = 1;
 
@@ -47,6 +51,9 @@ pub(crate) struct View {
     pub(crate) left_out: Vec<String>,
     /// Each line by itself would end the waiting.
     pub(crate) unblocked_by: Vec<String>,
+    /// Backups and deltas.
+    #[serde(flatten)]
+    pub(crate) outlook: Outlook,
 }
 
 /// One voter.
@@ -152,7 +159,8 @@ impl View {
 
     /// Of what a recovery has gathered.
     pub(crate) fn of(recovery: &Recovery) -> Self {
-        Self::new(&recovery.question, &recovery.evidence(), &[])
+        let view = Self::new(&recovery.question, &recovery.evidence(), &[]);
+        Self { outlook: Outlook::of(recovery), ..view }
     }
 
     fn new(question: &Question, evidence: &Evidence, running: &[MemberId]) -> Self {
@@ -191,6 +199,7 @@ impl View {
             missing: Vec::new(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
+            outlook: Outlook::default(),
         };
         view.voters.sort_by(|one, other| one.node.cmp(&other.node));
         view.conclude(question, evidence);
@@ -266,6 +275,18 @@ impl View {
                 ),
             );
         }
+        let sources = self.outlook.source_lines();
+        if !sources.is_empty() {
+            line(&mut text, "\nbackups and deltas:");
+        }
+        for source in sources {
+            line(&mut text, &format!("  {source}"));
+        }
+        text + &self.verdict_text()
+    }
+
+    fn verdict_text(&self) -> String {
+        let mut text = String::new();
         let seed = self.seed.as_deref().unwrap_or("nobody");
         let end = self.seed_end.unwrap_or(0);
         let loss = match self.loss {
@@ -293,6 +314,9 @@ impl View {
             ),
         };
         line(&mut text, &format!("\nverdict: {then}"));
+        for remark in self.outlook.remarks() {
+            line(&mut text, &format!("  {remark}"));
+        }
         for missing in &self.missing {
             line(&mut text, &format!("  in the way: {missing}"));
         }
@@ -373,6 +397,26 @@ fn steps(question: &Question, evidence: &Evidence) -> Vec<String> {
     unblocked_by(evidence).iter().map(both).collect()
 }
 
+/// The lines of a report that describe the content of the image.
+fn content(recovery: &Recovery) -> Vec<String> {
+    let outcome = Outcome::of(recovery);
+    let mut lines = Vec::new();
+    if let Some(salvage) = &recovery.salvage {
+        lines.push(format!("content: {salvage}"));
+        lines.extend(salvage.warnings.iter().map(|warning| format!("warning: {warning}")));
+    } else if outcome.is_some() {
+        let is_adopted = recovery.chosen.as_ref().is_some_and(|chosen| chosen.is_adopted);
+        let why = if is_adopted {
+            "the choice of an earlier attempt was adopted"
+        } else {
+            "an agent was of an earlier build"
+        };
+        lines.push(format!("content: backups and deltas were not considered, because {why}"));
+    }
+    lines.extend(outcome.iter().flat_map(Outcome::lines));
+    lines
+}
+
 /// The written report of a recovery.
 pub(crate) fn report(recovery: &Recovery) -> String {
     let at = |at_ms: u64| {
@@ -406,6 +450,9 @@ pub(crate) fn report(recovery: &Recovery) -> String {
             Loss::Unknown => "",
         };
         line(&mut text, &format!("loss: {}{unit}", question.loss_words(chosen.loss)));
+    }
+    for part in content(recovery) {
+        line(&mut text, &part);
     }
     if let Some(image) = &recovery.image {
         line(

@@ -92,7 +92,7 @@ impl GroupRecord {
     /// The agents that do not understand entries of this version: host and build. One that has not said yet what it
     /// understands has [`ENTRY_VERSION_LEAST`].
     #[must_use]
-    pub(crate) fn lacking(&self, version: u32) -> Vec<String> {
+    pub fn lacking(&self, version: u32) -> Vec<String> {
         let lacks = |agent: &&AgentRecord| agent.entry_version.max(ENTRY_VERSION_LEAST) < version;
         let name = |agent: &AgentRecord| match agent.build.as_str() {
             "" => format!("{} (build unknown)", agent.host),

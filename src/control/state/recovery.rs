@@ -62,6 +62,10 @@ impl ControlState {
             return self.begin_recovery(envelope.at_ms, *attempt, question);
         }
         let recovery = self.in_phase(entry.attempt(), phases_of(entry))?;
+        let is_unverified = recovery.image.as_ref().is_some_and(|image| image.is_unverified);
+        if is_unverified && matches!(entry, RecoveryEntry::Open { .. }) {
+            return Err(Rejected::NotNow("the image is not verified yet".to_owned()));
+        }
         if let Some(text) = told(recovery, entry) {
             if recovery.timeline.len() == TIMELINE_MAX {
                 recovery.timeline.remove(0);
@@ -123,6 +127,8 @@ impl ControlState {
             words: words.collect(),
             chosen: None,
             accepted: [].into(),
+            recorders: [].into(),
+            salvage: None,
             image: None,
             built: [].into(),
             timeline: vec![Told { at_ms, text: format!("{asked}: {}", question.why) }],
@@ -177,11 +183,15 @@ const fn phases_of(entry: &RecoveryEntry) -> &'static [Phase] {
         | RecoveryEntry::Silent { .. }
         | RecoveryEntry::Chosen { .. } => &[Phase::Gathering],
         RecoveryEntry::Accepted { .. }
+        | RecoveryEntry::Salvaged { .. }
+        | RecoveryEntry::Verified { .. }
         | RecoveryEntry::Imaged { .. }
         | RecoveryEntry::Staged { .. }
         | RecoveryEntry::Open { .. } => &[Phase::Chosen],
         RecoveryEntry::Installed { .. } | RecoveryEntry::Closed { .. } => &[Phase::Opened],
-        RecoveryEntry::Abort { .. } => &[Phase::Gathering, Phase::Chosen],
+        RecoveryEntry::Flushed { .. } | RecoveryEntry::Abort { .. } => {
+            &[Phase::Gathering, Phase::Chosen]
+        }
         RecoveryEntry::Told { .. } => &[Phase::Gathering, Phase::Chosen, Phase::Opened],
     }
 }
@@ -205,6 +215,15 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
         RecoveryEntry::Accepted { member, .. } => {
             recovery.accepted.insert(*member);
         }
+        RecoveryEntry::Flushed { host, access, .. } => {
+            recovery.recorders.entry(host.clone()).or_insert(*access);
+        }
+        RecoveryEntry::Salvaged { salvage, .. } => recovery.salvage = Some((**salvage).clone()),
+        RecoveryEntry::Verified { .. } => {
+            if let Some(image) = &mut recovery.image {
+                image.is_unverified = false;
+            }
+        }
         RecoveryEntry::Imaged { image, .. } => recovery.image = Some(image.clone()),
         RecoveryEntry::Staged { node, with, .. } => {
             recovery.built.insert(node.clone(), Built::Staged(with.clone()));
@@ -225,7 +244,7 @@ fn told(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
         asked.map_or_else(|| member.to_string(), |asked| asked.node.clone())
     };
     Some(match entry {
-        RecoveryEntry::Begin { .. } => return None,
+        RecoveryEntry::Begin { .. } | RecoveryEntry::Flushed { .. } => return None,
         RecoveryEntry::Attested { member, attestation, .. } => {
             let mut words = recovery.words.clone();
             words.insert(*member, Word::Attested(attestation.clone()));
@@ -256,9 +275,12 @@ fn told(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             return None;
         }
         RecoveryEntry::Accepted { member, .. } => format!("{} has accepted it", name(member)),
+        RecoveryEntry::Salvaged { salvage, .. } => salvage.to_string(),
+        RecoveryEntry::Verified { .. } => "the image is verified".to_owned(),
         RecoveryEntry::Imaged { image, .. } => {
+            let serves = if image.is_unverified { "" } else { ", and serves" };
             let (bytes, revision) = (image.bytes, image.revision);
-            format!("the image is made, and serves: {bytes} bytes, revision {revision}")
+            format!("the image is made{serves}: {bytes} bytes, revision {revision}")
         }
         RecoveryEntry::Staged { node, .. } => format!("{node} is built"),
         RecoveryEntry::Open { lineage, .. } => {

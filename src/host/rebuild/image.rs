@@ -1,4 +1,5 @@
-//! `Task::Image`: the seed's log and state as one file, made by `etcd-node image` on a copy; or a backup, where no log is left.
+//! `Task::Image`: the seed's log and state as one file, made by `etcd-node image` on a copy and extended by backups and
+//! deltas; or a backup, where no log is left.
 
 use std::{
     io,
@@ -6,23 +7,27 @@ use std::{
     sync::Arc,
 };
 
-use control::recovery::Phase;
+use control::{recovery::Phase, salvage::SALVAGE_VERSION};
 use disk::{Disk, Open, RealDisk};
 use lineage::{Attempt, Choice};
-use serde_json::json;
 use spec::Binary;
-use supervise::child;
 use tokio::runtime::Handle;
 
 use crate::{
     host::Host,
     pieces::digest,
     promise,
-    rebuild::{Site, fetch::PART, is_accepted, stage::has_room},
+    rebuild::{
+        Site,
+        fetch::PART,
+        is_accepted,
+        seed_log::{ImageFacts, Salvager, SeedLog},
+        stage::has_room,
+    },
     scratch_member::ScratchMember,
 };
 
-/// Makes the image and verifies that it serves; returns what `etcd-node image` says of it: sha256, bytes and revision, as JSON.
+/// Makes the image, and returns its [`ImageFacts`] as JSON.
 ///
 /// # Errors
 /// Why there is none: the attempt is over, the dir is not what was chosen any more, or the disk fails.
@@ -30,6 +35,7 @@ pub(crate) async fn image(
     host: &Arc<Host>,
     name: &str,
     (attempt, choice): (Attempt, &Choice),
+    salvager: &dyn Salvager,
 ) -> Result<String, String> {
     let (member, _) = promise::asked(host, name, (attempt, Phase::Chosen))?;
     if member != choice.seed {
@@ -38,27 +44,45 @@ pub(crate) async fn image(
     is_accepted(host, name, (attempt, choice))?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
-    let source = source(host, &site, choice)?;
-    let program = Binary::InTree.resolve(&host.settings.manager);
     let member = ScratchMember::new(host, site.verified.clone(), "image");
     let runtime = Handle::current();
-    let made = tokio::task::spawn_blocking(move || match source {
-        Source::Log(arguments) => {
-            let made = child::tool(&program, &arguments)?;
-            member.carry_out(&site.image, &runtime, async |_| ())?;
-            Ok::<_, io::Error>(String::from_utf8_lossy(&made).trim().to_owned())
+    let made = match source(host, &site, choice) {
+        Source::Snapshot(path) => tokio::task::spawn_blocking(move || {
+            take(&path, &site, (&member, &runtime)).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            })
+        }),
+        Source::Log(log) => {
+            // An agent of an earlier build would neither read the record of a salvage nor wait for a later verification.
+            let is_current = host.control.state().group.understands(SALVAGE_VERSION);
+            let facts = if is_current {
+                salvager.salvage(attempt, &log).await
+            } else {
+                log.image(None).await.map(|image| image.file).map_err(|error| error.to_string())
+            };
+            tokio::task::spawn_blocking(move || {
+                let facts = facts.map_err(|reason| {
+                    // The draft may not exist, and the first error is the one to report.
+                    RealDisk.remove_file(log.draft()).unwrap_or_default();
+                    io::Error::other(reason)
+                })?;
+                RealDisk.rename(log.draft(), &site.image)?;
+                if !is_current {
+                    member.verify(&site.image, &runtime)?;
+                }
+                Ok(ImageFacts { is_unverified: is_current, ..facts })
+            })
         }
-        Source::Snapshot(path) => take(&path, &site, (&member, &runtime))
-            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
-    });
-    let made = made.await.map_err(|error| error.to_string())?;
-    made.map_err(|error| error.to_string())
+    };
+    let facts =
+        made.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    serde_json::to_string(&facts).map_err(|error| error.to_string())
 }
 
 /// What the image is made of.
 enum Source {
     /// The seed's log, by a command of the in-tree node.
-    Log(Vec<String>),
+    Log(SeedLog),
     /// A snapshot file.
     Snapshot(PathBuf),
 }
@@ -68,7 +92,7 @@ fn take(
     path: &Path,
     site: &Site,
     (member, runtime): (&ScratchMember, &Handle),
-) -> io::Result<String> {
+) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     has_room(site, bytes).map_err(io::Error::other)?;
     let revision = member.carry_out(path, runtime, async |_| ())?.0.revision;
@@ -79,12 +103,12 @@ fn take(
         RealDisk.rename(Path::new(&part), &site.image)?;
     }
     let sha256 = digest(&*RealDisk.open(&site.image, Open::Read)?)?;
-    Ok(json!({ "sha256": sha256, "bytes": bytes, "revision": revision }).to_string())
+    Ok(ImageFacts { sha256, bytes, revision, is_unverified: false })
 }
 
-fn source(host: &Host, site: &Site, choice: &Choice) -> Result<Source, String> {
+fn source(host: &Host, site: &Site, choice: &Choice) -> Source {
+    let state = host.control.state();
     if choice.is_of_snapshot() {
-        let state = host.control.state();
         // An attempt that only adopted the choice has the copy that the first one made.
         let own = state
             .recovery
@@ -94,15 +118,22 @@ fn source(host: &Host, site: &Site, choice: &Choice) -> Result<Source, String> {
         let file = file.map(|file| PathBuf::from(&file.path));
         // The copy is made before the file goes, and an order may be carried out twice.
         let file = file.filter(|file| file.exists() || !site.image.exists());
-        return Ok(Source::Snapshot(file.unwrap_or_else(|| site.image.clone())));
+        return Source::Snapshot(file.unwrap_or_else(|| site.image.clone()));
+    }
+    // The earlier attempt may have installed its image somewhere. Other deltas may be reachable now, and all members must start equal.
+    let chosen = state.recovery.as_ref().and_then(|recovery| recovery.chosen.as_ref());
+    if chosen.is_some_and(|chosen| chosen.is_adopted) && site.image.exists() {
+        return Source::Snapshot(site.image.clone());
     }
     let end = choice.image_end;
     let mut arguments = vec![
         "image".to_owned(),
         format!("--data-dir={}", site.place.data_dir.display()),
         format!("--end={}/{}", end.term, end.index),
-        format!("--out={}", site.image.display()),
     ];
     arguments.extend(site.place.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
-    Ok(Source::Log(arguments))
+    let mut draft = site.image.clone().into_os_string();
+    draft.push(PART);
+    let program = Binary::InTree.resolve(&host.settings.manager);
+    Source::Log(SeedLog { program, arguments, draft: draft.into() })
 }

@@ -3,14 +3,19 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
-use control::recovery::Phase;
+use base::ErrorChain;
+use control::{
+    Entry,
+    recovery::{Phase, RecoveryEntry},
+};
 use disk::{Disk, PURGING, RealDisk};
-use lineage::{Attempt, Choice, Word};
+use lineage::{Attempt, Choice};
 use spec::{Binary, DataPlace};
 use supervise::{
     child::{self, Account},
     folders::give,
 };
+use tokio::runtime::Handle;
 
 use crate::{
     host::Host,
@@ -20,6 +25,7 @@ use crate::{
         fetch::{StageOrder, fetch},
         is_accepted,
     },
+    scratch_member::ScratchMember,
 };
 
 /// Clients never see a revision go back, whatever the old lineage had answered and lost.
@@ -29,7 +35,7 @@ const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
 /// What a dir that is being staged may hold, and nothing else.
 const OWN: [&str; 2] = ["member", "member.restoring"];
 
-/// Builds the dir; what an earlier try left of it goes.
+/// Builds the dir; what an earlier try left of it goes. The seed's host also verifies the image, if that is still to be done.
 ///
 /// # Errors
 /// Why it is not there.
@@ -39,11 +45,45 @@ pub(crate) async fn stage(
     (attempt, choice): (Attempt, &Choice),
     wanted: &StageOrder,
 ) -> Result<String, String> {
-    promise::asked(host, name, (attempt, Phase::Chosen))?;
+    let (member, _) = promise::asked(host, name, (attempt, Phase::Chosen))?;
     is_accepted(host, name, (attempt, choice))?;
-    let own = wanted.members.get(name).ok_or("it is none of the new members")?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
+    let state = host.control.state();
+    let image = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
+    let built = Box::pin(build(host, name, site.clone(), (attempt, choice), wanted));
+    if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
+        return built.await;
+    }
+    let verified = verify(host, &site, attempt);
+    // Every member of this host may be built at the same time.
+    let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
+    if has_room(&site, wanted.bytes.saturating_mul(at_once)).is_err() {
+        verified.await?;
+        return built.await;
+    }
+    let (verified, built) = tokio::join!(verified, built);
+    verified.and(built)
+}
+
+/// Has a temporary member serve the image, and commits that it did.
+async fn verify(host: &Host, site: &Site, attempt: Attempt) -> Result<(), String> {
+    let member = ScratchMember::new(host, site.verified.clone(), "image");
+    let (image, runtime) = (site.image.clone(), Handle::current());
+    let verified = tokio::task::spawn_blocking(move || member.verify(&image, &runtime)).await;
+    verified.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    let committed = host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await;
+    committed.map(drop).map_err(|error| ErrorChain(&error).to_string())
+}
+
+async fn build(
+    host: &Arc<Host>,
+    name: &str,
+    site: Site,
+    (attempt, choice): (Attempt, &Choice),
+    wanted: &StageOrder,
+) -> Result<String, String> {
+    let own = wanted.members.get(name).ok_or("it is none of the new members")?;
     let user = host.spec()?.and_then(|spec| spec.user.clone());
     let account = user.as_deref().map(Account::find).transpose();
     let account = account.map_err(|error| error.to_string())?;
@@ -64,7 +104,7 @@ pub(crate) async fn stage(
         format!("--initial-cluster={}", urls.join(",")),
         format!("--initial-cluster-token={}", choice.lineage.token),
         format!("--initial-advertise-peer-urls={}", own.join(",")),
-        format!("--bump-revision={}", bump(choice, revision, seen(host))),
+        format!("--bump-revision={}", bump(choice, revision, seen(host, choice, revision))),
         "--mark-compacted".to_owned(),
     ];
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
@@ -81,17 +121,22 @@ pub(crate) async fn stage(
     Ok(String::from_utf8_lossy(&said).trim().to_owned())
 }
 
-/// The highest revision that any voter is known to have had, where a backup takes the place of the logs. Agents of earlier builds, which
-/// build the members of other recoveries too, do not count it.
-fn seen(host: &Host) -> i64 {
-    let state = host.control.state();
-    let restore = state.recovery.iter().filter(|recovery| recovery.question.restores());
-    let words = restore.flat_map(|recovery| recovery.words.values());
-    let marks = words.filter_map(|word| match word {
-        Word::Attested(word) => word.mark.map(|mark| mark.revision.get()),
-        Word::Confirmed { .. } | Word::Silent { .. } => None,
-    });
-    marks.max().unwrap_or_default()
+/// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
+/// and agents of earlier builds count it only in a restore.
+fn seen(host: &Host, choice: &Choice, revision: i64) -> i64 {
+    match &host.control.state().recovery {
+        Some(recovery) if recovery.question.restores() => recovery.highest_revision(),
+        Some(recovery) if recovery.salvage.is_some() => {
+            unreached(choice, revision, recovery.highest_revision())
+        }
+        _ => 0,
+    }
+}
+
+/// `highest` if the usual bump would not lead well beyond it, else 0. The bump thus rarely depends on which sources answer.
+fn unreached(choice: &Choice, revision: i64, highest: i64) -> i64 {
+    let usual = revision.saturating_add_unsigned(bump(choice, revision, 0));
+    if highest.saturating_add_unsigned(BUMP / 2) > usual { highest } else { 0 }
 }
 
 /// By how much the revisions go up, above those that clients may have `seen`. The higher the lineage the higher it begins: there may
@@ -246,5 +291,13 @@ mod tests {
         // A cluster that began high up, as one that was restored by hand does.
         let seen = 9_000_000_000_000;
         assert!(bump(&choice(2, 0), 20, seen) > seen.unsigned_abs());
+        // Revisions that are recorded but not recovered.
+        let log = choice(2, 100);
+        assert_eq!(
+            unreached(&log, 20, 5_000),
+            0,
+            "an attempt that adopts the image computes the same bump"
+        );
+        assert!(bump(&log, 20, unreached(&log, 20, seen)) > seen.unsigned_abs());
     }
 }

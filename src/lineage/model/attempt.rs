@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     evidence::{Broken, Seen, Setting, evidence, host_of, member, position},
+    salvage,
     world::{AtOpen, CLUSTER, Host, Hosts, OLD, Recorded, Truth, each, only},
 };
 
@@ -132,6 +133,9 @@ impl Coordinator {
         }
         if !enough(setting, &evidence, *accepted) {
             return false;
+        }
+        if truth.opened.is_empty() {
+            salvage::check(setting, seed, *loss, truth);
         }
         truth.note_opened(choice, *loss, hosts, *adopted);
         self.phase = Phase::Opened;

@@ -51,6 +51,12 @@ pub(crate) enum Broken {
     TailIsKept,
     /// Nobody need tell the newest voters.
     NoFreshnessProof,
+    /// The image is the seed's log alone.
+    DeltasIgnored,
+    /// Deltas are appended to the seed's whole log, without a comparison.
+    TailBeatsDeltas,
+    /// Deltas are appended although revisions before them are missing.
+    GapIgnored,
 }
 
 /// What a coordinator heard of one host under its attempt.

@@ -6,6 +6,7 @@ mod attempt;
 #[expect(dead_code, reason = "the tests break rules, this program does not")]
 mod evidence;
 mod explorer;
+mod salvage;
 #[expect(dead_code, reason = "the tests use more of it")]
 mod scenario;
 mod symmetry;

@@ -158,6 +158,8 @@ impl Model for Explorer {
             Property::always(DECLARED, |_, state: &State| !state.truth.lied),
             Property::always(EPOCHS, |_, state: &State| !state.truth.epoch_twice),
             Property::always(RAFT, |_, state: &State| !state.truth.raft_broke),
+            Property::always(SALVAGED, |_, state: &State| !state.truth.wasted),
+            Property::sometimes(DISCARDED, |_, state: &State| state.truth.tail_discarded),
             Property::sometimes(NO_LOSS, |_, state: &State| state.truth.opened_without_loss),
             Property::sometimes(BOUND, |_, state: &State| state.truth.opened_with_bound),
             Property::sometimes(ANY, |_, state: &State| !state.truth.opened.is_empty()),
@@ -171,6 +173,9 @@ pub(crate) const ONE_LINEAGE: &str = "at most one lineage commits anything new";
 pub(crate) const DECLARED: &str = "no more is lost than was declared";
 pub(crate) const EPOCHS: &str = "no epoch is used twice";
 pub(crate) const RAFT: &str = "the old lineage never contradicts itself";
+pub(crate) const SALVAGED: &str =
+    "the image has every write that a log, a backup or an unbroken chain of deltas holds";
+pub(crate) const DISCARDED: &str = "deltas replace the tail of the seed's log";
 pub(crate) const NO_LOSS: &str = "a recovery opens without loss";
 pub(crate) const BOUND: &str = "a recovery opens with a bounded loss";
 pub(crate) const ANY: &str = "a recovery opens";

@@ -3,6 +3,7 @@
 mod attempt;
 mod evidence;
 mod explorer;
+mod salvage;
 mod scenario;
 mod symmetry;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::{
     evidence::{Broken, Setting},
-    explorer::{ADOPTED, ANY, Action, BOUND, Bounds, Explorer, NO_LOSS, RESUMED},
+    explorer::{ADOPTED, ANY, Action, BOUND, Bounds, DISCARDED, Explorer, NO_LOSS, RESUMED},
     world::{Budget, Hosts},
 };
 
@@ -105,7 +105,7 @@ pub(crate) fn small() -> Vec<Scenario> {
     vec![
         scenario(
             "disks-lost",
-            &[ANY, BOUND, RESUMED],
+            &[ANY, BOUND, RESUMED, DISCARDED],
             voters(THREE, 0, Budget { aborts: 1, ..lost(2) }),
         ),
         scenario("half-of-two", &[NO_LOSS], voters(TWO, 0, lost(1)).entries(3, 3)),

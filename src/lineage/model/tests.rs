@@ -9,14 +9,14 @@ use crate::{
             self, Abort, Accept, Begin, Change, Choose, Elect, Fence, LearnAbort, LoseDisk,
             Replicate, Write,
         },
-        DECLARED, EPOCHS, Explorer, ONE_LINEAGE, RAFT,
+        DECLARED, EPOCHS, Explorer, ONE_LINEAGE, RAFT, SALVAGED,
     },
     scenario::{CALM, FIVE, FOUR, Scenario, THREE, small, voters},
     symmetry::representative,
     world::{Budget, each},
 };
 
-const ALWAYS: [&str; 4] = [ONE_LINEAGE, DECLARED, EPOCHS, RAFT];
+const ALWAYS: [&str; 5] = [ONE_LINEAGE, DECLARED, EPOCHS, RAFT, SALVAGED];
 
 /// Every state of it, one thread: the machine is shared.
 fn explore(scenario: &Scenario) {
@@ -92,6 +92,13 @@ scenarios! {
 #[test]
 fn silence_taken_for_death_splits() {
     breaks_in("rivals", Broken::SilenceIsDeath, ONE_LINEAGE); // R1
+}
+
+#[test]
+fn ignoring_deltas_a_contradiction_or_a_gap_loses_surviving_writes() {
+    for broken in [Broken::DeltasIgnored, Broken::TailBeatsDeltas, Broken::GapIgnored] {
+        breaks_in("disks-lost", broken, SALVAGED);
+    }
 }
 
 #[test]

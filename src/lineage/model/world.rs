@@ -113,6 +113,10 @@ pub(crate) struct Truth {
     pub(crate) split: bool,
     /// More was lost than was declared.
     pub(crate) lied: bool,
+    /// With some set of backups and deltas, the image lacked a surviving write or was no history at all.
+    pub(crate) wasted: bool,
+    /// With some set of deltas, the tail of the seed's log was discarded.
+    pub(crate) tail_discarded: bool,
     /// The old lineage contradicted itself.
     pub(crate) raft_broke: bool,
     /// A recovery was opened with a loss of none, with a bound, by adoption.

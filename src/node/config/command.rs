@@ -105,6 +105,7 @@ fn image() -> clap::Command {
         .arg(folder("data-dir", "Data dir of a stopped member").required(true))
         .arg(folder("wal-dir", "Where the log is, if not in the data dir"))
         .arg(value("end", "TERM/INDEX", "The last entry of the log; one that ends elsewhere is refused"))
+        .arg(value("until-revision", "N", "Leave out the uncommitted entries that lead beyond this revision"))
         .arg(
             value("out", "FILE", "The file; replaced if it is there")
                 .required(true)

@@ -6,7 +6,7 @@ use base::ErrorChain;
 use disk::{Disk, RealDisk};
 use lineage::EntryId;
 
-use super::{Image, ImageError, image};
+use super::{Extent, Image, ImageError, image};
 use crate::{
     inspect::{InspectError, command::Outcome},
     startup::Layout,
@@ -16,7 +16,7 @@ use crate::{
 pub const USAGE: &str = "\
 Usage:
 
-  etcd-node image --data-dir DIR --out FILE [--end TERM/INDEX] [--wal-dir DIR]
+  etcd-node image --data-dir DIR --out FILE [--end TERM/INDEX] [--until-revision N] [--wal-dir DIR]
     Write a stopped member's whole state to FILE, as `etcdctl snapshot save` would: its store and every entry of its
     log, committed or not. The data dir stays as it is. Members that the log's tail would add or remove are not looked
     at: `etcd-node restore` names the members.
@@ -26,10 +26,13 @@ Usage:
     Where the log is, if not in the data dir.
   --end TERM/INDEX
     The last entry of the log, as `etcd-node inspect` says it: a log that ends elsewhere is refused.
+  --until-revision N
+    Leave out the first uncommitted entry that leads beyond revision N, and all entries after it.
   --out FILE
     Replaced if it is there. While it is made, FILE.store and FILE.unfinished lie beside it.
 
-On success one JSON object: sha256 and bytes of FILE, and the revision in it.
+On success one JSON object: sha256 and bytes of FILE, the revision in it, and under `log` the revision and the
+access control of its committed part and of its end.
 
 Exit status: 0 the file is there, 1 it is not, 2 wrong command line, 3 a node runs on the dir,
 4 the log ends elsewhere.
@@ -39,7 +42,7 @@ Exit status: 0 the file is there, 1 it is not, 2 wrong command line, 3 a node ru
 #[derive(Debug)]
 struct Wish {
     layout: Layout,
-    end: Option<EntryId>,
+    extent: Extent,
     out: PathBuf,
 }
 
@@ -49,14 +52,14 @@ pub fn run(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h" | "-help")) {
         return Outcome::done(USAGE.to_owned());
     }
-    let Wish { layout, end, out } = match Wish::read(arguments) {
+    let Wish { layout, extent, out } = match Wish::read(arguments) {
         Ok(wish) => wish,
         Err(text) => return Outcome::failed(format!("{text}\n{USAGE}"), 2),
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    match image(&disk, &layout, (end, &out)) {
-        Ok(Image { sha256, bytes, revision }) => {
-            let made = serde_json::json!({"sha256": sha256, "bytes": bytes, "revision": revision});
+    match image(&disk, &layout, (extent, &out)) {
+        Ok(Image { sha256, bytes, revision, log }) => {
+            let made = serde_json::json!({"sha256": sha256, "bytes": bytes, "revision": revision, "log": log});
             Outcome::done(format!("{made}\n"))
         }
         Err(error) => {
@@ -73,6 +76,7 @@ pub fn run(arguments: &[String]) -> Outcome {
 impl Wish {
     fn read(arguments: &[String]) -> Result<Self, String> {
         let (mut data_dir, mut wal, mut out, mut end) = (None, None, None, None);
+        let mut until = None;
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
@@ -86,6 +90,7 @@ impl Wish {
                 "wal-dir" => &mut wal,
                 "out" => &mut out,
                 "end" => &mut end,
+                "until-revision" => &mut until,
                 _ => return Err(format!("there is no flag --{name}")),
             };
             let next = || rest.next().map(String::as_str);
@@ -95,9 +100,16 @@ impl Wish {
         }
         let data_dir = PathBuf::from(data_dir.ok_or("which --data-dir?")?);
         let wal = wal.map_or_else(|| data_dir.join("member").join("wal"), PathBuf::from);
+        let revision = |text: String| {
+            text.parse()
+                .map_err(|error| format!("--until-revision {text:?} is not a revision: {error}"))
+        };
         Ok(Self {
             layout: Layout::new(&data_dir, &wal),
-            end: end.as_deref().map(entry).transpose()?,
+            extent: Extent {
+                end: end.as_deref().map(entry).transpose()?,
+                until_revision: until.map(revision).transpose()?,
+            },
             out: PathBuf::from(out.ok_or("where to? (--out)")?),
         })
     }

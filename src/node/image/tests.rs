@@ -65,12 +65,20 @@ fn files(disk: &SimDisk, folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) 
     }
 }
 
-fn make(disk: &SimDisk, (term, index): (u64, u64)) -> Result<Image, ImageError> {
+fn make(disk: &SimDisk, end: (u64, u64)) -> Result<Image, ImageError> {
+    make_until(disk, end, None)
+}
+
+fn make_until(
+    disk: &SimDisk,
+    (term, index): (u64, u64),
+    until_revision: Option<i64>,
+) -> Result<Image, ImageError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let data_dir = Path::new(DATA);
     let layout = Layout::new(data_dir, &data_dir.join("member/wal"));
     let wanted = EntryId { term: term.into(), index: index.into() };
-    image(&disk, &layout, (Some(wanted), Path::new(OUT)))
+    image(&disk, &layout, (Extent { end: Some(wanted), until_revision }, Path::new(OUT)))
 }
 
 fn rows(disk: &SimDisk, bucket: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -125,6 +133,22 @@ async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() 
     assert_eq!(left, ["image.db"], "nothing is left beside it");
     // Again it is the same.
     assert_eq!(make(&disk, (3, 6)).unwrap(), image);
+}
+
+#[tokio::test]
+async fn a_tail_is_cut_before_a_revision_and_committed_entries_never_are() {
+    let grant = |index, id| {
+        let lease_grant = Some(LeaseGrantRequest { id, ttl: 600 });
+        entry(index, InternalRaftRequest { lease_grant, ..<_>::default() })
+    };
+    let entries = [put(2, "a", 0), put(3, "b", 0), grant(4, 1), put(5, "c", 0), grant(6, 2)];
+    let disk = member(&entries, 2).await;
+    for (until, revision, leases) in [(2, 2, 0), (3, 3, 1), (4, 4, 2), (9, 4, 2)] {
+        let image = make_until(&disk, (3, 6), Some(until)).unwrap();
+        assert_eq!((image.log.committed.revision, image.revision), (2, revision));
+        assert_eq!(rows(&disk, b"lease").len(), leases, "until {until}");
+    }
+    assert!(matches!(make_until(&disk, (3, 6), Some(1)), Err(ImageError::Unfit(_))));
 }
 
 #[tokio::test]

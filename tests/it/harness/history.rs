@@ -41,6 +41,35 @@ pub(crate) enum Declared {
     Nothing,
     AtMost(u64),
     Unknown,
+    Itemized(Account),
+}
+
+/// The three parts of a recovery's report, and the reach of the backups and deltas in its evidence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Account {
+    /// Every write up to this revision is kept.
+    recovered: i64,
+    /// The revisions after that, up to this one, are lost.
+    known_lost_until: i64,
+    /// The most writes that are lost besides.
+    possibly_lost: Option<u64>,
+    /// The highest revision that a single source could restore.
+    restorable: i64,
+}
+
+impl Declared {
+    /// From the JSON of `etcd-manager report`.
+    pub(crate) fn of_report(report: &serde_json::Value) -> Self {
+        let outcome = &report["outcome"];
+        let recovered = outcome["recovered_revision"].as_i64().unwrap_or_default();
+        let sources = report["salvage"]["sources"].as_array().into_iter().flatten();
+        Self::Itemized(Account {
+            recovered,
+            known_lost_until: outcome["known_lost"]["last"].as_i64().unwrap_or(recovered),
+            possibly_lost: outcome["possibly_lost_entries"].as_u64(),
+            restorable: sources.filter_map(|it| it["reach"].as_i64()).max().unwrap_or_default(),
+        })
+    }
 }
 
 /// All that clients saw.

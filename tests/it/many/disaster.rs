@@ -38,7 +38,7 @@ fn url(number: u8) -> String {
 }
 
 /// What a client on the operator's machine does with one member.
-fn ask<T: Send + 'static>(
+pub(super) fn ask<T: Send + 'static>(
     hosts: &Hosts,
     number: u8,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
@@ -53,7 +53,7 @@ fn ask<T: Send + 'static>(
     }))
 }
 
-fn put(hosts: &Hosts, number: u8, keys: std::ops::Range<u32>) -> Result<i64> {
+pub(super) fn put(hosts: &Hosts, number: u8, keys: std::ops::Range<u32>) -> Result<i64> {
     ask(hosts, number, async move |client| {
         let mut revision = 0;
         for key in keys {
@@ -65,7 +65,7 @@ fn put(hosts: &Hosts, number: u8, keys: std::ops::Range<u32>) -> Result<i64> {
 }
 
 /// By a linearizable read: all keys, and the revision.
-fn read(hosts: &Hosts, number: u8) -> Result<(BTreeMap<String, String>, i64)> {
+pub(super) fn read(hosts: &Hosts, number: u8) -> Result<(BTreeMap<String, String>, i64)> {
     ask(hosts, number, async move |client| {
         let (key, range_end) = ("k".into(), "l".into());
         let answer =
@@ -129,7 +129,7 @@ pub(super) fn damage(dir: &std::path::Path) -> Result<()> {
 }
 
 /// Waits until a recovery has ended well; returns its report as JSON.
-fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
+pub(super) fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
     wait::until_blocking(SOON * 2, "the cluster has recovered itself", || {
         let said = hosts.run(&["report", "--output", "json", "--agent", &agent(number)])?;
         ensure!(said.code == 0, "{said:?}");

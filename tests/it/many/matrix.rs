@@ -64,6 +64,7 @@ pub(super) fn declared(hosts: &Hosts) -> Result<Vec<Declared>> {
         }
         let loss = &report["chosen"]["loss"];
         all.push(match loss["at-most"]["entries"].as_u64() {
+            _ if loss != "none" && report["outcome"].is_object() => Declared::of_report(&report),
             Some(entries) => Declared::AtMost(entries),
             None if loss == "none" => Declared::Nothing,
             None => Declared::Unknown,

@@ -84,7 +84,9 @@ impl<'a> Recorder<'a> {
                 }
                 checked = Instant::now();
             }
-            sleep(PACE).await;
+            // A recovery waits for the buffer.
+            let mut states = places.cluster.control.watch();
+            drop(timeout(PACE, states.wait_for(|state| state.recovery.is_some())).await);
         }
     }
 

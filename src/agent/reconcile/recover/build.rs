@@ -8,8 +8,8 @@ use control::{
     recovery::{Built, Image, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
+use host::ImageFacts;
 use lineage::{Candidates, Word, may_open};
-use serde::Deserialize;
 use spec::{ClusterSpec, INCARNATION_FIRST, InitialState, Lineage};
 use tokio::time::Duration;
 
@@ -23,14 +23,6 @@ const ACCEPTING_MAX: Duration = Duration::from_secs(60);
 const SEED_MAX: Duration = Duration::from_secs(10 * 60);
 /// So often the image or a host's dir is tried.
 const TRIES_MAX: u32 = 3;
-
-/// What came of making the image.
-#[derive(Deserialize)]
-struct Made {
-    sha256: String,
-    bytes: u64,
-    revision: i64,
-}
 
 impl Reconciler {
     pub(crate) async fn build(
@@ -59,13 +51,14 @@ impl Reconciler {
         if self.lasted() > BUILDING_MAX {
             return self.abort(&recovery, "it takes too long".to_owned()).await;
         }
+        let seed = recovery.choice().map(|choice| choice.seed);
+        let seed = here.iter().find(|(member, _)| Some(*member) == seed).map(|(_, node)| *node);
+        // The seed's host makes and verifies the image, and may only be rebooting.
+        let needs_seed = recovery.image.as_ref().is_none_or(|image| image.is_unverified);
+        if needs_seed && seed.is_none() && self.lasted() < SEED_MAX {
+            return Ok(Next::Wait);
+        }
         let Some(image) = &recovery.image else {
-            let seed = recovery.choice().map(|choice| choice.seed);
-            let is_here = here.iter().any(|(member, _)| Some(*member) == seed);
-            // It may only boot.
-            if !is_here && self.lasted() < SEED_MAX {
-                return Ok(Next::Wait);
-            }
             return self.make_image(&recovery, spec).await;
         };
         let members: BTreeMap<String, Vec<String>> = here
@@ -78,6 +71,11 @@ impl Reconciler {
                 Some(((*node).to_owned(), asked.peer_urls.clone()))
             })
             .collect();
+        if image.is_unverified && seed.is_none_or(|seed| !members.contains_key(seed)) {
+            return self
+                .abort(&recovery, "the seed's host could not verify the image".to_owned())
+                .await;
+        }
         if members.is_empty() {
             return self.abort(&recovery, "no host could build its dir".to_owned()).await;
         }
@@ -124,12 +122,21 @@ impl Reconciler {
         let task = Task::Image { attempt, choice: choice.clone() };
         let made = self.order(spec, &asked.node, task).await;
         let made = made.and_then(|text| {
-            serde_json::from_str::<Made>(&text).map_err(|error| format!("{text}: {error}"))
+            serde_json::from_str::<ImageFacts>(&text).map_err(|error| format!("{text}: {error}"))
         });
+        let Some(renewed) = self.renewed(recovery) else { return Ok(Next::Again) };
+        let refusal = match (&renewed.salvage, &renewed.chosen) {
+            (Some(salvage), _) => renewed.refusal(salvage),
+            (None, Some(chosen)) if made.is_ok() => renewed.question.excess(chosen.loss),
+            (None, _) => None,
+        };
+        if let Some(reason) = refusal {
+            return self.abort(recovery, reason).await; // R18
+        }
         match made {
-            Ok(Made { sha256, bytes, revision }) => {
+            Ok(ImageFacts { sha256, bytes, revision, is_unverified }) => {
                 let host = asked.host.clone();
-                let image = Image { host, sha256, bytes, revision };
+                let image = Image { host, sha256, bytes, revision, is_unverified };
                 self.commit_recovery(RecoveryEntry::Imaged { attempt, image }).await?;
                 Ok(Next::Again)
             }

@@ -12,7 +12,7 @@ use tokio::time::Duration;
 
 use crate::{
     reconcile::{Reconciler, recover::Next},
-    recover::view::View,
+    recover::{outlook, view::View},
 };
 
 /// How long a host that does not answer is waited for though it could be decided without it.
@@ -41,7 +41,7 @@ impl Reconciler {
         };
         if let Some((_, seed)) = recovery.question.begins_with_snapshot(&evidence) {
             let choice = Choice { lineage: lineage(), seed, image_end: EntryId::default() };
-            return self.choose(&recovery, (choice, Loss::Unknown), false).await;
+            return self.choose(&recovery, spec, (choice, Loss::Unknown), false).await;
         }
         match decide(&evidence) {
             // The old lineage is not barred yet.
@@ -61,9 +61,11 @@ impl Reconciler {
             }
             Verdict::Choose { seed, log, loss } => {
                 let choice = Choice { lineage: lineage(), seed, image_end: log.last };
-                self.choose(&recovery, (choice, loss), false).await
+                self.choose(&recovery, spec, (choice, loss), false).await
             }
-            Verdict::Adopt { choice, loss } => self.choose(&recovery, (choice, loss), true).await,
+            Verdict::Adopt { choice, loss } => {
+                self.choose(&recovery, spec, (choice, loss), true).await
+            }
             Verdict::Wait { .. } if self.lasted() < GATHERING_MAX => Ok(Next::Wait),
             Verdict::Wait { missing } => {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
@@ -115,30 +117,22 @@ impl Reconciler {
     async fn choose(
         &self,
         recovery: &Recovery,
+        spec: &ClusterSpec,
         (choice, loss): (Choice, Loss),
         is_adopted: bool,
     ) -> Result<Next, ControlError> {
-        if let Some(reason) = too_much(recovery, loss) {
+        let has_backups = spec.backup.is_some() && !choice.is_of_snapshot();
+        let unused = outlook::unused(&self.cluster.control.state()).filter(|_| has_backups);
+        // Backups and deltas may reduce a bound. The limit is then checked when the content of the image is known.
+        let may_shrink = has_backups && unused.is_none() && !is_adopted && loss != Loss::Unknown;
+        if let Some(reason) = recovery.question.excess(loss).filter(|_| !may_shrink) {
             return self.abort(recovery, reason).await; // R18
         }
         let attempt = recovery.attempt;
+        if let Some(text) = unused {
+            self.commit_recovery(RecoveryEntry::Told { attempt, text }).await?;
+        }
         self.commit_recovery(RecoveryEntry::Chosen { attempt, choice, loss, is_adopted }).await?;
         Ok(Next::Again)
     }
-}
-
-/// Why the loss is more than was allowed.
-fn too_much(recovery: &Recovery, loss: Loss) -> Option<String> {
-    let allowed = recovery.question.loss_max?;
-    let is_within = match loss {
-        Loss::None => true,
-        Loss::AtMost { entries, .. } => entries <= allowed,
-        Loss::Unknown => false,
-    };
-    (!is_within).then(|| {
-        if recovery.question.by_hand {
-            return format!("the loss ({loss}) may be more than the {allowed} entries that were accepted");
-        }
-        format!("the loss ({loss}) may be more than the {allowed} entries that are allowed: a person decides, with `etcd-manager recover`")
-    })
 }

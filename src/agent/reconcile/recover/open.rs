@@ -12,10 +12,13 @@ use tokio::time::Duration;
 use crate::{
     hosts,
     reconcile::{Reconciler, recover::Next},
+    recover::outcome::Outcome,
 };
 
 /// After this a host that took part and is gone since is not waited for any more.
 const MISSING_MAX: Duration = Duration::from_secs(10 * 60);
+/// For this long, the first election is awaited at a short interval.
+const STARTING: Duration = Duration::from_secs(10);
 
 impl Reconciler {
     pub(crate) async fn put_in_place(
@@ -110,13 +113,15 @@ impl Reconciler {
         let healthy = placed.iter().filter(serves).count();
         let members = lineage.members().count();
         if healthy < members / 2 + 1 {
-            return Ok(Next::Wait);
+            return Ok(if self.lasted() < STARTING { Next::Soon } else { Next::Wait });
         }
         if placed.len() < members && self.lasted() < MISSING_MAX {
             return Ok(Next::Beside);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
-        let text = format!("lineage {epoch} serves, with {healthy} of {members} members");
+        let serves = format!("lineage {epoch} serves, with {healthy} of {members} members");
+        let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
+        let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");
         self.commit_recovery(RecoveryEntry::Closed { attempt, text }).await?;
         Ok(Next::Again)
     }

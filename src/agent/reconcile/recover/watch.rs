@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::{
     ControlError, ControlState, Entry,
-    recovery::{Question, RecoveryEntry},
+    recovery::{Phase, Question, RecoveryEntry},
 };
 use lineage::Attempt;
 use spec::{ClusterSpec, RecoveryMode};
@@ -22,8 +22,12 @@ use crate::{
     },
 };
 
-/// Between two looks while nothing is wrong; a quorum that is gone stays so for longer than this.
+/// Between two looks while nothing changes.
 const IDLE: Duration = Duration::from_secs(5);
+/// For this long after a change, the lack of a quorum is watched closely.
+const ALERT: Duration = Duration::from_secs(10);
+/// Other work, which can take about this long without a quorum, is skipped so shortly before `after` ends.
+const IMMINENT: Duration = Duration::from_secs(1);
 /// After a longer pause between two looks it is not known what was so between.
 pub(crate) const LOOK_GAP_MAX: Duration = Duration::from_secs(30);
 
@@ -34,6 +38,14 @@ pub(crate) struct Watch {
     /// Voters whose hosts do not answer, and since when.
     silent: BTreeMap<String, Instant>,
     looked: Option<Instant>,
+    /// The applied index of the control log and this host's count of changes, before the last look. A node that exits changes one.
+    progress: (u64, u64),
+    /// When that last changed.
+    changed: Option<Instant>,
+    /// Whether the last look found no quorum.
+    lacks_quorum: bool,
+    /// When `after` ends, if there are grounds and it has not yet.
+    due: Option<Instant>,
     told: Option<String>,
     /// Hosts that were switched off since they fell silent.
     pub(crate) off: BTreeSet<String>,
@@ -46,15 +58,24 @@ impl Watch {
     fn forget(&mut self) {
         *self = Self {
             looked: self.looked,
+            progress: self.progress,
+            changed: self.changed,
+            lacks_quorum: self.lacks_quorum,
             told: self.told.take(),
             fence_failed: self.fence_failed.take(),
             ..Self::default()
         };
     }
 
-    /// While there are grounds it is looked again soon.
+    /// Whether there are grounds, or a quorum has just been lost and they may appear at any moment.
+    fn is_alert(&self) -> bool {
+        let is_recent = self.changed.is_some_and(|changed| changed.elapsed() < ALERT);
+        self.since.is_some() || self.lacks_quorum && is_recent
+    }
+
+    /// Shortens the pause before the next look while it is alert.
     pub(crate) fn sooner(&self, pause: Option<Duration>) -> Option<Duration> {
-        if self.since.is_some() {
+        if self.is_alert() {
             pause.map(|pause| pause.min(crate::reconcile::recover::POLL_INTERVAL))
         } else {
             pause
@@ -66,14 +87,22 @@ impl Reconciler {
     /// One look, if it is time; begins a recovery if it must be.
     pub(crate) async fn watch_quorum(&mut self) -> Result<(), ControlError> {
         let state = self.cluster.control.state();
-        let Ok(Some(spec)) = self.cluster.spec() else { return Ok(()) };
+        let Ok(Some(spec)) = self.cluster.spec() else {
+            self.watch = Watch::default();
+            return Ok(());
+        };
         let mode = spec.recovery.mode;
         if mode == RecoveryMode::Off || state.paused.is_some() || state.recovery.is_some() {
             self.watch = Watch::default();
             return Ok(());
         }
-        let pause = if self.watch.since.is_some() { Duration::ZERO } else { IDLE };
-        if self.watch.looked.is_some_and(|looked| looked.elapsed() < pause) {
+        let progress = (state.applied, *self.cluster.host.changes.borrow());
+        let has_changed = std::mem::replace(&mut self.watch.progress, progress) != progress;
+        if has_changed {
+            self.watch.changed = Some(Instant::now());
+        }
+        let is_calm = !has_changed && !self.watch.is_alert();
+        if is_calm && self.watch.looked.is_some_and(|looked| looked.elapsed() < IDLE) {
             return Ok(());
         }
         // What was seen before something else took the time may be over since.
@@ -94,7 +123,9 @@ impl Reconciler {
         let since = *self.watch.since.get_or_insert_with(Instant::now);
         // A host that somebody reboots in the middle of it is none that is gone.
         let silent = self.watch.silent.values().copied().filter(|_| grounds.depends_on_silent);
-        if silent.chain([since]).any(|since| since.elapsed() < spec.recovery.after) {
+        let left = spec.recovery.after.saturating_sub(silent.fold(since, Instant::max).elapsed());
+        self.watch.due = (!left.is_zero()).then(|| Instant::now() + left.min(LOOK_GAP_MAX));
+        if self.watch.due.is_some() {
             return Ok(());
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
@@ -107,7 +138,18 @@ impl Reconciler {
         done
     }
 
-    async fn grounds(&self, spec: &ClusterSpec) -> Option<Grounds> {
+    /// The time until the next turn, if a recovery has just begun or is about to, and no other work should delay it.
+    pub(crate) fn recovery_is_due(&self) -> Option<Duration> {
+        let recovery = self.cluster.control.state().recovery.as_ref().map(|it| it.phase);
+        if recovery == Some(Phase::Gathering) {
+            return Some(Duration::ZERO);
+        }
+        let left = self.watch.due?.saturating_duration_since(Instant::now());
+        (left <= IMMINENT).then_some(left)
+    }
+
+    async fn grounds(&mut self, spec: &ClusterSpec) -> Option<Grounds> {
+        self.watch.lacks_quorum = false;
         let question = host::recovery_question(&self.cluster.host, spec).ok()?;
         let voters: Vec<String> =
             question.voters.values().map(|asked| asked.node.clone()).collect();
@@ -117,6 +159,7 @@ impl Reconciler {
             return None;
         }
         let observation = hosts::observe(&self.cluster, spec).await;
+        self.watch.lacks_quorum = observation.members.known().is_none();
         suspicion::grounds(&voters, &observation)
     }
 

@@ -84,6 +84,29 @@ fn begin(state: &mut ControlState, epoch: u64) -> Result<(), Rejected> {
     step(state, RecoveryEntry::Begin { attempt: attempt(epoch), question })
 }
 
+#[test]
+fn no_lineage_opens_before_its_image_is_verified() {
+    let (mut state, attempt) = (formed(), attempt(2));
+    begin(&mut state, 2).unwrap();
+    let lineage = lineage(2, &["n1", "n2", "n3"]);
+    let choice =
+        Choice { lineage: lineage.identity(), seed: 1.into(), image_end: EntryId::default() };
+    step(
+        &mut state,
+        RecoveryEntry::Chosen { attempt, choice, loss: Loss::None, is_adopted: false },
+    )
+    .unwrap();
+    let (host, sha256) = (String::new(), String::new());
+    let image = crate::recovery::Image { host, sha256, bytes: 1, revision: 1, is_unverified: true };
+    let imaged = Entry::Recovery(RecoveryEntry::Imaged { attempt, image });
+    assert_eq!(imaged.version(), 12, "an earlier build would open it");
+    add(&mut state, imaged).unwrap();
+    let open = RecoveryEntry::Open { attempt, lineage };
+    assert!(matches!(step(&mut state, open.clone()), Err(Rejected::NotNow(_))));
+    step(&mut state, RecoveryEntry::Verified { attempt }).unwrap();
+    step(&mut state, open).unwrap();
+}
+
 fn attestation(state: &ControlState, epoch: u64) -> Attestation {
     let order = FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt: attempt(epoch) };
     let last = EntryId { term: Term::new(1), index: Index::new(9) };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 
-use super::{Call, Declared, History, Key, Outcome, What};
+use super::{Account, Call, Declared, History, Key, Outcome, What};
 use crate::harness::promise::broken;
 
 impl History {
@@ -83,6 +83,7 @@ impl History {
                 None | Some(Declared::Nothing) => 0,
                 Some(Declared::AtMost(entries)) => usize::try_from(entries)?,
                 Some(Declared::Unknown) => usize::MAX,
+                Some(Declared::Itemized(account)) => account.allowance(&added, found)?,
             };
             ensure!(
                 gone <= allowed,
@@ -91,6 +92,27 @@ impl History {
             lost = lost.max(gone);
         }
         Ok(lost)
+    }
+}
+
+impl Account {
+    /// Checks the parts that name revisions, and returns how many of these writes may be missing in all.
+    fn allowance(self, added: &BTreeMap<i64, Key>, found: &BTreeMap<Key, i64>) -> Result<usize> {
+        ensure!(self.recovered >= self.restorable, "backups and deltas reached further: {self:?}");
+        let mut known_lost = 0_usize;
+        for (revision, key) in added {
+            let is_kept = found.get(key) == Some(revision);
+            ensure!(
+                is_kept || *revision > self.recovered,
+                "revision {revision} is missing: {self:?}"
+            );
+            ensure!(
+                !is_kept || *revision <= self.recovered,
+                "revision {revision} is kept: {self:?}"
+            );
+            known_lost += usize::from(!is_kept && *revision <= self.known_lost_until);
+        }
+        Ok(known_lost.saturating_add(self.possibly_lost.map_or(Ok(usize::MAX), usize::try_from)?))
     }
 }
 
@@ -182,6 +204,26 @@ mod tests {
             assert!(history(found, &[]).outcome(&[declared]).is_err(), "{found:?} {declared:?}");
         }
         assert!(history(&whole, &[]).outcome(&[]).is_err(), "nobody declared a recovery");
+    }
+
+    #[test]
+    fn each_part_of_a_report_is_checked() {
+        let account = |recovered, known_lost_until, possibly_lost, restorable| {
+            Declared::Itemized(Account { recovered, known_lost_until, possibly_lost, restorable })
+        };
+        let (whole, end) =
+            ([((0, 1), 10), ((0, 2), 11), ((0, 3), 1010)], [((0, 1), 10), ((0, 3), 1010)]);
+        for (found, declared, is_right) in [
+            (&whole[..], account(12, 12, Some(0), 12), true),
+            (&whole, account(10, 12, None, 0), false),
+            (&end, account(10, 11, Some(0), 10), true),
+            (&end, account(10, 10, Some(1), 10), true),
+            (&end, account(10, 10, Some(0), 10), false),
+            (&end, account(11, 11, None, 10), false),
+            (&end, account(10, 11, None, 11), false),
+        ] {
+            assert_eq!(history(found, &[]).outcome(&[declared]).is_ok(), is_right, "{declared:?}");
+        }
     }
 
     #[test]

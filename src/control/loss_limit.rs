@@ -1,0 +1,55 @@
+//! Decides whether a recovery stays within the loss that was allowed, or needs an operator's decision (R18).
+
+use std::collections::BTreeSet;
+
+use lineage::{Loss, Objection};
+
+use crate::{
+    recovery::{Question, Recovery},
+    salvage::Salvage,
+};
+
+impl Recovery {
+    /// Why an image with this content needs an operator's decision, if it does.
+    #[must_use]
+    pub fn refusal(&self, salvage: &Salvage) -> Option<String> {
+        let question = &self.question;
+        question.loss_max?;
+        // A number of log entries does not express consent to weaker access control.
+        let stops =
+            |it: &&Objection| !question.by_hand || matches!(it, Objection::AccessControl { .. });
+        let reasons: Vec<String> =
+            salvage.objections.iter().filter(stops).map(ToString::to_string).collect();
+        if reasons.is_empty() {
+            return question.excess(salvage.remaining(self.chosen.as_ref()?.loss));
+        }
+        let lost = question.confirmed.iter().filter_map(|member| question.voters.get(member));
+        let lost: BTreeSet<String> =
+            lost.map(|asked| format!(" --confirm-lost {}", asked.host)).collect();
+        Some(format!(
+            "{}. `etcd-manager report {}` shows the evidence. To recover anyway, run `etcd-manager recover --yes --accept-loss any{}`",
+            reasons.join("; "),
+            self.id,
+            String::from_iter(lost)
+        ))
+    }
+}
+
+impl Question {
+    /// Why the loss is more than was allowed, if it is (R18).
+    #[must_use]
+    pub fn excess(&self, loss: Loss) -> Option<String> {
+        let allowed = self.loss_max?;
+        let is_within = match loss {
+            Loss::None => true,
+            Loss::AtMost { entries, .. } => entries <= allowed,
+            Loss::Unknown => false,
+        };
+        (!is_within).then(|| {
+            if self.by_hand {
+                return format!("the loss ({loss}) may be more than the {allowed} entries that were accepted");
+            }
+            format!("the loss ({loss}) may be more than the {allowed} entries that are allowed: a person decides, with `etcd-manager recover`")
+        })
+    }
+}

@@ -1,0 +1,74 @@
+//! The seed's log as a snapshot file, and the interface through which the agent adds backups and deltas to it.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use futures::future::BoxFuture;
+use lineage::{Attempt, SeedState};
+use serde::{Deserialize, Serialize};
+use supervise::child;
+
+/// The file that all members of a new lineage are built from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageFacts {
+    /// Its digest, hexadecimal.
+    pub sha256: String,
+    /// Its size.
+    pub bytes: u64,
+    /// The revision of its key space.
+    pub revision: i64,
+    /// Whether the seed's host still has to verify it, which it does while the hosts build from it.
+    #[serde(default)]
+    pub is_unverified: bool,
+}
+
+/// The output of `etcd-node image`.
+#[derive(Debug, Clone, Deserialize)]
+pub struct LogImage {
+    /// The file.
+    #[serde(flatten)]
+    pub file: ImageFacts,
+    /// The states that the log leads to.
+    pub log: SeedState,
+}
+
+/// The data directory of a stopped seed.
+#[derive(Debug, Clone)]
+pub struct SeedLog {
+    pub(super) program: PathBuf,
+    /// The arguments of `etcd-node image` that name the log.
+    pub(super) arguments: Vec<String>,
+    pub(super) draft: PathBuf,
+}
+
+impl SeedLog {
+    /// The file in which the image is prepared.
+    #[must_use]
+    pub fn draft(&self) -> &Path {
+        &self.draft
+    }
+
+    /// Replaces the draft with the state at the end of the log, or before the first entry that leads beyond revision `until`.
+    ///
+    /// # Errors
+    /// The log is not the one that was chosen, or the disk fails.
+    pub async fn image(&self, until: Option<i64>) -> io::Result<LogImage> {
+        let (program, mut arguments) = (self.program.clone(), self.arguments.clone());
+        arguments.push(format!("--out={}", self.draft.display()));
+        arguments.extend(until.map(|revision| format!("--until-revision={revision}")));
+        let output = tokio::task::spawn_blocking(move || child::tool(&program, &arguments));
+        Ok(serde_json::from_slice(&output.await.map_err(io::Error::other)??)?)
+    }
+}
+
+/// Makes the image of a recovery from the seed's log and from backups and deltas, which only the agent can reach.
+pub trait Salvager: Send + Sync {
+    /// Leaves the image in [`SeedLog::draft`]. An error is the outcome of the order.
+    fn salvage<'a>(
+        &'a self,
+        attempt: Attempt,
+        log: &'a SeedLog,
+    ) -> BoxFuture<'a, Result<ImageFacts, String>>;
+}

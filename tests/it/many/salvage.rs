@@ -1,0 +1,368 @@
+//! Recovery from a survivor whose log is behind: backups and deltas supply the rest, or the recovery stops and asks.
+
+use std::{
+    fs,
+    io::Write as _,
+    ops::{Range, RangeInclusive},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde_json::{Value, json};
+
+use super::{
+    SOON, agent,
+    disaster::{ask, await_recovery, put, read, strike, wipe},
+    etcdctl,
+    matrix::{await_whole, declared},
+};
+use crate::harness::{
+    hosts::{Build, Hosts, joined},
+    note,
+    release::Release,
+    s3::S3,
+    wait,
+};
+
+const BACKUP: &str = "[backup]\nto = \"data/backups\"\ndelta-every = \"1s\"\n";
+const AUTO: &str =
+    "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nmode = \"auto\"\nafter = \"1s\"\n";
+
+/// Three hosts with a disk each, and a backup on every one.
+fn cluster(more: &str) -> Result<Hosts> {
+    let hosts = Hosts::formed_apart(3, 0, &format!("{AUTO}{BACKUP}{more}"))?;
+    await_recorded(&hosts, &[15, 16, 17], put(&hosts, 15, 0..10)?)?;
+    Ok(hosts)
+}
+
+/// The newest backup on a host's own disk, as `backup list` shows it.
+fn newest(hosts: &Hosts, number: u8) -> Result<Value> {
+    let directory = hosts.disk_of(number).join("backups").display().to_string();
+    let listed = hosts.run(&["backup", "list", "--output", "json", "--from", &directory])?;
+    let listed: Value = serde_json::from_str(&listed.out).with_context(|| format!("{listed:?}"))?;
+    Ok(listed[0].clone())
+}
+
+fn await_recorded(hosts: &Hosts, numbers: &[u8], revision: i64) -> Result<()> {
+    wait::until_blocking(SOON, "the writes are recorded", || {
+        for number in numbers {
+            let newest = newest(hosts, *number)?;
+            let is_recorded = newest["reaches_revision"].as_i64() >= Some(revision);
+            ensure!(is_recorded && newest["verified_ms"].is_u64(), "{number}: {newest:#}");
+        }
+        anyhow::Ok(())
+    })
+}
+
+/// Writes through the first of these hosts, and waits until all of them have the deltas. Returns the revision.
+fn put_recorded(hosts: &Hosts, numbers: &[u8], keys: Range<u32>) -> Result<i64> {
+    let revision =
+        wait::until_blocking(SOON, "a quorum serves", || put(hosts, numbers[0], keys.clone()))?;
+    await_recorded(hosts, numbers, revision)?;
+    Ok(revision)
+}
+
+/// Kills nodes and deletes their data directories. The backups on their hosts stay.
+fn lose_data(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
+    let pids = numbers.iter().map(|number| hosts.node_pid(*number).map(Pid::from_raw));
+    let pids = pids.collect::<Result<Vec<_>>>()?;
+    pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
+    for number in numbers {
+        let directory = hosts.disk_of(*number).join(format!("n{number}"));
+        ensure!(directory.exists(), "{} is missing", directory.display());
+        wipe(&directory)?;
+    }
+    Ok(pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?)
+}
+
+/// The files in the backup directories of hosts 15 and 16, with their names.
+fn files(hosts: &Hosts) -> Result<Vec<(String, PathBuf)>> {
+    let mut files = Vec::new();
+    for number in [15, 16] {
+        for directory in fs::read_dir(hosts.disk_of(number).join("backups"))? {
+            for file in fs::read_dir(directory?.path())? {
+                let file = file?;
+                files.push((file.file_name().to_string_lossy().into_owned(), file.path()));
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// The last revision of a backup or delta, by the name of its file.
+fn revision_in(name: &str) -> Option<i64> {
+    name.split_once("-e1-r")?.1.split_once('.')?.0.parse().ok()
+}
+
+/// Removes the deltas whose last revision is in a range.
+fn remove_deltas(hosts: &Hosts, revisions: RangeInclusive<i64>) -> Result<()> {
+    let is_lost = |name: &str| {
+        name.contains(".delta.") && revision_in(name).is_some_and(|it| revisions.contains(&it))
+    };
+    let lost = files(hosts)?.into_iter().filter(|(name, _)| is_lost(name));
+    let lost: Vec<_> = lost.collect();
+    ensure!(!lost.is_empty(), "no such delta");
+    lost.iter().try_for_each(|(_, path)| Ok(fs::remove_file(path)?))
+}
+
+/// Waits until the automatic recovery has stopped. Returns the reason, and the arguments of the command that it names.
+fn await_question(hosts: &Hosts) -> Result<(String, Vec<String>)> {
+    let reason = wait::until_blocking(SOON * 2, "the recovery asks", || {
+        let events = hosts.run(&["events", "--agent", &agent(15)])?;
+        let line = events.out.lines().find(|line| line.contains("needs a decision"));
+        line.map(str::to_owned).with_context(|| format!("{events:?}"))
+    })?;
+    let (_, command) = reason.split_once("run `etcd-manager ").context("a command")?;
+    let (command, _) = command.split_once('`').context("the end of the command")?;
+    let command = command.split(' ').map(str::to_owned).collect();
+    Ok((reason, command))
+}
+
+fn run(hosts: &Hosts, command: &[String]) -> Result<()> {
+    let output = hosts.run(&command.iter().map(String::as_str).collect::<Vec<_>>())?;
+    ensure!(output.code == 0, "{output:?}");
+    Ok(())
+}
+
+#[test]
+fn deltas_on_other_hosts_supply_the_writes_that_the_survivor_missed() -> Result<()> {
+    let mut hosts = cluster("")?;
+    let clients = hosts.clients();
+    clients.await_writes(20, SOON)?;
+    hosts.power_off(17)?;
+    clients.await_writes(100, SOON)?;
+    let recorded = put_recorded(&hosts, &[15, 16], 10..20)?;
+    lose_data(&hosts, &[15, 16])?;
+    hosts.start_agent(17)?;
+    let report = await_recovery(&hosts, 15)?;
+    await_whole(&hosts)?;
+    clients.await_writes(20, SOON)?;
+    let outcome = clients.end()?.check(&declared(&hosts)?)?;
+    assert_eq!(outcome.recoveries, 1);
+    ensure!(report["salvage"]["log_revision"].as_i64() < Some(recorded - 50), "{report:#}");
+    ensure!(report["outcome"]["recovered_revision"].as_i64() >= Some(recorded), "{report:#}");
+    assert_eq!(report["recorders"].as_object().map(serde_json::Map::len), Some(3), "{report:#}");
+    for number in [15, 16, 17] {
+        assert_eq!(read(&hosts, number)?.0.len(), 20);
+    }
+    let text = hosts.run(&["report", "--agent", &agent(16)])?.out;
+    note(&text);
+    for part in [
+        "\nrecovered: up to revision",
+        ", written by 20",
+        "\nknown lost: ",
+        "\npossibly lost: at most",
+    ] {
+        ensure!(text.contains(part), "{part:?} in {text}");
+    }
+    assert_eq!(text.matches("restorable up to revision").count(), 3, "{text}");
+    Ok(())
+}
+
+#[test]
+fn committed_history_wins_over_the_uncommitted_tail_of_a_former_leader() -> Result<()> {
+    let mut hosts = cluster("[defaults.flags]\nelection-timeout = 2000\n")?;
+    let status = hosts.await_converged(15)?;
+    let members = status["members"].as_array().context("members")?;
+    let leader = members.iter().position(|it| it["role"] == "leader").context("a leader")?;
+    let survivor = hosts.numbers[leader];
+    let others: Vec<u8> = hosts.numbers.iter().copied().filter(|it| *it != survivor).collect();
+    let followers = [hosts.node_pid(others[0])?, hosts.node_pid(others[1])?].map(Pid::from_raw);
+    ask(&hosts, survivor, async move |client| {
+        client.put("k10", "committed").await?;
+        followers.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
+        let answer = tokio::time::timeout(Duration::from_secs(1), client.put("kghost", "")).await;
+        ensure!(answer.is_err(), "it waits for a quorum: {answer:?}");
+        Ok(())
+    })?;
+    hosts.power_off(survivor)?;
+    // They restart without having read the entry.
+    followers.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?;
+    let last = put_recorded(&hosts, &others, 11..20)?;
+    lose_data(&hosts, &others)?;
+    hosts.start_agent(survivor)?;
+    let report = await_recovery(&hosts, 15)?;
+    assert_eq!(report["salvage"]["discarded_from"], 13, "{report:#}");
+    assert_eq!(report["outcome"]["recovered_revision"], last, "{report:#}");
+    await_whole(&hosts)?;
+    let (pairs, _) = read(&hosts, survivor)?;
+    ensure!(pairs.len() == 20 && !pairs.contains_key("kghost"), "{pairs:?}");
+    assert_eq!((&*pairs["k10"], &*pairs["k11"]), ("committed", "v11"));
+    Ok(())
+}
+
+#[test]
+fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it() -> Result<()> {
+    let mut hosts = cluster("")?;
+    hosts.power_off(17)?;
+    let before = put_recorded(&hosts, &[15, 16], 10..20)?;
+    let missing = put_recorded(&hosts, &[15, 16], 20..30)?;
+    let last = put_recorded(&hosts, &[15, 16], 30..40)?;
+    lose_data(&hosts, &[15, 16])?;
+    remove_deltas(&hosts, before + 1..=missing)?;
+    hosts.start_agent(17)?;
+    let (reason, command) = await_question(&hosts)?;
+    ensure!(
+        reason.contains(&format!("no usable file continues from revision {before}")),
+        "{reason}"
+    );
+    let evidence = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
+    let evidence: Value = serde_json::from_str(&evidence.out)?;
+    assert_eq!(evidence["expected_revision"], before, "{evidence:#}");
+    assert_eq!(
+        evidence["objections"],
+        json!([{ "kind": "gap", "after": before, "highest": last }])
+    );
+    let source = &evidence["sources"][0];
+    assert_eq!(
+        (&source["reach"], &source["highest"]),
+        (&before.into(), &last.into()),
+        "{evidence:#}"
+    );
+    note(&hosts.run(&["recover", "--dry-run"])?.out);
+    run(&hosts, &command)?;
+    let report = await_recovery(&hosts, 15)?;
+    assert_eq!(report["outcome"]["known_lost"], json!({ "first": before + 1, "last": last }));
+    assert_eq!(read(&hosts, 15)?.0.len(), 20, "nothing from beyond the gap is merged");
+    Ok(())
+}
+
+#[test]
+fn deltas_that_only_an_object_store_has_are_used() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, AUTO)?;
+    let address = hosts.host(15);
+    let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
+    let file = s3.credentials();
+    let backup = BACKUP.replace("\"data/backups\"", "[\"data/backups\", \"s3://one\"]");
+    hosts.write_spec(&format!("{AUTO}{backup}credentials-file = \"{file}\"\n"))?;
+    hosts.apply()?;
+    let first = put_recorded(&hosts, &[15, 16, 17], 0..10)?;
+    hosts.power_off(17)?;
+    let last = put_recorded(&hosts, &[15, 16], 10..20)?;
+    wait::until_blocking(SOON, "the object store has the deltas", || {
+        let list = [
+            "backup",
+            "list",
+            "--output",
+            "json",
+            "--from",
+            "s3://one",
+            "--credentials-file",
+            &file,
+        ];
+        let listed: Value = serde_json::from_str(&hosts.run(&list)?.out)?;
+        ensure!(listed[0]["reaches_revision"] == last, "{listed:#}");
+        Ok(())
+    })?;
+    lose_data(&hosts, &[15, 16])?;
+    remove_deltas(&hosts, first + 1..=last)?;
+    hosts.start_agent(17)?;
+    let report = await_recovery(&hosts, 15)?;
+    assert_eq!(report["outcome"]["recovered_revision"], last, "{report:#}");
+    await_whole(&hosts)?;
+    assert_eq!(read(&hosts, 16)?.0.len(), 20);
+    Ok(())
+}
+
+/// Moves files to another directory and back.
+#[expect(clippy::disallowed_methods, reason = "the test hides files")]
+fn while_hidden(files: &[PathBuf], work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let hidden = |path: &Path| {
+        let name = path.file_name().unwrap_or_default();
+        path.ancestors().nth(3).unwrap_or(path).join(name)
+    };
+    files.iter().try_for_each(|path| fs::rename(path, hidden(path)))?;
+    work()?;
+    Ok(files.iter().try_for_each(|path| fs::rename(hidden(path), path))?)
+}
+
+#[test]
+fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_recovery() -> Result<()>
+{
+    let secrets = tempfile::tempdir()?;
+    let file = secrets.path().join("password");
+    fs::File::options()
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(&file)?
+        .write_all(b"secret")?;
+    let mut hosts =
+        cluster(&format!("[auth]\nuser = \"root\"\npassword-file = \"{}\"\n", file.display()))?;
+    let etcdctl = |hosts: &Hosts, words: &str| {
+        let endpoints = format!("--endpoints={}", hosts.urls()[0]);
+        let words: Vec<&str> = words.split(' ').chain([&*endpoints]).collect();
+        wait::until_blocking(SOON, "etcdctl succeeds", || etcdctl(hosts, &words))
+    };
+    for words in
+        ["user add root:secret", "user grant-role root root", "user add alice:hers", "auth enable"]
+    {
+        etcdctl(&hosts, words)?;
+    }
+    let create = ["backup", "create"].map(str::to_owned);
+    wait::until_blocking(SOON, "a backup has the users", || run(&hosts, &create))?;
+    hosts.power_off(17)?;
+    etcdctl(&hosts, "--user=root:secret put k10 v10")?;
+    etcdctl(&hosts, "--user=root:secret user delete alice")?;
+    wait::until_blocking(SOON, "a backup has the deletion", || run(&hosts, &create))?;
+    let last = etcdctl(&hosts, "--user=root:secret put k20 v20 --write-out=json")?;
+    let last = serde_json::from_str::<Value>(&last)?["header"]["revision"].as_i64();
+    await_recorded(&hosts, &[15, 16], last.context("a revision")?)?;
+    lose_data(&hosts, &[15, 16])?;
+    // The survivor is at revision 11.
+    let is_later = |name: &str| !name.contains(".delta.") && revision_in(name) > Some(11);
+    let later: Vec<_> =
+        files(&hosts)?.into_iter().filter(|it| is_later(&it.0)).map(|it| it.1).collect();
+    let mut command = Vec::new();
+    while_hidden(&later, || {
+        hosts.start_agent(17)?;
+        let reason;
+        (reason, command) = await_question(&hosts)?;
+        ensure!(reason.contains("users, roles or authentication were changed"), "{reason}");
+        let refused = hosts.run(&["recover", "--yes", "--accept-loss", "100000"])?;
+        ensure!(refused.code == 5 && refused.err.contains("--accept-loss any"), "{refused:?}");
+        Ok(())
+    })?;
+    run(&hosts, &command)?;
+    let report = await_recovery(&hosts, 15)?;
+    ensure!(report["salvage"]["backup"].is_string(), "{report:#}");
+    assert_eq!(report["salvage"]["objections"], json!([]));
+    assert_eq!(etcdctl(&hosts, "--user=root:secret user list")?, "root\n");
+    assert_eq!(etcdctl(&hosts, "--user=root:secret get k20 --print-value-only")?, "v20\n");
+    Ok(())
+}
+
+#[test]
+fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -> Result<()> {
+    let spec = format!("[supervise]\nbackoff-min = \"100ms\"\n{BACKUP}");
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &spec)?;
+    hosts.apply()?;
+    for number in [15, 16] {
+        hosts.exchange(number, Build::This)?;
+    }
+    put(&hosts, 15, 0..10)?;
+    strike(&hosts, &[16, 17], wipe)?;
+    let from = agent(15);
+    let evidence = wait::until_blocking(SOON, "a recovery is possible", || {
+        let evidence = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
+        ensure!(evidence.code == 0 && evidence.out.contains("from the log of n15"), "{evidence:?}");
+        Ok(evidence.out)
+    })?;
+    ensure!(evidence.contains("an earlier build runs on 10.0.34.17"), "{evidence}");
+    let output = hosts.run(&["recover", "--yes", "--accept-loss", "10000", "--agent", &from])?;
+    ensure!(output.code == 0, "{output:?}");
+    let report = hosts.run(&["report", "--agent", &from])?.out;
+    ensure!(
+        report.contains("not considered, because an agent was of an earlier build"),
+        "{report}"
+    );
+    let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
+    ensure!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
+    Ok(())
+}
