@@ -1,6 +1,7 @@
 //! Collects the facts that a plan is made from. Looks only; each fact is known, or unknown with the
 //! reason.
 
+mod exits;
 mod node;
 mod place;
 
@@ -276,9 +277,10 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let own: Vec<&NodeSpec> = spec.nodes.iter().filter(is_own).collect();
     let new = own.iter().filter(|node| !nodes.contains_key(&node.name));
     observed.extend(new.map(|node| never_started(sources, spec, node)));
-    // Of a cluster on one host it is known here that too few run.
+    // Of a cluster on one host it is known here that too few run. Other hosts report the exits of their nodes.
     let recorded = sources.state.lineage().map_or(0, Lineage::voters);
-    let recorded = if sources.own.is_none() { recorded } else { 1 };
+    let is_known = sources.own.is_none() || exits::lacks_quorum(sources.state);
+    let recorded = if is_known { recorded } else { 1 };
     HostFacts {
         manager: sources.manager.to_owned(),
         members: members(nodes, recorded, sources.credential.clone()).await,
