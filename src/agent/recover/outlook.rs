@@ -45,7 +45,8 @@ impl Outlook {
     ) -> Self {
         let sources = Sources::gather(cluster, preview.question.replaces).await;
         let state = cluster.control.state();
-        let sources_unused = unused(&state).filter(|_| !sources.reaches.is_empty());
+        let has_backups = cluster.spec().ok().flatten().is_some_and(|spec| spec.backup.is_some());
+        let sources_unused = unused(&state).filter(|_| has_backups);
         let seed = seed.filter(|_| sources_unused.is_none() && !sources.reaches.is_empty());
         let estimate =
             seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
