@@ -8,6 +8,7 @@ use control::{
     recovery::{Phase, Question, RecoveryEntry},
 };
 use lineage::Attempt;
+use plan::Observation;
 use spec::{ClusterSpec, RecoveryMode};
 use tokio::time::{Duration, Instant};
 
@@ -158,7 +159,7 @@ impl Reconciler {
         if voters.iter().any(|voter| stopped.contains(voter)) {
             return None;
         }
-        let observation = hosts::observe(&self.cluster, spec).await;
+        let observation = observe_afresh(&self.cluster, spec).await;
         self.watch.lacks_quorum = observation.members.known().is_none();
         suspicion::grounds(&voters, &observation)
     }
@@ -223,6 +224,20 @@ impl Reconciler {
         self.cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
         self.watch.told = told;
         Ok(())
+    }
+}
+
+/// Observes the cluster, and starts over once if a node exits meanwhile. The first observation would wait for a quorum that has just
+/// been lost, and still show that node as running.
+async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
+    let exits =
+        |state: &ControlState| state.nodes.values().map(|node| node.ended_run).collect::<Vec<_>>();
+    let mut states = cluster.control.watch();
+    let before = exits(&states.borrow());
+    let exited = async { drop(states.wait_for(|state| exits(state) != before).await) };
+    tokio::select! {
+        observation = Box::pin(hosts::observe(cluster, spec)) => observation,
+        () = exited => Box::pin(hosts::observe(cluster, spec)).await,
     }
 }
 
