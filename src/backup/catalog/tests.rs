@@ -289,6 +289,7 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     source.inventory.backups[1..].iter().for_each(|it| source.store.remove(it.id).unwrap());
     let (target, catalog) = (&hosts.source(0), &hosts.catalog());
     assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");
+    assert_eq!(target.lost_since(&source.inventory.deltas, &rules, now_s), []);
     assert!(
         !Refill { target, catalog, rules: &rules, recorded: None, host: "h", now_s }.has_work()
     );
