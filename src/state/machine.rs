@@ -108,7 +108,6 @@ pub struct Applied {
 
 /// The answer to a logged request. Headers have cluster, member and revision; the term is the caller's to fill.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "named as the requests")]
 pub enum Response {
     None,
     Range(RangeResponse),

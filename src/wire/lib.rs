@@ -12,7 +12,6 @@ macro_rules! package {
         $(#[$doc])*
         pub mod $module {
             #![allow(
-                missing_docs,
                 unreachable_pub,
                 missing_debug_implementations,
                 unused_qualifications,
