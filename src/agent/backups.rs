@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 mod check;
 mod copy;
 mod delegate;
+pub(crate) mod delta_state;
 mod deltas;
 mod inspect;
 pub(crate) mod notes;
@@ -18,6 +19,7 @@ mod stage;
 mod standby;
 mod take;
 mod upload;
+pub(crate) mod upload_reports;
 mod verify;
 
 use std::{

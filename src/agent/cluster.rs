@@ -21,7 +21,10 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use crate::{clocks::Clocks, delta_state::DeltaState, group::AgentGroup};
+use crate::{
+    backups::delta_state::DeltaState,
+    group::{AgentGroup, clocks::Clocks},
+};
 
 /// By how much the reconcile loop may miss the time it gave itself.
 const GRACE: Duration = Duration::from_secs(60);

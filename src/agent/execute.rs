@@ -20,6 +20,8 @@ use crate::{
     progress::ProgressSender,
 };
 
+/// Time limit for work that has no deadline from a client, such as a goal resumed by a new leader.
+pub(crate) const RESUMED_MAX: Duration = Duration::from_secs(300);
 /// How often it is asked whether to go on waiting, though nothing has changed.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
 /// Longest wait for a start to be on record, besides the margin.

@@ -1,5 +1,12 @@
 //! What an agent among others has besides: its `agent.toml`, its place in the group, and the ways to the others.
 
+pub(crate) mod clocks;
+pub(crate) mod clone_state;
+pub mod connection;
+pub(crate) mod peers;
+pub(crate) mod superseded;
+pub(crate) mod transport;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{Contact, Control, ControlError, ControlState, LocalAgent};
@@ -12,7 +19,7 @@ use tokio::{
 };
 use wire::agentpb::ImageRequest;
 
-use crate::{
+use crate::group::{
     clone_state::Clones,
     connection::Target,
     peers::Peers,

@@ -14,11 +14,13 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
-    clocks::Reading,
     cluster::Cluster,
-    connection::Target,
-    peers::{IN_A_GROUP, LOOK_MAX, NO_GROUP_YET},
-    upkeep,
+    group::{
+        clocks::Reading,
+        connection::Target,
+        peers::{IN_A_GROUP, LOOK_MAX, NO_GROUP_YET},
+    },
+    maintenance::upkeep,
 };
 
 /// Applied entries behind the furthest member at which a member still counts as caught up.

@@ -5,7 +5,7 @@ mod active;
 pub(crate) mod carry;
 mod leadership;
 mod maintain;
-pub(crate) mod recover;
+mod missing_members;
 pub(crate) mod requests;
 
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use tokio::{
 
 use crate::{
     cluster::Cluster,
-    current,
-    execute::Step,
+    execute::{RESUMED_MAX, Step},
+    group_membership::current,
     hosts,
     progress::{ProgressSender, outcome_of},
     reconcile::{
         active::Active,
         carry::{carry_out, without_steps},
-        recover::{missing_members, watch},
         requests::Prospect,
     },
+    recovery::driver::RecoveryDriver,
 };
 
 /// Requests waiting.
@@ -44,8 +44,6 @@ const TICK_MANY: Duration = Duration::from_secs(2);
 const PAUSE_RIGHTS: Duration = Duration::from_millis(100);
 /// Before the next try after a failed commit.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(300);
-/// What a request that was left by a killed agent may still take.
-const RESUMED_MAX: Duration = Duration::from_secs(300);
 
 /// Something somebody wants.
 #[derive(Debug)]
@@ -83,9 +81,7 @@ pub(crate) struct Reconciler {
     /// The newest goal that the supervisors were told of.
     followed_goal: u64,
     active: Option<Active>,
-    /// The recovery under way, as this leader sees it go.
-    course: Option<recover::Course>,
-    watch: watch::Watch,
+    recovery: RecoveryDriver,
     missing: missing_members::MissingMembers,
     /// When the last start without a request failed, if it did, and the pause after it.
     start_failed: Option<(Instant, Duration)>,
@@ -105,14 +101,13 @@ impl Reconciler {
     pub(crate) fn new(cluster: Arc<Cluster>, requests: mpsc::Receiver<GoalRequest>) -> Self {
         let followed_goal = cluster.control.state().goal_number;
         Self {
+            recovery: RecoveryDriver::new(cluster.clone()),
             cluster,
             requests,
             waiting: None,
             handover: None,
             followed_goal,
             active: None,
-            course: None,
-            watch: watch::Watch::default(),
             missing: missing_members::MissingMembers::default(),
             start_failed: None,
             restarts: maintain::Restarts::default(),
@@ -183,7 +178,8 @@ impl Reconciler {
             return Ok(Some(left));
         }
         let is_superseded = self.cluster.superseded().is_some();
-        if !is_superseded && let Some(pause) = self.recover().await? {
+        let waiting = self.active.as_ref().map(|active| &active.progress);
+        if !is_superseded && let Some(pause) = self.recovery.advance(waiting).await? {
             return Ok(Some(pause));
         }
         if self.active.is_some() {
@@ -192,13 +188,13 @@ impl Reconciler {
         if is_superseded {
             return Ok(Some(TICK_MANY));
         }
-        self.watch_quorum().await?;
-        if let Some(pause) = self.recovery_is_due() {
+        self.recovery.watch_quorum().await?;
+        if let Some(pause) = self.recovery.due_in() {
             return Ok(Some(pause));
         }
         self.complete_members().await?;
         let pause = self.start_what_is_down().await?;
-        Ok(self.watch.sooner(pause))
+        Ok(self.recovery.shorten(pause))
     }
 
     /// A turn may take as long as its request; without one, as long as a start.

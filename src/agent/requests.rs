@@ -1,8 +1,11 @@
 //! Where requests that change something enter: they go to the agent that leads, and who asked is told
 //! the end by the committed state, whoever leads by then.
 
+pub(crate) mod adopt;
 mod call;
 mod follow;
+pub(crate) mod moved_nodes;
+pub(crate) mod pause;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,20 +23,21 @@ use wire::agentpb::{
 
 pub(crate) use self::call::{Call, Origin};
 use crate::{
-    adopt, backups,
+    backups,
     cluster::Cluster,
-    connection::Target,
-    current::NO_QUORUM,
-    form_group::{self, Purpose},
-    group::AgentGroup,
-    hosts, moved_nodes, pause,
+    group::{AgentGroup, connection::Target},
+    group_membership::{
+        current::NO_QUORUM,
+        form_group::{self, Purpose},
+    },
+    hosts,
+    maintenance::space,
     progress::{
         PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, commit_failure, ended, forwarded,
     },
     reconcile::GoalRequest,
-    recover,
+    recovery,
     requests::follow::Passage,
-    space,
 };
 
 /// How long an agent that leads is looked for: an election and some.
@@ -179,8 +183,10 @@ impl RequestRouter {
                     match self.forward(member, call.clone()).await {
                         Ok(stream) => return Ok(stream),
                         Err(status) if is_transient(&status) => {
-                            reason =
-                                format!("{NO_QUORUM} ({})", crate::connection::reason(&status));
+                            reason = format!(
+                                "{NO_QUORUM} ({})",
+                                crate::group::connection::reason(&status)
+                            );
                             // It leads no more; an agent of an earlier build says so after as long a search.
                             if status.code() == tonic::Code::Aborted {
                                 deadline = begun + 2 * LEADER_MAX;
@@ -294,7 +300,7 @@ impl RequestRouter {
             }
             Call::Pause(request) => return Ok(pause::begin(&self.cluster, request, timeout)),
             Call::Recover(request) => {
-                return Ok(recover::begin(&self.cluster, request, timeout));
+                return Ok(recovery::begin(&self.cluster, request, timeout));
             }
             Call::Defragment(request) => return Ok(space::begin(&self.cluster, request)),
         };

@@ -24,23 +24,25 @@ use tokio_stream::wrappers::UnixListenerStream;
 use wire::agentpb::agent_server::AgentServer;
 
 use crate::{
-    backups, boot_check, clones,
+    api::{listen, metrics, service::Service},
+    backups,
     cluster::Cluster,
-    comparison,
-    connection::Dialer,
-    equal_specs,
     error::AgentError,
-    group::AgentGroup,
-    init, keep_group, listen, metrics,
-    peers::Peers,
+    group::{
+        AgentGroup,
+        connection::Dialer,
+        peers::Peers,
+        superseded::Superseded,
+        transport::{RaftTransport, TransportThread},
+    },
+    group_membership::{clones, keep_group, superseded_check},
+    init,
+    maintenance::{comparison, slow_leader, space, upkeep},
     reconcile::{REQUESTS_MAX, Reconciler},
+    recovery::boot_check,
     requests::RequestRouter,
-    service::Service,
-    slow_leader, space, spec_watch,
+    spec_watch::{self, equal_specs},
     state_dir::{self, Predecessor, SOCKET},
-    superseded::{Superseded, ask},
-    transport::{RaftTransport, TransportThread},
-    upkeep,
 };
 
 /// Events of nodes waiting for the journal.
@@ -142,7 +144,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
 fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &RequestRouter) {
     let cluster = &router.cluster;
     tasks.spawn(never_over(spec_watch::run(router.clone())));
-    let salvager = Arc::new(crate::recover::salvage::FromBackups(cluster.clone()));
+    let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
     tasks.spawn(never_over(host::carry_out_orders(cluster.host.clone(), salvager)));
     tasks.spawn(never_over(host::follow_fences(cluster.host.clone())));
     tasks.spawn(never_over(boot_check::run(cluster.clone())));
@@ -177,7 +179,7 @@ fn among_others(
     );
     tasks.spawn(never_over(control::keep_mark(cluster.control.clone(), marks)));
     tasks.spawn(never_over(keep_group::run(cluster.clone(), group.clone())));
-    tasks.spawn(never_over(ask::run(cluster.clone(), group.clone())));
+    tasks.spawn(never_over(superseded_check::run(cluster.clone(), group.clone())));
     tasks.spawn(never_over(clones::run(cluster.clone(), group.clone())));
     let given_up = group.clone();
     tasks.spawn(async move {

@@ -2,6 +2,7 @@
 //! as a plan, and applied if the spec says so, but never over a newer spec from another host: it is a change against the
 //! revision that the file said before.
 
+pub(crate) mod equal_specs;
 mod seen;
 
 use std::{

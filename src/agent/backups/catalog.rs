@@ -17,9 +17,11 @@ use wire::agentpb::{
 pub use self::remote::AgentFiles;
 use super::places::keyring;
 use crate::{
-    clocks::Reading,
     cluster::Cluster,
-    connection::{self, Target},
+    group::{
+        clocks::Reading,
+        connection::{self, Target},
+    },
     progress::forwarded,
 };
 

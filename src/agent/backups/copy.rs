@@ -11,7 +11,7 @@ use tonic::Status;
 use wire::agentpb::{BackupChunk, BackupRequest};
 
 use super::places::Places;
-use crate::{cluster::Cluster, connection::Target};
+use crate::{cluster::Cluster, group::connection::Target};
 
 /// Longest wait for the beginning of a backup.
 const FIRST_MAX: Duration = Duration::from_secs(30);

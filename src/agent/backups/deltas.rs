@@ -24,8 +24,8 @@ use self::{
 };
 use super::{PACE, places::Places};
 use crate::{
+    backups::delta_state::{Activity, DeltaState, Gap},
     cluster::Cluster,
-    delta_state::{Activity, DeltaState, Gap},
 };
 
 pub(crate) use auth::auth_state;
@@ -61,7 +61,7 @@ pub(crate) async fn record_now(cluster: &Cluster) {
 async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
     loop {
         let Some(every) = wanted_interval(cluster) else {
-            crate::recover::flush::report(cluster).await;
+            crate::recovery::flush::report(cluster).await;
             *cluster.backups.deltas.lock() = DeltaState::default();
             sleep(PACE).await;
             continue;

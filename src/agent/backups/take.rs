@@ -26,7 +26,9 @@ use super::{
     places::Places,
     sources::{NO_SOURCE, sources},
 };
-use crate::{cluster::Cluster, comparison::confirm::confirm_source, progress::ProgressSender};
+use crate::{
+    cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
+};
 
 /// Longest wait for the answer to a call; a hash of many keys takes its time.
 const ANSWER_MAX: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{PACE, places::Places, remote};
-use crate::{cluster::Cluster, hosts, progress::ProgressSender, status::backups::uploads};
+use crate::{backups::upload_reports::uploads, cluster::Cluster, hosts, progress::ProgressSender};
 
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);

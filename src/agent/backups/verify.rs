@@ -10,7 +10,7 @@ use host::Restored;
 use tokio::time::Instant;
 
 use super::{PACE, note, note_failure, places::Places, remote};
-use crate::{cluster::Cluster, comparison::confirm, progress::ProgressSender};
+use crate::{cluster::Cluster, maintenance::comparison::confirm, progress::ProgressSender};
 
 /// Longest wait for the deltas up to a backup that was just taken.
 const RECORDED_MAX: Duration = Duration::from_secs(30);

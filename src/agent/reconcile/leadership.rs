@@ -7,9 +7,9 @@ use spec::Goal;
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    connection::Target,
+    group::connection::Target,
     progress::ProgressSender,
-    reconcile::{Reconciler, active::Active, allowance, recover::watch::Watch},
+    reconcile::{Reconciler, active::Active, allowance},
 };
 
 /// Longest time that a change of membership which the last leader asked for may take, if its agent may still run: the call's limit and
@@ -105,8 +105,7 @@ impl Reconciler {
         }
         self.cluster.set_leader_term(None);
         self.active = None;
-        self.course = None;
-        self.watch = Watch::default();
+        self.recovery.reset();
     }
 
     /// How long to wait before the next look, if nothing may be decided yet.

@@ -10,12 +10,10 @@ use supervise::Phase;
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    execute::Step,
+    execute::{RESUMED_MAX, Step},
     hosts,
     progress::ProgressSender,
-    reconcile::{
-        RESUMED_MAX, Reconciler, TICK, TICK_MANY, Turn, active::Active, allowance, carry::carry_out,
-    },
+    reconcile::{Reconciler, TICK, TICK_MANY, Turn, active::Active, allowance, carry::carry_out},
 };
 
 /// Pause after a start that failed; it doubles with each.

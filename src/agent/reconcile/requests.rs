@@ -10,9 +10,10 @@ use tokio::time::Instant;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    hosts, moved_nodes,
+    hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
+    requests::moved_nodes,
 };
 
 /// What a turn has seen and means to do.

@@ -5,9 +5,9 @@ use plan::{Action, DataDir, Fact, Observation, Plan, Process};
 use spec::{ClusterSpec, RecoveryMode};
 
 use crate::{
-    current::NO_QUORUM,
+    group_membership::current::NO_QUORUM,
     hosts::HostAnswer,
-    recover::suspicion::{self, Grounds},
+    recovery::suspicion::{self, Grounds},
     status::{Advice, StatusReport, space::is_quota_full},
 };
 

@@ -7,7 +7,7 @@ use control::{BackupFailure, BackupRecord};
 use host::UploadReport;
 use spec::BackupSpec;
 
-use crate::{hosts::HostAnswer, status::BackupReport};
+use crate::{backups::upload_reports::uploads_of, hosts::HostAnswer, status::BackupReport};
 
 /// A backup that takes long, or that is tried again, is not late yet.
 const GRACE: Duration = Duration::from_secs(10 * 60);
@@ -74,20 +74,6 @@ pub(crate) fn recorder_warnings(answers: &[HostAnswer]) -> Vec<String> {
         warnings.extend(own.map(|warning| format!("{prefix}{warning}")));
     }
     warnings
-}
-
-fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadReport> {
-    answer.facts.iter().flat_map(|facts| &facts.uploads)
-}
-
-/// Each object store of the spec, as the agent that leads tells it.
-pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadReport> {
-    let of = |url: String| {
-        let mut told = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);
-        let told = told.find(|report| report.url == url).cloned();
-        UploadReport { url, ..told.unwrap_or_default() }
-    };
-    spec.stores.iter().map(ToString::to_string).map(of).collect()
 }
 
 /// Object stores that fail or are behind, and hosts that could not upload if they led.

@@ -16,16 +16,16 @@ use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec, RecoveryMode};
 use wire::agentpb::StoreListing;
 
 use crate::{
-    backups::{catalog, notes::v2_warning},
+    backups::{catalog, notes::v2_warning, upload_reports::uploads},
     cluster::Cluster,
-    current,
+    group_membership::current,
     hosts::{self, HostAnswer},
     progress,
-    recover::suspicion,
+    recovery::suspicion,
     status::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport, advice,
-        backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings, uploads},
+        backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
         comparison::add_comparison,
         restorable::add_restorable,
         space::{mark_full_quota, space_warnings},

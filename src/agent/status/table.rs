@@ -9,7 +9,7 @@ use base::shown_bytes;
 use host::MemberReport;
 
 use crate::{
-    current::NO_QUORUM,
+    group_membership::current::NO_QUORUM,
     status::{Advice, BackupReport, StatusReport, TrialReport, space::is_quota_full},
 };
 

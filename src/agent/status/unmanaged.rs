@@ -10,7 +10,7 @@ use spec::host_and_port;
 
 use crate::{
     cluster::Cluster,
-    connection::Target,
+    group::connection::Target,
     status::{Advice, StatusReport},
 };
 

@@ -18,7 +18,7 @@ use wire::agentpb::{
     agent_client::AgentClient,
 };
 
-use crate::connection;
+use crate::group::connection;
 
 /// The longest wait for one piece of a file.
 const CALL_MAX: Duration = Duration::from_secs(90);

@@ -10,7 +10,10 @@ use spec::Launch;
 use tokio::time::sleep;
 
 use super::endpoints::{Endpoints, client_of};
-use crate::{backups::PACE, cluster::Cluster, delta_state::Failure};
+use crate::{
+    backups::{PACE, delta_state::Failure},
+    cluster::Cluster,
+};
 
 /// The longest interval between polls. Each poll is an entry in etcd's raft log.
 const POLL: Duration = Duration::from_secs(5);

@@ -13,9 +13,11 @@ use super::{
     directories::{Coverage, coverage},
 };
 use crate::{
-    backups::places::Places,
+    backups::{
+        delta_state::{Closed, DeltaState},
+        places::Places,
+    },
     cluster::Cluster,
-    delta_state::{Closed, DeltaState},
     hosts,
 };
 

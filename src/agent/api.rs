@@ -1,0 +1,7 @@
+//! The servers of an agent: the gRPC API for the command line, the gRPC API for other agents, and the
+//! metrics endpoint.
+
+pub(crate) mod listen;
+pub(crate) mod metrics;
+pub(crate) mod peer_service;
+pub(crate) mod service;

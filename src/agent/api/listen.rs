@@ -1,0 +1,166 @@
+//! The address on which an agent serves other agents and the command line of other machines.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use base::ErrorChain;
+use spec::agent_file::AgentTls;
+use tls::{Clients, Refusals, ServerSettings, ServerTls, TlsIo};
+use tokio::{
+    net::TcpListener,
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
+use tower::layer::layer_fn;
+use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
+
+use crate::{
+    api::{peer_service::PeerService, service::Service},
+    cluster::Cluster,
+    error::AgentError,
+    group::{
+        AgentGroup,
+        connection::{HeldIo, MESSAGE_BYTES_MAX, Open, own, pair},
+        transport::Dispatch,
+    },
+    group_membership::calls::{self, Caller, Guard, MembershipOf},
+};
+
+/// Connections whose handshake is done and that wait to be served.
+const WAITING_MAX: usize = 16;
+/// Pause after the system had no connection to give.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Pause before the port is tried again.
+const SERVE_DELAY: Duration = Duration::from_secs(2);
+
+/// Serves until told to end; calls are answered on `main`.
+pub(crate) async fn serve_others(
+    service: Service,
+    main: Handle,
+    cluster: Arc<Cluster>,
+    group: Arc<AgentGroup>,
+    mut ending: watch::Receiver<bool>,
+) -> Result<(), AgentError> {
+    let address = group.file.listen;
+    let (secured, listener) = open(&cluster, &group).await?;
+    let how = if secured.is_some() { "with mutual TLS" } else { "in plain text" };
+    tracing::info!("serves other agents on {address}, as the agent of {}, {how}", group.file.host);
+    let (admitted, connections) = mpsc::channel(WAITING_MAX);
+    let stop = async move {
+        drop(ending.wait_for(|ending| *ending).await);
+    };
+    let membership_of: MembershipOf = {
+        let (cluster, group) = (cluster.clone(), group.clone());
+        Arc::new(move |host| calls::membership(&cluster, &group, host))
+    };
+    let peers = PeersServer::new(PeerService { cluster, group })
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let served = tonic::transport::Server::builder()
+        .layer(layer_fn(move |inner| Dispatch { inner, main: main.clone() }))
+        .layer(layer_fn(move |inner| Guard { inner, membership_of: membership_of.clone() }))
+        .add_service(AgentServer::new(service))
+        .add_service(peers)
+        .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop);
+    let open = Open::default();
+    let served = tokio::select! {
+        served = served => served,
+        () = accept(&listener, (secured, &open), &admitted) => Ok(()),
+        () = open.watch() => Ok(()),
+    };
+    served.map_err(|error| AgentError::Address { address, source: io::Error::other(error) })?;
+    // Streams may still be open; the owner decides when it is over.
+    std::future::pending().await
+}
+
+/// Certificates and port. What one that is in a group lacks is waited for: its nodes run, whoever reaches it.
+async fn open(
+    cluster: &Cluster,
+    group: &AgentGroup,
+) -> Result<(Option<ServerTls>, TcpListener), AgentError> {
+    loop {
+        let error = match try_open(group) {
+            Ok(opened) => {
+                *group.unserved.lock() = None;
+                group.has_tried_port.notify_one();
+                return Ok(opened);
+            }
+            Err(error) if cluster.control.membership().is_none() => return Err(error),
+            Err(error) => ErrorChain(&error).to_string(),
+        };
+        if group.unserved.lock().as_ref() != Some(&error) {
+            tracing::error!("no other agent reaches this one: {error}; its nodes are kept");
+            *group.unserved.lock() = Some(error);
+            group.has_tried_port.notify_one();
+        }
+        tokio::time::sleep(SERVE_DELAY).await;
+    }
+}
+
+fn try_open(group: &AgentGroup) -> Result<(Option<ServerTls>, TcpListener), AgentError> {
+    let (file, address) = (&group.file, group.file.listen);
+    let secured = file.tls.as_ref().map(|tls| ServerTls::new(settings(tls, &file.host)));
+    let listener = tls::listen(address, false).map_err(|source| match source.kind() {
+        io::ErrorKind::AddrNotAvailable => AgentError::NoSuchAddress { address },
+        _ => AgentError::Address { address, source },
+    });
+    Ok((secured.transpose()?, listener?))
+}
+
+fn settings(tls: &AgentTls, host: &str) -> ServerSettings {
+    let mut settings = ServerSettings::mutual(pair(tls), tls.trusted.clone());
+    settings.own = Some(own(host));
+    if let Clients::Certified { revoked, .. } = &mut settings.clients {
+        revoked.clone_from(&tls.revoked);
+    }
+    settings
+}
+
+/// Takes connections for ever; a slow handshake holds up nobody else.
+async fn accept(
+    listener: &TcpListener,
+    (tls, open): (Option<ServerTls>, &Open),
+    admitted: &mpsc::Sender<io::Result<HeldIo>>,
+) {
+    let refusals = Refusals::default();
+    loop {
+        let (io, from) = match tls::accept(listener).await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!("no connection could be taken: {error}");
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let (tls, open) = (tls.clone(), open.clone());
+        let (admitted, refusals) = (admitted.clone(), refusals.clone());
+        tokio::spawn(async move {
+            match tls::admit(tls.as_ref(), io, from).await {
+                // Whoever serves has ended: so does the connection.
+                Ok(io) => drop(admitted.send(Ok(hold(io, from, (tls, &open)))).await),
+                Err(error) => refusals.log(from, &error),
+            }
+        });
+    }
+}
+
+/// Keeps an eye on a connection that was let in.
+fn hold(io: TlsIo, from: SocketAddr, (tls, open): (Option<ServerTls>, &Open)) -> HeldIo {
+    tracing::debug!("{from} is {:?}", Caller::of(&io));
+    let chain = io.peer_certificates().to_vec();
+    let judge = move || match &tls {
+        Some(tls) => tls.still_admits(&chain).map_err(|error| error.to_string()),
+        None => Ok(()),
+    };
+    open.hold(io, from.to_string(), Box::new(judge))
+}
+
+/// Each of its calls knows who is at the other end.
+impl Connected for HeldIo {
+    type ConnectInfo = Option<Caller>;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        Caller::of(&self.io)
+    }
+}

@@ -1,0 +1,280 @@
+//! What other agents ask of this one. Nothing here changes a node: agents act on committed entries.
+
+use std::{sync::Arc, time::Duration};
+
+use control::{Contact, GroupProposal};
+use futures::{StreamExt as _, stream::BoxStream};
+use host::Look;
+use prost::Message as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use wire::{
+    agentpb::{
+        BackupChunk, BackupRequest, BeginRequest, BeginResponse, EnlistRequest, EnlistResponse,
+        GiveUpRequest, GiveUpResponse, GreetRequest, GreetResponse, ImageChunk, ImageRequest,
+        InterruptRequest, InterruptResponse, LookRequest, LookResponse, PostRequest, PostResponse,
+        PrepareRequest, PrepareResponse, WitnessRequest, WitnessResponse, peers_server::Peers,
+    },
+    raftpb,
+};
+
+use crate::{
+    backups,
+    cluster::Cluster,
+    group::{AgentGroup, peers},
+    group_membership::{
+        calls::{self, Caller, Membership},
+        form_group::{Purpose, greeting},
+        succession,
+    },
+    hosts,
+};
+
+/// How long a look waits until what the asker knows is known here.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+/// The same for an image, which a recovery cannot do without.
+const IMAGE_CATCH_UP_MAX: Duration = Duration::from_secs(10);
+const BEHIND: &str = "it has not caught up with the other agents";
+
+/// Serves the calls.
+#[derive(Debug)]
+pub(crate) struct PeerService {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) group: Arc<AgentGroup>,
+}
+
+#[tonic::async_trait]
+impl Peers for PeerService {
+    type ImageStream = BoxStream<'static, Result<ImageChunk, Status>>;
+    type BackupStream = BoxStream<'static, Result<BackupChunk, Status>>;
+
+    async fn greet(
+        &self,
+        request: Request<GreetRequest>,
+    ) -> Result<Response<GreetResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Greet", None).await?;
+        // Whom the group does not know is told where it stands, and no more.
+        let is_stranger =
+            caller.as_ref().and_then(|caller| caller.host().ok()).is_some_and(|host| {
+                calls::membership(&self.cluster, &self.group, host) == Membership::Stranger
+            });
+        Ok(Response::new(greeting(&self.cluster, &self.group, is_stranger).await))
+    }
+
+    async fn prepare(
+        &self,
+        request: Request<PrepareRequest>,
+    ) -> Result<Response<PrepareResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Prepare", None).await?;
+        let PrepareRequest { record, adopts } = request.into_inner();
+        let proposal = proposal(&record)?;
+        let purpose = if adopts { Purpose::Adopt } else { Purpose::Create };
+        calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
+        let host = &self.group.file.host;
+        let promised = self
+            .group
+            .change_local_agent(&self.cluster.control, |local| {
+                purpose.promise(local, proposal, host)
+            })
+            .await;
+        Ok(Response::new(PrepareResponse { refused: promised.err().unwrap_or_default() }))
+    }
+
+    async fn begin(
+        &self,
+        request: Request<BeginRequest>,
+    ) -> Result<Response<BeginResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Begin", None).await?;
+        let proposal = proposal(&request.into_inner().record)?;
+        calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
+        let begun = self
+            .group
+            .change_local_agent(&self.cluster.control, |local| local.begin(proposal))
+            .await;
+        Ok(Response::new(BeginResponse { refused: begun.err().unwrap_or_default() }))
+    }
+
+    async fn enlist(
+        &self,
+        request: Request<EnlistRequest>,
+    ) -> Result<Response<EnlistResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Enlist", None).await?;
+        let EnlistRequest { group, member, contacts } = request.into_inner();
+        let contacts: Vec<Contact> = serde_json::from_str(&contacts)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        calls::speaks_for_itself(caller.as_ref(), hosts(&contacts))?;
+        let enlisted = self
+            .group
+            .change_local_agent(&self.cluster.control, |local| {
+                local.enlist(group, member, contacts)
+            })
+            .await;
+        Ok(Response::new(EnlistResponse { refused: enlisted.err().unwrap_or_default() }))
+    }
+
+    async fn post(&self, request: Request<PostRequest>) -> Result<Response<PostResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        let PostRequest { group, messages } = request.into_inner();
+        self.check_group(group)?;
+        // Mostly all are from one.
+        let mut judged = None;
+        for message in messages {
+            let message = raftpb::Message::decode(message)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            if judged != Some(message.from) {
+                self.judge(caller.as_ref(), "Post", Some(message.from)).await?;
+                judged = Some(message.from);
+            }
+            self.cluster.control.step(message);
+        }
+        Ok(Response::new(PostResponse {}))
+    }
+
+    /// What the asker has committed is applied here first: an order that became void is not begun
+    /// after this answer, and one that is in hand makes its node unknown.
+    async fn look(&self, request: Request<LookRequest>) -> Result<Response<LookResponse>, Status> {
+        let clock = &self.cluster.host.settings.clock;
+        let received_ms = base::unix_ms(clock.wall());
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Look", None).await?;
+        let LookRequest { group, min_index, text, source, looks_only } = request.into_inner();
+        if self.cluster.control.membership().is_some() || group != 0 {
+            self.check_group(group)?;
+        }
+        let caught_up = tokio::time::timeout(CATCH_UP_MAX, self.cluster.control.applied(min_index));
+        if caught_up.await.is_err() {
+            return Err(Status::unavailable(BEHIND));
+        }
+        let wanted = self.cluster.spec().map_err(Status::failed_precondition);
+        let (spec, look) = if text.is_empty() {
+            let none = || Status::failed_precondition("it knows of no spec");
+            let spec = wanted?.ok_or_else(none)?;
+            self.cluster.host.keep_nodes(Some(&spec)).await;
+            (spec, Look::Wanted)
+        } else {
+            let loaded = spec::parse(source.as_ref(), &text)
+                .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
+            if self.cluster.control.membership().is_none() {
+                let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
+                calls::speaks_for_itself(caller.as_ref(), hosts)?;
+            }
+            // Whatever the draft says, only what is committed is kept.
+            self.cluster.host.keep_nodes(wanted.ok().flatten().as_deref()).await;
+            (Arc::new(loaded.spec), Look::Draft { asks_programs: !looks_only })
+        };
+        let facts = hosts::observe_here(&self.cluster, &spec, look).await;
+        let facts =
+            serde_json::to_string(&facts).map_err(|error| Status::internal(error.to_string()))?;
+        let answered_ms = base::unix_ms(clock.wall());
+        Ok(Response::new(LookResponse { facts, received_ms, answered_ms }))
+    }
+
+    async fn interrupt(
+        &self,
+        request: Request<InterruptRequest>,
+    ) -> Result<Response<InterruptResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Interrupt", None).await?;
+        let InterruptRequest { group, goal } = request.into_inner();
+        self.check_group(group)?;
+        self.cluster.interrupt(goal);
+        Ok(Response::new(InterruptResponse {}))
+    }
+
+    async fn give_up(
+        &self,
+        request: Request<GiveUpRequest>,
+    ) -> Result<Response<GiveUpResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "GiveUp", None).await?;
+        let GiveUpRequest { group, reason, chosen } = request.into_inner();
+        self.check_group(group)?;
+        let done = succession::leave(&self.cluster, &self.group, (group, reason), chosen).await;
+        Ok(Response::new(GiveUpResponse { refused: done.err().unwrap_or_default() }))
+    }
+
+    async fn image(
+        &self,
+        request: Request<ImageRequest>,
+    ) -> Result<Response<Self::ImageStream>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Image", None).await?;
+        let request = request.into_inner();
+        self.check_group(request.group)?;
+        let known = self.cluster.control.applied(request.min_index);
+        if tokio::time::timeout(IMAGE_CATCH_UP_MAX, known).await.is_err() {
+            return Err(Status::unavailable(BEHIND));
+        }
+        let attempt = serde_json::from_str(&request.attempt)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let pieces = host::image_pieces(&self.cluster.host, attempt);
+        let pieces = ReceiverStream::new(pieces.map_err(Status::failed_precondition)?);
+        let chunks = pieces.map(|piece| match piece {
+            Ok(content) => Ok(ImageChunk { content }),
+            Err(error) => Err(Status::internal(error.to_string())),
+        });
+        Ok(Response::new(chunks.boxed()))
+    }
+
+    async fn backup(
+        &self,
+        request: Request<BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Backup", None).await?;
+        let BackupRequest { group, id } = request.into_inner();
+        self.check_group(group)?;
+        backups::chunks(&self.cluster, &id).await.map(Response::new)
+    }
+
+    async fn witness(
+        &self,
+        request: Request<WitnessRequest>,
+    ) -> Result<Response<WitnessResponse>, Status> {
+        let caller = Caller::of_request(&request);
+        self.judge(caller.as_ref(), "Witness", None).await?;
+        self.check_group(request.into_inner().group)?;
+        let voters =
+            host::preview_voters(&self.cluster.host).await.map_err(Status::failed_precondition)?;
+        let json =
+            serde_json::to_string(&voters).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(WitnessResponse { json }))
+    }
+}
+
+impl PeerService {
+    async fn judge(
+        &self,
+        caller: Option<&Caller>,
+        call: &str,
+        member: Option<u64>,
+    ) -> Result<(), Status> {
+        calls::judge((&self.cluster, &self.group), caller, call, member).await?;
+        self.cluster
+            .clone_refusal()
+            .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))
+    }
+
+    fn check_group(&self, group: u64) -> Result<(), Status> {
+        match self.cluster.control.membership() {
+            Some((_, own)) if own == group => Ok(()),
+            Some((_, own)) => {
+                let text = format!("{} {own:x}, not in {group:x}", peers::IN_A_GROUP);
+                Err(Status::failed_precondition(text))
+            }
+            None => Err(Status::failed_precondition(peers::NO_GROUP_YET)),
+        }
+    }
+}
+
+fn hosts(contacts: &[Contact]) -> impl Iterator<Item = &str> {
+    contacts.iter().map(|contact| contact.host.as_str())
+}
+
+fn proposal(record: &str) -> Result<GroupProposal, Status> {
+    serde_json::from_str(record).map_err(|error| Status::invalid_argument(error.to_string()))
+}

@@ -1,0 +1,449 @@
+//! The agent's API for the command line: turns calls into requests to whoever leads, and answers
+//! what needs no decision.
+
+use std::{path::PathBuf, pin::Pin};
+
+use control::Leadership;
+use plan::NoteKind;
+use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal};
+use supervise::{LogReader, found};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::{Stream, wrappers::ReceiverStream};
+use tonic::{Request, Response, Status};
+use wire::agentpb::{
+    AdoptRequest, ApplyRequest, ArchivesRequest, ArchivesResponse, BeginSuccessorResponse,
+    CheckBackupsRequest, CheckBackupsResponse, CreateBackupRequest, DefragmentRequest,
+    DestroyRequest, EventsRequest, EventsResponse, EvidenceRequest, EvidenceResponse, FoundRequest,
+    FoundResponse, HelloRequest, HelloResponse, ListBackupsRequest, ListBackupsResponse, LogChunk,
+    MajorityRequest, MajorityResponse, PauseRequest, PlanRequest, PlanResponse,
+    PurgeArchiveRequest, PurgeArchiveResponse, ReadBackupFileRequest, ReadBackupFileResponse,
+    ReadLogsRequest, RecordDeltasRequest, RecordDeltasResponse, RecoverRequest, ReportRequest,
+    ReportResponse, RestartRequest, ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse,
+    StageSnapshotRequest, StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse,
+    StopRequest, VerifyBackupRequest, agent_server::Agent, progress::Outcome,
+};
+
+use crate::{
+    backups,
+    group::connection::{self, Target},
+    group_membership::{calls::Caller, current, succession},
+    hosts,
+    maintenance::archives,
+    progress::{self, ProgressStream, forwarded},
+    recovery,
+    requests::{Call, Origin, RequestRouter, load_draft, moved_nodes},
+    spec_watch,
+    status::gather,
+};
+
+/// Chunks of a node's output on their way.
+const LOG_CHUNKS_MAX: usize = 16;
+
+/// Serves the calls.
+#[derive(Debug, Clone)]
+pub(crate) struct Service {
+    pub(crate) router: RequestRouter,
+    pub(crate) shutdown: watch::Sender<bool>,
+}
+
+type LogStream = Pin<Box<dyn Stream<Item = Result<LogChunk, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl Agent for Service {
+    type ApplyStream = ProgressStream;
+    type PrepareRestoreStream = ProgressStream;
+    type AdoptStream = ProgressStream;
+    type StopStream = ProgressStream;
+    type DestroyStream = ProgressStream;
+    type StartStream = ProgressStream;
+    type RestartStream = ProgressStream;
+    type PauseStream = ProgressStream;
+    type RecoverStream = ProgressStream;
+    type CreateBackupStream = ProgressStream;
+    type VerifyBackupStream = ProgressStream;
+    type DefragmentStream = ProgressStream;
+    type ReadLogsStream = LogStream;
+
+    async fn apply(
+        &self,
+        request: Request<ApplyRequest>,
+    ) -> Result<Response<Self::ApplyStream>, Status> {
+        let (origin, request) = (Origin::of(&request), request.into_inner());
+        let draft = load_draft(&self.router.cluster, &request.source, &request.text);
+        let mut notes = String::new();
+        if let (Ok(draft), Origin::Operator) = (draft, origin) {
+            notes = backups::earlier_backups(&self.router.cluster, &draft.spec).await;
+        }
+        let lines = self.router.route(Call::Apply(request), origin).await?;
+        Ok(lines.map(|lines| progress::after_notes(&notes, lines)))
+    }
+
+    async fn prepare_restore(
+        &self,
+        request: Request<ApplyRequest>,
+    ) -> Result<Response<Self::PrepareRestoreStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::PrepareRestore(request.into_inner()), origin).await
+    }
+
+    async fn adopt(
+        &self,
+        request: Request<AdoptRequest>,
+    ) -> Result<Response<Self::AdoptStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Adopt(request.into_inner()), origin).await
+    }
+
+    async fn found(
+        &self,
+        request: Request<FoundRequest>,
+    ) -> Result<Response<FoundResponse>, Status> {
+        let trusted = Some(request.into_inner().trusted).filter(|file| !file.is_empty());
+        let host = &self.router.cluster.host;
+        let disk = &*host.settings.disk;
+        let (members, trouble) =
+            host::find_members(disk, Some(host), trusted.map(PathBuf::from)).await;
+        let json =
+            serde_json::to_string(&members).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(FoundResponse { json, trouble }))
+    }
+
+    async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
+        let asks_programs =
+            Caller::of_request(&request).is_none_or(|caller| caller.may_change_things());
+        let PlanRequest { text, source } = request.into_inner();
+        let cluster = &self.router.cluster;
+        let loaded =
+            load_draft(cluster, &source, &text).map_err(|(outcome, text)| match outcome {
+                Outcome::BadSpec => Status::invalid_argument(text),
+                _ => Status::failed_precondition(text),
+            })?;
+        let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
+        let mut backup_notes = backups.map_err(Status::failed_precondition)?;
+        if asks_programs {
+            backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
+        }
+        let version = moved_nodes::check(cluster, &loaded).await;
+        let version = version.map_err(Status::failed_precondition)?;
+        let known = cluster.control.all_understand(version).await;
+        known.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let observation = hosts::observe_draft(cluster, &loaded, asks_programs).await;
+        let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
+        backup_notes
+            .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
+        // As `apply` would do it, which takes back that nodes were stopped.
+        let mut history = host::history_for(&cluster.control.state(), &loaded);
+        history.stopped.clear();
+        let goal = Goal::Converge(ApplyOptions::default());
+        let plan = plan::plan(&goal, &loaded.spec, &observation, &history);
+        let mut text = plan::render::text(&plan);
+        let current = cluster.spec().ok().flatten();
+        let is_new = |it: &ClusterSpec| {
+            *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() }
+        };
+        if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
+            text = "No node is touched. What is new in the spec is for the agents, which follow it from the next `etcd-manager apply` on.\n"
+                .to_owned();
+        }
+        let when = (&*loaded.spec.running.windows, cluster.host.settings.clock.wall());
+        if let Some(waits) = progress::waits(&plan, &observation, when) {
+            text = format!("{text}{waits}\n");
+        }
+        if let Some(pause) = &cluster.control.state().paused {
+            text = format!("{pause}: nothing is carried out before etcd-manager resume\n{text}");
+        }
+        if cluster.control.leadership() == Leadership::Nobody {
+            text = format!("{}\n{text}", current::NO_QUORUM);
+        }
+        Ok(Response::new(PlanResponse {
+            text: text + &backup_notes,
+            json: plan::render::json(&plan),
+            steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
+            refused: plan.notes_of(NoteKind::Refused),
+        }))
+    }
+
+    async fn spec(&self, request: Request<SpecRequest>) -> Result<Response<SpecResponse>, Status> {
+        let cluster = &self.router.cluster;
+        let state = cluster.control.state();
+        let Some(spec) = &state.spec else { return Ok(Response::new(SpecResponse::default())) };
+        let given = request.into_inner().text;
+        let (copy_of, outdated) = match spec_watch::ancestry(cluster, &given) {
+            Ancestry::Newest => (0, String::new()),
+            Ancestry::CopyOf(revision) => (revision, String::new()),
+            Ancestry::Outdated(why) => (0, why),
+        };
+        Ok(Response::new(SpecResponse {
+            text: spec.text.clone(),
+            revision: spec.revision,
+            source: spec.source.clone(),
+            copy_of,
+            outdated,
+        }))
+    }
+
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        let cluster = &self.router.cluster;
+        let report = gather::gather(cluster).await;
+        let json = serde_json::to_string(&report).map_err(|e| Status::internal(e.to_string()))?;
+        let state = cluster.control.state();
+        let lineage_json = match state.lineage() {
+            Some(lineage) => serde_json::to_string(lineage),
+            None => Ok(String::new()),
+        };
+        let lineage_json = lineage_json.map_err(|e| Status::internal(e.to_string()))?;
+        Ok(Response::new(StatusResponse { json, lineage_json }))
+    }
+
+    async fn events(
+        &self,
+        request: Request<EventsRequest>,
+    ) -> Result<Response<EventsResponse>, Status> {
+        let after = request.into_inner().after;
+        let state = self.router.cluster.control.state();
+        let newer: Vec<_> = state.events.iter().filter(|event| event.number > after).collect();
+        let json = serde_json::to_string(&newer).map_err(|e| Status::internal(e.to_string()))?;
+        Ok(Response::new(EventsResponse { json }))
+    }
+
+    async fn evidence(
+        &self,
+        request: Request<EvidenceRequest>,
+    ) -> Result<Response<EvidenceResponse>, Status> {
+        let request = request.into_inner();
+        recovery::evidence(&self.router.cluster, &request).await.map(Response::new)
+    }
+
+    async fn majority(
+        &self,
+        request: Request<MajorityRequest>,
+    ) -> Result<Response<MajorityResponse>, Status> {
+        let asked = request.into_inner();
+        let found = succession::look(&self.router.cluster, &asked).await?;
+        let refused = succession::doubt(&found, &asked).await.err().unwrap_or_default();
+        found.answer(refused).map(Response::new)
+    }
+
+    async fn begin_successor(
+        &self,
+        request: Request<MajorityRequest>,
+    ) -> Result<Response<BeginSuccessorResponse>, Status> {
+        let group = succession::begin(&self.router.cluster, &request.into_inner()).await?;
+        Ok(Response::new(BeginSuccessorResponse { group }))
+    }
+
+    async fn report(
+        &self,
+        request: Request<ReportRequest>,
+    ) -> Result<Response<ReportResponse>, Status> {
+        let state = self.router.cluster.control.state();
+        let id = request.into_inner().id;
+        let told = recovery::report(&state, id).map(Response::new);
+        told.map_err(|none| {
+            if id == 0 { Status::failed_precondition(none) } else { Status::not_found(none) }
+        })
+    }
+
+    async fn recover(
+        &self,
+        request: Request<RecoverRequest>,
+    ) -> Result<Response<Self::RecoverStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Recover(request.into_inner()), origin).await
+    }
+
+    async fn stop(
+        &self,
+        request: Request<StopRequest>,
+    ) -> Result<Response<Self::StopStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Stop(request.into_inner()), origin).await
+    }
+
+    async fn destroy(
+        &self,
+        request: Request<DestroyRequest>,
+    ) -> Result<Response<Self::DestroyStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Destroy(request.into_inner()), origin).await
+    }
+
+    async fn start(
+        &self,
+        request: Request<StartRequest>,
+    ) -> Result<Response<Self::StartStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Start(request.into_inner()), origin).await
+    }
+
+    async fn restart(
+        &self,
+        request: Request<RestartRequest>,
+    ) -> Result<Response<Self::RestartStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Restart(request.into_inner()), origin).await
+    }
+
+    async fn pause(
+        &self,
+        request: Request<PauseRequest>,
+    ) -> Result<Response<Self::PauseStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Pause(request.into_inner()), origin).await
+    }
+
+    async fn read_logs(
+        &self,
+        request: Request<ReadLogsRequest>,
+    ) -> Result<Response<Self::ReadLogsStream>, Status> {
+        let origin = Origin::of(&request);
+        let request = request.into_inner();
+        let (cluster, spec) = (&self.router.cluster, self.router.spec()?);
+        self.router.named(vec![request.node.clone()])?;
+        let host = cluster.host.host_of(&request.node, Some(&spec));
+        if host != cluster.host.name().unwrap_or_default() && origin == Origin::Operator {
+            let group = cluster.group.as_ref().ok_or_else(|| Status::internal("it is alone"))?;
+            let unknown = || Status::unavailable(format!("where {host} is reached is not known"));
+            let address = cluster.host.address_of(&host, Some(&spec)).ok_or_else(unknown)?;
+            let target = Target { host: &host, address: &address };
+            let mut agent = group.peers.agent(target).map_err(Status::unavailable)?;
+            let chunks = agent.read_logs(forwarded(request)).await.map_err(|status| {
+                let reason = connection::reason(&status);
+                Status::unavailable(format!("the agent of {host} does not answer: {reason}"))
+            })?;
+            return Ok(Response::new(Box::pin(chunks.into_inner())));
+        }
+        let path = found::log_of(&spec, &request.node);
+        let lines = usize::try_from(request.lines).unwrap_or(usize::MAX);
+        let (chunks_in, chunks) = mpsc::channel(LOG_CHUNKS_MAX);
+        tokio::spawn(send_log(path, (lines, request.follow), chunks_in));
+        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
+    }
+
+    async fn archives(
+        &self,
+        request: Request<ArchivesRequest>,
+    ) -> Result<Response<ArchivesResponse>, Status> {
+        let is_forwarded = Origin::of(&request) != Origin::Operator;
+        let cluster = &self.router.cluster;
+        archives::list(cluster, request.into_inner(), is_forwarded).await.map(Response::new)
+    }
+
+    async fn purge_archive(
+        &self,
+        request: Request<PurgeArchiveRequest>,
+    ) -> Result<Response<PurgeArchiveResponse>, Status> {
+        let is_forwarded = Origin::of(&request) != Origin::Operator;
+        let cluster = &self.router.cluster;
+        archives::purge(cluster, request.into_inner(), is_forwarded).await?;
+        Ok(Response::new(PurgeArchiveResponse {}))
+    }
+
+    async fn create_backup(
+        &self,
+        request: Request<CreateBackupRequest>,
+    ) -> Result<Response<Self::CreateBackupStream>, Status> {
+        let may_delegate = Origin::of(&request) == Origin::Operator;
+        backups::create(self.router.cluster.clone(), may_delegate).await.map(Response::new)
+    }
+
+    async fn verify_backup(
+        &self,
+        request: Request<VerifyBackupRequest>,
+    ) -> Result<Response<Self::VerifyBackupStream>, Status> {
+        let may_delegate = Origin::of(&request) == Origin::Operator;
+        backups::inspect(self.router.cluster.clone(), request.into_inner().id, may_delegate)
+            .await
+            .map(Response::new)
+    }
+
+    async fn record_deltas(
+        &self,
+        _: Request<RecordDeltasRequest>,
+    ) -> Result<Response<RecordDeltasResponse>, Status> {
+        backups::record_now(&self.router.cluster).await;
+        Ok(Response::new(RecordDeltasResponse {}))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        let is_operator = Caller::of_request(&request).is_none_or(|it| it.may_change_things());
+        if request.get_ref().directories.is_some() && !is_operator {
+            return Err(Status::permission_denied("naming a directory needs the role operator"));
+        }
+        backups::catalog::list(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_backup_file(
+        &self,
+        request: Request<ReadBackupFileRequest>,
+    ) -> Result<Response<ReadBackupFileResponse>, Status> {
+        backups::catalog::read(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn check_backups(
+        &self,
+        request: Request<CheckBackupsRequest>,
+    ) -> Result<Response<CheckBackupsResponse>, Status> {
+        backups::check_files(&self.router.cluster, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn stage_snapshot(
+        &self,
+        request: Request<StageSnapshotRequest>,
+    ) -> Result<Response<StageSnapshotResponse>, Status> {
+        backups::stage(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn defragment(
+        &self,
+        request: Request<DefragmentRequest>,
+    ) -> Result<Response<Self::DefragmentStream>, Status> {
+        let origin = Origin::of(&request);
+        self.router.route(Call::Defragment(request.into_inner()), origin).await
+    }
+
+    async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
+        Ok(Response::new(HelloResponse {
+            pid: i32::try_from(std::process::id()).unwrap_or(0),
+            version: control::BUILD.to_owned(),
+            host: self.router.cluster.host.name().unwrap_or_default().to_owned(),
+        }))
+    }
+
+    async fn shutdown(
+        &self,
+        _: Request<ShutdownRequest>,
+    ) -> Result<Response<ShutdownResponse>, Status> {
+        self.shutdown.send_replace(true);
+        Ok(Response::new(ShutdownResponse {}))
+    }
+}
+
+/// Sends a log from its last lines on, until it is over or nobody reads.
+async fn send_log(
+    path: PathBuf,
+    (lines, follow): (usize, bool),
+    reader: mpsc::Sender<Result<LogChunk, Status>>,
+) {
+    let told = |error| Status::failed_precondition(format!("{}: {error}", path.display()));
+    let mut log = match LogReader::open(&path, lines, follow) {
+        Ok(log) => log,
+        // The reader may have left, and then it needs no reason.
+        Err(error) => return drop(reader.send(Err(told(error))).await),
+    };
+    loop {
+        let piece = tokio::select! {
+            piece = log.next() => piece.map_err(told).transpose(),
+            () = reader.closed() => None,
+        };
+        let Some(piece) = piece else { return };
+        let is_last = piece.is_err();
+        let chunk = piece.map(|text| LogChunk { text: text.into() });
+        if reader.send(chunk).await.is_err() || is_last {
+            return;
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Extracts the state of uploads to object stores from the hosts' answers.
+
+use host::UploadReport;
+use spec::BackupSpec;
+
+use crate::hosts::HostAnswer;
+
+pub(crate) fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadReport> {
+    answer.facts.iter().flat_map(|facts| &facts.uploads)
+}
+
+/// Each object store of the spec, as the agent that leads tells it.
+pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadReport> {
+    let of = |url: String| {
+        let mut told = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);
+        let told = told.find(|report| report.url == url).cloned();
+        UploadReport { url, ..told.unwrap_or_default() }
+    };
+    spec.stores.iter().map(ToString::to_string).map(of).collect()
+}

@@ -1,0 +1,309 @@
+//! Carries raft messages to the other agents: a bounded queue and a task for each of them. What does not fit or arrive is
+//! dropped and reported; raft sends it again. Raft's messages, in and out, have a thread of their own, so an agent that
+//! is busy with a plan or a large file still sends and answers heartbeats.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    io,
+    pin::Pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll},
+};
+
+use control::{Contact, Control, Transport};
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    sync::mpsc,
+};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{
+    Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{Request, Response},
+    },
+};
+use wire::{
+    agentpb::PostRequest,
+    raftpb::{Message, MessageType},
+};
+
+use crate::group::{
+    connection::Target,
+    peers::{NOT_IN_GROUP, Peers},
+};
+
+/// Messages waiting for one agent.
+const QUEUE_MAX: usize = 512;
+/// Messages in one call.
+const BATCH_MAX: usize = 64;
+/// The call that brings raft's messages.
+const RAFT_MESSAGES: &str = "/agentpb.Peers/Post";
+
+/// The outgoing side.
+#[derive(Debug)]
+pub(crate) struct RaftTransport {
+    runtime: Handle,
+    peers: Arc<Peers>,
+    /// Set right after the control group is opened.
+    control: OnceLock<Control>,
+    contacts: Arc<Mutex<BTreeMap<u64, Contact>>>,
+    queues: Mutex<BTreeMap<u64, mpsc::Sender<Message>>>,
+    /// Whether the newest answer of any agent was that this one is not in the group.
+    turned_away: Arc<AtomicBool>,
+    /// Set on a cloned machine, which must not speak in the original's name.
+    is_muted: AtomicBool,
+}
+
+impl RaftTransport {
+    /// Its tasks run on `runtime`.
+    pub(crate) fn new(peers: Arc<Peers>, runtime: Handle) -> Self {
+        Self {
+            runtime,
+            peers,
+            control: OnceLock::new(),
+            contacts: Arc::default(),
+            queues: Mutex::default(),
+            turned_away: Arc::default(),
+            is_muted: AtomicBool::new(false),
+        }
+    }
+
+    /// Where reports go.
+    pub(crate) fn attach(&self, control: Control) {
+        // Once a life.
+        self.control.set(control).unwrap_or_default();
+    }
+
+    /// Notes where agents are reached.
+    pub(crate) fn learn(&self, contacts: impl IntoIterator<Item = Contact>) {
+        let mut known = self.contacts.lock();
+        for contact in contacts.into_iter().filter(|contact| !contact.address.is_empty()) {
+            known.insert(contact.member, contact);
+        }
+    }
+
+    /// Whether the others answer that this agent is none of theirs.
+    pub(crate) fn is_turned_away(&self) -> bool {
+        self.turned_away.load(Ordering::Relaxed)
+    }
+
+    /// Drops all further messages.
+    pub(crate) fn mute(&self) {
+        self.is_muted.store(true, Ordering::Relaxed);
+    }
+
+    fn queue(&self, to: u64) -> Option<mpsc::Sender<Message>> {
+        let control = self.control.get().filter(|_| !self.is_muted.load(Ordering::Relaxed))?;
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(to).or_insert_with(|| {
+            let (queue, inbox) = mpsc::channel(QUEUE_MAX);
+            let sender = PeerSender {
+                to,
+                peers: self.peers.clone(),
+                control: control.clone(),
+                contacts: self.contacts.clone(),
+                turned_away: self.turned_away.clone(),
+            };
+            self.runtime.spawn(sender.run(inbox));
+            queue
+        });
+        Some(queue.clone())
+    }
+}
+
+impl Transport for RaftTransport {
+    fn send(&self, message: Message) {
+        let (to, is_snapshot) = (message.to, message.r#type() == MessageType::MsgSnap);
+        let is_taken = self.queue(to).is_some_and(|queue| queue.try_send(message).is_ok());
+        if !is_taken && let Some(control) = self.control.get() {
+            control.report(to, is_snapshot.then_some(false));
+        }
+    }
+}
+
+struct PeerSender {
+    to: u64,
+    peers: Arc<Peers>,
+    control: Control,
+    contacts: Arc<Mutex<BTreeMap<u64, Contact>>>,
+    turned_away: Arc<AtomicBool>,
+}
+
+impl PeerSender {
+    async fn run(self, mut inbox: mpsc::Receiver<Message>) {
+        let mut batch = Vec::new();
+        while inbox.recv_many(&mut batch, BATCH_MAX).await > 0 {
+            let snapshots =
+                batch.iter().filter(|message| message.r#type() == MessageType::MsgSnap).count();
+            let sent = self.carry(std::mem::take(&mut batch)).await;
+            self.note(sent.as_ref().err());
+            if let Err(reason) = &sent {
+                tracing::debug!(to = format_args!("{:x}", self.to), "not sent: {reason}");
+                self.control.report(self.to, None);
+            }
+            for _ in 0..snapshots {
+                self.control.report(self.to, Some(sent.is_ok()));
+            }
+        }
+    }
+
+    /// One that was let go while it was away learns it so.
+    fn note(&self, refused: Option<&String>) {
+        let is_turned_away = match refused {
+            None => false,
+            Some(reason) if reason.contains(NOT_IN_GROUP) => true,
+            Some(_silent) => return,
+        };
+        if self.turned_away.swap(is_turned_away, Ordering::Relaxed) != is_turned_away
+            && let Some(reason) = refused
+        {
+            tracing::warn!("the other agents do not know this one: {reason}");
+        }
+    }
+
+    async fn carry(&self, batch: Vec<Message>) -> Result<(), String> {
+        let contact = self.contacts.lock().get(&self.to).cloned();
+        let contact = contact.ok_or("its address is not known")?;
+        let (_, group) = self.control.membership().ok_or("this agent is in no group")?;
+        let messages = batch.iter().map(|message| message.encode_to_vec().into()).collect();
+        self.peers.post(Target::of(&contact), PostRequest { group, messages }).await
+    }
+}
+
+/// The thread for the connections between agents; it ends with this value.
+#[derive(Debug)]
+pub(crate) struct TransportThread {
+    /// None only while it is dropped.
+    runtime: Option<Runtime>,
+    handle: Handle,
+}
+
+impl TransportThread {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// If the system gives none.
+    pub(crate) fn start() -> io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("transport")
+            .enable_all()
+            .build()?;
+        let handle = runtime.handle().clone();
+        Ok(Self { runtime: Some(runtime), handle })
+    }
+
+    /// Spawns tasks on the thread.
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
+    }
+}
+
+impl Drop for TransportThread {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            // May be dropped by a task, where nothing may block.
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// In front of all services of an address: raft's messages are received on the thread of the connection, every other call is
+/// answered on `main`.
+#[derive(Debug, Clone)]
+pub(crate) struct Dispatch<S> {
+    pub(crate) inner: S,
+    pub(crate) main: Handle,
+}
+
+impl<S> Service<Request<Body>> for Dispatch<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if request.uri().path() == RAFT_MESSAGES {
+            return Box::pin(self.inner.call(request));
+        }
+        // Only the service that `poll_ready` was called on may take the call, not its clone.
+        let clone = self.inner.clone();
+        let mut ready = std::mem::replace(&mut self.inner, clone);
+        // Whoever hangs up ends the call, as without the task.
+        let answer =
+            AbortOnDropHandle::new(self.main.spawn(async move { ready.call(request).await }));
+        Box::pin(async move {
+            answer.await.unwrap_or_else(|failed| {
+                Ok(Status::internal(format!("the call failed: {failed}")).into_http())
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread::{self, ThreadId};
+
+    use futures::future::{Ready, ready};
+
+    use super::*;
+
+    /// Answers with the thread that it was called on.
+    #[derive(Debug, Clone)]
+    struct WhereAmI;
+
+    impl Service<Request<Body>> for WhereAmI {
+        type Response = Response<Body>;
+        type Error = Infallible;
+        type Future = Ready<Result<Response<Body>, Infallible>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, _: Request<Body>) -> Self::Future {
+            let mut response = Response::new(Body::empty());
+            response.extensions_mut().insert(thread::current().id());
+            ready(Ok(response))
+        }
+    }
+
+    #[tokio::test]
+    async fn raft_messages_are_received_on_the_transport_thread_and_calls_answered_on_the_main_one()
+    {
+        let transport = TransportThread::start().unwrap();
+        let main = Handle::current();
+        let ask = |path: &'static str| {
+            let mut service = Dispatch { inner: WhereAmI, main: main.clone() };
+            let asked = transport.handle().spawn(async move {
+                let request = Request::builder().uri(path).body(Body::empty()).unwrap();
+                let answer = service.call(request).await.unwrap();
+                (*answer.extensions().get::<ThreadId>().unwrap(), thread::current().id())
+            });
+            async move { asked.await.unwrap() }
+        };
+        let (answered_on, transport_thread) = ask(RAFT_MESSAGES).await;
+        assert_eq!(answered_on, transport_thread);
+        for path in ["/agentpb.Peers/Look", "/agentpb.Agent/Apply", "/else"] {
+            assert_eq!(ask(path).await.0, thread::current().id(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! Who calls an agent, and what that one may do: by the role in the certificate, and for an agent by what its host is to the group. On the
+//! unix socket, whose mode is 0600, and in plain text nobody is asked.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use control::Contact;
+use futures::future::{Either, Ready, ready};
+use spec::tls::bare;
+use tls::{Certificate, Role, TlsIo};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{Request, Response},
+    },
+};
+
+use crate::{
+    cluster::Cluster,
+    group::{
+        AgentGroup,
+        peers::{NO_GROUP_YET, NOT_IN_GROUP},
+    },
+};
+
+/// Calls that change nothing; all others of the service for operators change something.
+const LOOKS: [&str; 11] = [
+    "Hello",
+    "Plan",
+    "Spec",
+    "Status",
+    "ReadLogs",
+    "Events",
+    "Archives",
+    "Evidence",
+    "Majority",
+    "Report",
+    "ListBackups",
+];
+/// Answers between agents, in the order of [`Membership`]: no group, member, awaited, stranger.
+const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {
+    use Verdict::{IfVouched, No, Yes};
+    [
+        // Who this is and in which group it stands: also how one that was let go learns that it was.
+        ("Greet", [Yes, Yes, Yes, Yes]),
+        ("Prepare", [Yes, Yes, Yes, No]),
+        ("Begin", [Yes, Yes, Yes, No]),
+        ("Enlist", [Yes, Yes, IfVouched, IfVouched]),
+        ("Post", [No, Yes, IfVouched, IfVouched]),
+        ("Look", [Yes, Yes, IfVouched, IfVouched]),
+        ("Interrupt", [No, Yes, IfVouched, IfVouched]),
+        ("Witness", [No, Yes, IfVouched, IfVouched]),
+        ("GiveUp", [No, Yes, IfVouched, IfVouched]),
+        ("Image", [No, Yes, IfVouched, IfVouched]),
+        ("Backup", [No, Yes, IfVouched, IfVouched]),
+    ]
+};
+/// The same for what operators ask: an agent forwards it, and has nothing of its own to ask before it is in the group.
+const OF_OPERATORS: [Verdict; 4] = [Verdict::No, Verdict::Yes, Verdict::No, Verdict::No];
+
+/// What a host is to this agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Membership {
+    /// This agent is in no group, so it knows of none.
+    NoGroup,
+    /// An agent of the host is in the group.
+    Member,
+    /// The spec has a node there, and no agent of it is in the group (yet).
+    Awaited,
+    /// Neither: it was let go, or never was in it, or this agent lags.
+    Stranger,
+}
+
+/// What comes of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    /// It is answered, for the caller's own host.
+    Yes,
+    /// Only if an agent that is known to be in the group says that the caller's is: this agent may lag behind it.
+    IfVouched,
+    /// It is not.
+    No,
+}
+
+/// The other end of a connection with TLS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Caller {
+    name: String,
+    role: Option<Role>,
+    /// The host whose agent it is.
+    host: Option<String>,
+}
+
+impl Caller {
+    /// As its certificate says; none without TLS.
+    pub(crate) fn of(io: &TlsIo) -> Option<Self> {
+        if matches!(io, TlsIo::Plain(_)) {
+            return None;
+        }
+        let nobody = || Self { name: "nobody".to_owned(), role: None, host: None };
+        let leaf = io.peer_certificates().first().and_then(|der| Certificate::parse(der).ok());
+        Some(leaf.map_or_else(nobody, |leaf| Self {
+            name: leaf.subject.clone(),
+            role: leaf.role(),
+            host: leaf.host().map(str::to_owned),
+        }))
+    }
+
+    /// Whether it may make this call, a path such as `/agentpb.Agent/Apply`. An operator's call by an agent takes an agent
+    /// of the group; calls among agents are judged where their message is known.
+    fn may(&self, path: &str, membership: &dyn Fn(&str) -> Membership) -> Result<(), Status> {
+        let needed = needed_role(path);
+        if self.role == Some(Role::Agent) && needed != Role::Agent {
+            let host = self.host()?;
+            let membership = membership(host);
+            let call = path.rsplit('/').next().unwrap_or_default();
+            return match verdict(path, membership) {
+                Verdict::Yes => Ok(()),
+                Verdict::IfVouched | Verdict::No => Err(refusal(host, call, membership)),
+            };
+        }
+        if self.role.is_some_and(|role| role >= needed) {
+            return Ok(());
+        }
+        let call = path.rsplit('/').next().unwrap_or_default().to_lowercase();
+        let role = self.role.map_or_else(|| "no role".to_owned(), |role| format!("role {role}"));
+        Err(Status::permission_denied(format!(
+            "the certificate of {} has {role}, and {call} needs {needed}: `etcd-manager pki issue` makes one (docs/pki.md)",
+            self.name
+        )))
+    }
+
+    /// Whether it may do more than look.
+    pub(crate) fn may_change_things(&self) -> bool {
+        self.role.is_some_and(|role| role >= Role::Operator)
+    }
+
+    /// The host whose agent it is.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if its certificate names none.
+    pub(crate) fn host(&self) -> Result<&str, Status> {
+        let host = self.host.as_deref().filter(|_| self.role == Some(Role::Agent));
+        let none = || format!("the certificate of {} names no host", self.name);
+        host.ok_or_else(|| Status::permission_denied(none()))
+    }
+
+    /// Whose certificate a request came with; nobody's in plain text.
+    pub(crate) fn of_request<T>(request: &tonic::Request<T>) -> Option<Self> {
+        request.extensions().get::<Option<Self>>().cloned().flatten()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn agent_of(host: &str) -> Self {
+        let name = format!("CN={host}");
+        Self { name, role: Some(Role::Agent), host: Some(host.to_owned()) }
+    }
+}
+
+fn needed_role(path: &str) -> Role {
+    match path.rsplit_once('/') {
+        Some(("/agentpb.Agent", call)) if LOOKS.contains(&call) => Role::Reader,
+        Some(("/agentpb.Agent", _)) => Role::Operator,
+        _ => Role::Agent,
+    }
+}
+
+/// What a host is to this agent.
+pub(crate) type MembershipOf = Arc<dyn Fn(&str) -> Membership + Send + Sync>;
+
+/// In front of all services of an address: no call passes without the role for it.
+#[derive(Clone)]
+pub(crate) struct Guard<S> {
+    pub(crate) inner: S,
+    pub(crate) membership_of: MembershipOf,
+}
+
+impl<S> Service<Request<Body>> for Guard<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        // Set for every connection of the address: absent, the call did not come from there.
+        let caller = request.extensions().get::<Option<Caller>>();
+        let judged = match caller {
+            Some(Some(caller)) => caller.may(request.uri().path(), &*self.membership_of),
+            Some(None) => Ok(()),
+            None => Err(Status::permission_denied("who calls is not known")),
+        };
+        match judged {
+            Ok(()) => Either::Left(self.inner.call(request)),
+            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}
+
+/// What comes of a call with the certificate of an agent; `path` is such as `/agentpb.Peers/Post`.
+fn verdict(path: &str, membership: Membership) -> Verdict {
+    let row = match path.rsplit_once('/') {
+        Some(("/agentpb.Agent", "Hello")) => [Verdict::Yes; 4],
+        Some(("/agentpb.Agent", _)) => OF_OPERATORS,
+        Some(("/agentpb.Peers", call)) => AMONG_AGENTS
+            .iter()
+            .find(|(name, _)| *name == call)
+            .map_or([Verdict::No; 4], |(_, row)| *row),
+        _ => [Verdict::No; 4],
+    };
+    row[membership as usize]
+}
+
+/// What a host is to this agent, by all that is applied here.
+pub(crate) fn membership(cluster: &Cluster, group: &AgentGroup, host: &str) -> Membership {
+    if cluster.control.membership().is_none() {
+        return Membership::NoGroup;
+    }
+    let members = members(cluster, group);
+    if members.iter().any(|contact| bare(&contact.host) == host) {
+        return Membership::Member;
+    }
+    let spec = cluster.spec().ok().flatten();
+    let is_named = spec.is_some_and(|spec| spec.nodes.iter().any(|node| bare(&node.host) == host));
+    if is_named { Membership::Awaited } else { Membership::Stranger }
+}
+
+/// The agents of the group as this one knows them: by the log, and of voters that have not said in it who they are yet by
+/// the record that it joined the group with.
+pub(crate) fn members(cluster: &Cluster, group: &AgentGroup) -> Vec<Contact> {
+    let state = cluster.control.state();
+    let recorded = &state.group;
+    let mut members = crate::group::contacts(&state);
+    let is_open = |contact: &Contact| {
+        (recorded.voters.is_empty() || recorded.voters.contains(&contact.member))
+            && !recorded.agents.contains_key(&contact.member)
+    };
+    members.extend(group.first_contacts().into_iter().filter(is_open));
+    members
+}
+
+/// Judges a call that this caller makes for its own host; `member` is the control member that it speaks as, if any.
+///
+/// # Errors
+/// `PermissionDenied`, with what the caller is not.
+pub(crate) async fn judge(
+    (cluster, group): (&Cluster, &AgentGroup),
+    caller: Option<&Caller>,
+    call: &str,
+    member: Option<u64>,
+) -> Result<(), Status> {
+    let Some(caller) = caller else { return Ok(()) };
+    let host = caller.host()?;
+    let membership = membership(cluster, group, host);
+    match verdict(&format!("/agentpb.Peers/{call}"), membership) {
+        Verdict::Yes => {}
+        Verdict::IfVouched if group.is_vouched(cluster, host, member).await => return Ok(()),
+        Verdict::IfVouched | Verdict::No => return Err(refusal(host, call, membership)),
+    }
+    let Some(member) = member else { return Ok(()) };
+    match members(cluster, group).iter().find(|contact| contact.member == member) {
+        Some(known) if bare(&known.host) == host => Ok(()),
+        Some(known) => Err(Status::permission_denied(format!(
+            "agent {member:x} is that of {}, and the certificate is that of {host}",
+            known.host
+        ))),
+        // The host's agent may have lost its records, and be another member now.
+        None if group.is_vouched(cluster, host, Some(member)).await => Ok(()),
+        None => {
+            Err(Status::permission_denied(format!("agent {member:x} of {host} {NOT_IN_GROUP}")))
+        }
+    }
+}
+
+/// Why an agent's call is not answered.
+fn refusal(host: &str, call: &str, membership: Membership) -> Status {
+    let call = call.to_lowercase();
+    Status::permission_denied(match membership {
+        Membership::NoGroup => format!("{NO_GROUP_YET}, so {call} is not for it"),
+        Membership::Member => format!("{call} is not for agents"),
+        Membership::Awaited | Membership::Stranger => {
+            format!(
+                "the agent of {host} {NOT_IN_GROUP} (any more, or yet), so {call} is not for it"
+            )
+        }
+    })
+}
+
+/// Whether the caller's own host is among those that a record names: nobody speaks for others only.
+///
+/// # Errors
+/// `PermissionDenied` if not.
+pub(crate) fn speaks_for_itself<'a>(
+    caller: Option<&Caller>,
+    mut named: impl Iterator<Item = &'a str>,
+) -> Result<(), Status> {
+    let Some(caller) = caller else { return Ok(()) };
+    let host = caller.host()?;
+    if named.any(|named| bare(named) == host) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!("{host} speaks for itself only, and is not named here")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_role_may_do_what_is_its_own_and_what_is_below() {
+        let calls = [
+            ("/agentpb.Agent/Status", Role::Reader),
+            ("/agentpb.Agent/Plan", Role::Reader),
+            ("/agentpb.Agent/Spec", Role::Reader),
+            ("/agentpb.Agent/Events", Role::Reader),
+            ("/agentpb.Agent/Archives", Role::Reader),
+            ("/agentpb.Agent/PurgeArchive", Role::Operator),
+            ("/agentpb.Agent/Evidence", Role::Reader),
+            ("/agentpb.Agent/Report", Role::Reader),
+            ("/agentpb.Agent/Majority", Role::Reader),
+            ("/agentpb.Agent/BeginSuccessor", Role::Operator),
+            ("/agentpb.Agent/Recover", Role::Operator),
+            ("/agentpb.Agent/Apply", Role::Operator),
+            ("/agentpb.Agent/Stop", Role::Operator),
+            ("/agentpb.Agent/Shutdown", Role::Operator),
+            // What nobody has thought of is not for readers.
+            ("/agentpb.Agent/Anything", Role::Operator),
+            ("/agentpb.Peers/Post", Role::Agent),
+            ("/agentpb.Peers/Greet", Role::Agent),
+            ("/else", Role::Agent),
+        ];
+        for (call, needed) in calls {
+            for role in [Role::Reader, Role::Operator, Role::Agent] {
+                let host = Some("h1".to_owned()).filter(|_| role == Role::Agent);
+                let caller = Caller { name: "ann".to_owned(), role: Some(role), host };
+                let may = caller.may(call, &|_| Membership::Member).is_ok();
+                assert_eq!(may, role >= needed, "{role} {call}");
+            }
+            let nobody = Caller { name: "CN=x".to_owned(), role: None, host: None };
+            assert!(nobody.may(call, &|_| Membership::Member).is_err(), "{call}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_who_asked_for_what() {
+        let reader = Caller { name: "CN=bob".to_owned(), role: Some(Role::Reader), host: None };
+        let refused = reader.may("/agentpb.Agent/Apply", &|_| Membership::Member).unwrap_err();
+        let text = refused.message();
+        assert!(text.contains("CN=bob has role reader, and apply needs operator"), "{text}");
+    }
+
+    #[test]
+    fn an_agent_that_is_not_in_the_group_is_no_operator() {
+        let agent = Caller::agent_of("10.0.0.1");
+        for call in ["Apply", "Status", "Shutdown", "ReadLogs"] {
+            let path = format!("/agentpb.Agent/{call}");
+            assert!(
+                agent.may(&path, &|_| Membership::Member).is_ok(),
+                "it passes on what it was asked"
+            );
+            let refused = agent.may(&path, &|_| Membership::Stranger).unwrap_err();
+            assert!(refused.message().contains(NOT_IN_GROUP), "{refused}");
+        }
+        let nameless = Caller { host: None, ..agent };
+        assert!(nameless.may("/agentpb.Agent/Status", &|_| Membership::Member).is_err());
+        assert!(nameless.host().is_err());
+    }
+
+    #[test]
+    fn every_call_has_its_answer_for_every_membership() {
+        use Verdict::{IfVouched, No, Yes};
+        let memberships =
+            [Membership::NoGroup, Membership::Member, Membership::Awaited, Membership::Stranger];
+        for (path, row) in [
+            ("/agentpb.Peers/Greet", [Yes, Yes, Yes, Yes]),
+            ("/agentpb.Peers/Prepare", [Yes, Yes, Yes, No]),
+            ("/agentpb.Peers/Begin", [Yes, Yes, Yes, No]),
+            ("/agentpb.Peers/Enlist", [Yes, Yes, IfVouched, IfVouched]),
+            ("/agentpb.Peers/Post", [No, Yes, IfVouched, IfVouched]),
+            ("/agentpb.Peers/Look", [Yes, Yes, IfVouched, IfVouched]),
+            ("/agentpb.Agent/Hello", [Yes, Yes, Yes, Yes]),
+            ("/agentpb.Agent/Apply", [No, Yes, No, No]),
+            ("/agentpb.Agent/Status", [No, Yes, No, No]),
+            ("/agentpb.Agent/Shutdown", [No, Yes, No, No]),
+            // What nobody has thought of.
+            ("/agentpb.Peers/Anything", [No, No, No, No]),
+            ("/else", [No, No, No, No]),
+        ] {
+            for (membership, expected) in memberships.into_iter().zip(row) {
+                assert_eq!(verdict(path, membership), expected, "{path} {membership:?}");
+            }
+        }
+    }
+
+    /// A call that is added to the service is thought of here too.
+    #[test]
+    fn the_table_has_all_calls_among_agents() {
+        let proto = include_str!("../../wire/proto/agent.proto");
+        let service = proto.split("service Peers {").nth(1).and_then(|rest| rest.split('}').next());
+        let calls: Vec<&str> = service
+            .unwrap_or_default()
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next())
+            .collect();
+        let known: Vec<&str> = AMONG_AGENTS.iter().map(|(call, _)| *call).collect();
+        assert_eq!(calls, known);
+    }
+
+    #[test]
+    fn nobody_speaks_for_others_only() {
+        let caller = Caller::agent_of("h1");
+        assert!(speaks_for_itself(Some(&caller), ["h1", "h2"].into_iter()).is_ok());
+        assert!(speaks_for_itself(Some(&caller), ["h2", "h3"].into_iter()).is_err());
+        assert!(speaks_for_itself(None, ["h2"].into_iter()).is_ok(), "plain text");
+    }
+}

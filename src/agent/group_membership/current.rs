@@ -1,0 +1,69 @@
+//! Whether what an agent knows is what the group knows: one that was away tells of an earlier time until it has
+//! caught up with the agent that leads.
+
+use std::time::Duration;
+
+use control::Leadership;
+use futures::future::join_all;
+
+use crate::{cluster::Cluster, group::connection::Target};
+
+/// Longest wait for the entries that are missing here.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+const LET_GO: &str = "this agent is not in the group any more, since the spec has no node on its host: \
+    ask another with --agent";
+/// What every answer says while the agents cannot decide anything.
+pub(crate) const NO_QUORUM: &str = "the agents have no quorum: nodes run on and are restarted when \
+    they crash, but nothing can be changed until a majority of the agents answers";
+
+/// Whether the log, as far as it came here, says so, or the others do.
+fn was_let_go(cluster: &Cluster) -> bool {
+    if cluster.group.as_ref().is_some_and(|group| group.is_turned_away()) {
+        return true;
+    }
+    let recorded = &cluster.control.state().group;
+    let own = cluster.control.membership().map(|(own, _)| own);
+    own.is_some_and(|own| !recorded.voters.is_empty() && !recorded.agents.contains_key(&own))
+}
+
+/// Whether agents of the same group that know more of it do not list this one: in plain text nobody turns it away.
+async fn is_unlisted(cluster: &Cluster) -> bool {
+    let Some((own, number)) = cluster.control.membership() else { return false };
+    let Some(group) = &cluster.group else { return false };
+    let state = cluster.control.state();
+    let others = state.group.agents.iter().filter(|(member, _)| **member != own);
+    let greetings = others.map(|(_, agent)| group.peers.greet(Target::of_record(agent)));
+    let answers = join_all(greetings).await.into_iter().flatten();
+    let mut newer = answers
+        .filter(|it| it.group == number && it.applied > state.applied && !it.agents.is_empty());
+    newer.any(|it| it.agents.iter().all(|agent| agent.member != own))
+}
+
+/// Waits until everything is applied here that the leading agent has applied now.
+///
+/// # Errors
+/// Why what is known here may be old, in a sentence.
+pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), String> {
+    let leader = match cluster.control.leadership() {
+        Leadership::NoGroup | Leadership::Own(_) => return Ok(()),
+        Leadership::Nobody if was_let_go(cluster) || is_unlisted(cluster).await => {
+            return Err(LET_GO.to_owned());
+        }
+        Leadership::Nobody => return Err(NO_QUORUM.to_owned()),
+        Leadership::Other(leader) => leader,
+    };
+    let state = cluster.control.state();
+    let (Some(agent), Some(group)) = (state.group.agents.get(&leader), &cluster.group) else {
+        return Err(old("the agent that leads is not known here yet"));
+    };
+    let greeting = group.peers.greet(Target::of_record(agent)).await;
+    let greeting = greeting
+        .map_err(|reason| old(&format!("the agent of {}, which leads: {reason}", agent.host)))?;
+    let caught_up = cluster.control.applied(greeting.applied);
+    let waited = tokio::time::timeout(CATCH_UP_MAX, caught_up).await;
+    waited.map_err(|_elapsed| old("it has not caught up with the other agents"))
+}
+
+fn old(reason: &str) -> String {
+    format!("what this agent knows may be of an earlier time: {reason}")
+}

@@ -1,0 +1,246 @@
+//! Forms the group of agents: all hosts of a spec must answer, promise the same record, and then
+//! begin. Whoever begins last follows whoever began first (see `control::local_agent`). Also says who this agent is.
+
+use std::collections::BTreeSet;
+
+use control::{Contact, ENTRY_VERSION, GroupProposal, GroupStatus, LocalAgent};
+use futures::future::join_all;
+use spec::ClusterSpec;
+use wire::agentpb::{GreetResponse, GroupAgent, greet_response::Standing};
+
+use crate::{
+    cluster::Cluster,
+    group::{AgentGroup, connection::Target},
+    group_membership::calls,
+};
+
+/// Why a group is formed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// For a new cluster. An agent that lost its records takes no part, because its old cluster may still exist (R2).
+    Create,
+    /// To adopt a cluster that exists. Every host of that cluster answers and none is in a group, so no other group manages it.
+    Adopt,
+}
+
+impl Purpose {
+    /// Promises to form the group.
+    ///
+    /// # Errors
+    /// As [`LocalAgent::promise`].
+    pub(crate) fn promise(
+        self,
+        local: &mut LocalAgent,
+        proposal: GroupProposal,
+        host: &str,
+    ) -> Result<(), String> {
+        let lost = local.lost;
+        local.lost &= self == Self::Create;
+        let promised = local.promise(proposal, host);
+        local.lost = lost;
+        promised
+    }
+}
+
+/// Checks that the group for an adoption exists or could be formed now. Changes nothing.
+///
+/// # Errors
+/// The obstacle.
+pub(crate) async fn check(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    spec: &ClusterSpec,
+) -> Result<(), String> {
+    if cluster.control.membership().is_some() {
+        return Ok(());
+    }
+    founders((cluster, group), spec, Purpose::Adopt).await.map(drop)
+}
+
+/// The agents of all hosts with their addresses, if they are free to form a group.
+async fn founders(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    purpose: Purpose,
+) -> Result<Vec<(String, GreetResponse)>, String> {
+    let own = &group.file.host;
+    let hosts = hosts(spec);
+    if !hosts.contains(own) {
+        return Err(format!(
+            "this agent's host is {own:?}, and the spec has {}",
+            hosts.into_iter().collect::<Vec<_>>().join(", ")
+        ));
+    }
+    let greetings = greet_all((cluster, group), spec, &hosts, purpose).await?;
+    let member = greetings.iter().find(|(_, greeting)| greeting.standing() == Standing::Seated);
+    if let Some((address, greeting)) = member {
+        // The others have a group: they admit this agent, or tell it to begin.
+        return Err(format!(
+            "the agent of {} ({address}) is in group {:x} already; it must admit this one: apply there. If most agents have lost their state, run `etcd-manager control recover`",
+            greeting.host, greeting.group
+        ));
+    }
+    Ok(greetings)
+}
+
+/// One attempt; this agent is in the group afterwards.
+///
+/// # Errors
+/// What it waits for: try again, or correct it.
+pub(crate) async fn form_group(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    spec: &ClusterSpec,
+    purpose: Purpose,
+) -> Result<(), String> {
+    if cluster.control.membership().is_some() {
+        return Ok(());
+    }
+    let own = &group.file.host;
+    let greetings = founders((cluster, group), spec, purpose).await?;
+    let ballot = greetings.iter().map(|(_, greeting)| greeting.ballot).max().unwrap_or(0) + 1;
+    let contact = |(address, greeting): &(String, GreetResponse)| Contact {
+        member: greeting.member,
+        host: greeting.host.clone(),
+        address: address.clone(),
+    };
+    let mut members: Vec<Contact> = greetings.iter().map(contact).collect();
+    members.sort_by_key(|member| member.member);
+    let record = GroupProposal { ballot, group: rand::random_range(1..=u64::MAX), members };
+    let others = record.members.iter().filter(|member| member.host != *own);
+    let promises = others
+        .map(|member| group.peers.prepare(Target::of(member), &record, purpose == Purpose::Adopt));
+    for promise in join_all(promises).await {
+        promise?;
+    }
+    let here = |local: &mut LocalAgent| purpose.promise(local, record.clone(), own);
+    group.change_local_agent(&cluster.control, here).await?;
+    let by_all = |local: &mut LocalAgent| {
+        if !local.stands_by(&record) {
+            return Err("another group was proposed meanwhile: try again".to_owned());
+        }
+        local.begin(record.clone())
+    };
+    group.change_local_agent(&cluster.control, by_all).await?;
+    tracing::info!("formed group {:x} of {} agents", record.group, record.members.len());
+    begin_all(cluster, group).await;
+    // All are there and nobody leads yet.
+    cluster.control.campaign();
+    Ok(())
+}
+
+/// Tells those who have promised and not begun to begin. Any of its first members may, again and again.
+pub(crate) async fn begin_all(cluster: &Cluster, group: &AgentGroup) {
+    let GroupStatus::Founder { proposal } = group.local_agent().await.status else { return };
+    let Some((own, _)) = cluster.control.membership() else { return };
+    let begins = proposal.members.iter().filter(|member| member.member != own).map(|member| {
+        let proposal = &proposal;
+        async move {
+            let begun = group.peers.begin(Target::of(member), proposal).await;
+            if let Err(reason) = begun {
+                tracing::debug!("{} does not begin: {reason}", member.host);
+            }
+        }
+    });
+    join_all(begins).await;
+}
+
+/// The hosts of a spec, in the order of their names.
+pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {
+    spec.nodes.iter().map(|node| node.host.clone()).collect()
+}
+
+/// All must answer, under the name that the spec gives them.
+async fn greet_all(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    hosts: &BTreeSet<String>,
+    purpose: Purpose,
+) -> Result<Vec<(String, GreetResponse)>, String> {
+    let calls = hosts.iter().map(|host| async move {
+        if *host == group.file.host {
+            // Its own name may lead elsewhere on the machine itself.
+            let greeting = greeting(cluster, group, false).await;
+            return (host, group.address(), Ok(greeting));
+        }
+        let address = format!("{host}:{}", spec.agent.port);
+        let greeting = group.peers.greet(Target { host, address: &address }).await;
+        (host, address, greeting)
+    });
+    let mut greetings = Vec::new();
+    let mut missing = Vec::new();
+    let is_barred = |greeting: &GreetResponse| greeting.lost && purpose == Purpose::Create;
+    for (host, address, greeting) in join_all(calls).await {
+        match greeting {
+            Ok(greeting) if greeting.host == *host && !is_barred(&greeting) => {
+                greetings.push((address, greeting));
+            }
+            Ok(greeting) if is_barred(&greeting) => {
+                missing.push(format!(
+                    "{host} ({address}) has lost its records (see `etcd-manager status` there)"
+                ));
+            }
+            Ok(greeting) => {
+                missing.push(format!(
+                    "{address} is the agent of {:?}, not of {host:?}",
+                    greeting.host
+                ));
+            }
+            Err(reason) => missing.push(format!("{host} ({address}): {reason}")),
+        }
+    }
+    if missing.is_empty() {
+        return Ok(greetings);
+    }
+    Err(format!(
+        "the first apply needs the agents of all hosts, and not all are there: {}",
+        missing.join("; ")
+    ))
+}
+
+/// Who this agent is and in which group it stands.
+pub(crate) async fn greeting(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    is_stranger: bool,
+) -> GreetResponse {
+    let local = group.local_agent().await;
+    let (standing, number, ballot) = match &local.status {
+        GroupStatus::Unassigned => (Standing::Blank, 0, 0),
+        GroupStatus::Promised { proposal } => (Standing::Promised, proposal.group, proposal.ballot),
+        GroupStatus::Founder { proposal } => (Standing::Seated, proposal.group, 0),
+        GroupStatus::Enlisted { group, .. } => (Standing::Seated, *group, 0),
+    };
+    let own_spec = group.file.spec.as_ref().filter(|_| !is_stranger);
+    let digest = own_spec.and_then(|path| spec::load(path).ok());
+    let state = cluster.control.state();
+    let lineage = state.lineage();
+    let (log_term, log_index) = cluster.control.log_end().unwrap_or_default();
+    let known = if is_stranger { Vec::new() } else { calls::members(cluster, group) };
+    let agents = known.into_iter().map(|Contact { member, host, .. }| GroupAgent { member, host });
+    GreetResponse {
+        host: group.file.host.clone(),
+        version: control::BUILD.to_owned(),
+        member: local.member,
+        standing: standing.into(),
+        group: number,
+        ballot,
+        entry_version: ENTRY_VERSION,
+        lost: local.lost,
+        spec_digest: digest.map(|loaded| loaded.digest).unwrap_or_default(),
+        process_nonce: cluster.control.process_nonce(),
+        applied: state.applied,
+        agents: agents.collect(),
+        log_term,
+        log_index,
+        cluster: lineage.map(|lineage| lineage.uuid.to_string()).unwrap_or_default(),
+        lineage: lineage.map_or(0, |lineage| lineage.epoch.get()),
+        epoch: cluster.host.known_epoch(),
+        has_run_since_boot: cluster.host.has_run_since_boot() == Some(true),
+        former: state.group.former.iter().copied().collect(),
+        cluster_id: lineage.map_or(0, |lineage| lineage.cluster_id().get()),
+        serves: cluster.host.serves(),
+        keeps_nodes_down: group.superseded.keeps_nodes_down().is_some(),
+        must_choose: group.superseded.choice().is_some(),
+    }
+}

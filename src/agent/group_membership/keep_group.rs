@@ -1,0 +1,410 @@
+//! Keeps the group of agents what the spec says, while this agent leads: admits the agents of new
+//! hosts and of hosts whose agent lost its records, first without a vote, and lets agents of hosts
+//! go that are not in the spec any more. One change at a time, each committed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use control::{
+    AgentRecord, Contact, ControlState, ENTRY_VERSION, Entry, NodeRecord, recovery::Recovery,
+};
+use futures::future::join_all;
+use plan::{Fact, Member};
+use prost::bytes::Bytes;
+use spec::{ClusterSpec, Lineage};
+use tokio::time::Instant;
+use wire::{
+    agentpb::{GreetResponse, greet_response::Standing},
+    raftpb::{ConfChange, ConfChangeType},
+};
+
+use crate::{
+    cluster::Cluster,
+    group::{AgentGroup, connection::Target, contacts},
+    group_membership::{clones, form_group},
+    hosts,
+};
+
+/// Pause between two looks at the group.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the agent of a host that leaves may be silent before its data is not waited for.
+const SILENT_MAX: Duration = Duration::from_secs(20);
+/// Pause between two looks at hosts that are off for good.
+const RETURN_INTERVAL: Duration = Duration::from_secs(10);
+/// Longest wait until an agent has left.
+const DISMISSED_MAX: Duration = Duration::from_secs(10);
+/// Control entries that an agent without a vote may lack when it gets one.
+const LAG_MAX: u64 = 10;
+
+/// Runs for the agent's life.
+pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
+    let mut silent = BTreeMap::new();
+    let mut looked = Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        register(&cluster, &group).await;
+        form_group::begin_all(&cluster, &group).await;
+        let mut suspects = BTreeMap::new();
+        if cluster.leader_term().is_some()
+            && let Ok(Some(spec)) = cluster.spec()
+        {
+            keep_group((&cluster, &group), &spec, &mut silent, &mut suspects).await;
+            if looked.elapsed() > RETURN_INTERVAL {
+                looked = Instant::now();
+                look_for_returned(&cluster, &group, &spec).await;
+            }
+        }
+        *group.clones.suspects.lock() = suspects;
+    }
+}
+
+/// Agents that are still in a group that was given up: most often the promise is broken that their hosts are off for good.
+async fn look_for_returned(cluster: &Cluster, group: &AgentGroup, spec: &ClusterSpec) {
+    let state = cluster.control.state();
+    let mut hosts: BTreeSet<&str> = state.lost.values().map(String::as_str).collect();
+    if !state.group.former.is_empty() {
+        hosts.extend(spec.nodes.iter().map(|node| node.host.as_str()));
+        hosts.retain(|host| state.group.of_host(host).is_none());
+    }
+    let state = &*state;
+    let looks = hosts.into_iter().map(|host| async move {
+        let address = format!("{host}:{}", spec.agent.port);
+        let told = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        let is_former =
+            state.group.former.contains(&told.group) || state.lost.values().any(|it| it == host);
+        let is_named = spec.nodes.iter().any(|node| node.host == host);
+        let text = of_returned(state.lineage(), &told, is_named);
+        (told.standing() == Standing::Seated && is_former).then(|| (host.to_owned(), text))
+    });
+    let returned: BTreeMap<String, String> = join_all(looks).await.into_iter().flatten().collect();
+    let mut known = group.returned.lock();
+    for (_, text) in returned.iter().filter(|(host, text)| known.get(*host) != Some(text)) {
+        tracing::error!("{text}");
+    }
+    *known = returned;
+}
+
+fn of_returned(own: Option<&Lineage>, told: &GreetResponse, is_named: bool) -> String {
+    let host = &told.host;
+    let is_same = own.is_some_and(|own| own.cluster_id().get() == told.cluster_id);
+    let harm = if told.must_choose {
+        format!(
+            "It may have what is only there: `etcd-manager status` on {host} tells how to choose"
+        )
+    } else if is_named && (is_same || told.keeps_nodes_down) {
+        "It joins by itself".to_owned()
+    } else if is_same || told.keeps_nodes_down {
+        "It does no harm, and the spec does not name it: wipe it, or switch it off".to_owned()
+    } else {
+        format!(
+            "What runs there may be a second cluster: `etcd-manager status` on {host} tells more"
+        )
+    };
+    format!(
+        "{host} answers, and was left behind when the agents or the cluster went on without it. {harm}"
+    )
+}
+
+/// What this agent is, where the log says otherwise: the build after an upgrade, for instance.
+async fn register(cluster: &Cluster, group: &AgentGroup) {
+    let Some((member, _)) = cluster.control.membership() else { return };
+    let mut own = AgentRecord {
+        host: group.file.host.clone(),
+        address: group.address(),
+        build: control::BUILD.to_owned(),
+        entry_version: ENTRY_VERSION,
+    };
+    let state = cluster.control.state();
+    let known = state.group.agents.get(&member);
+    // Before the log has reached this agent, or once it was let go, there is nothing to register.
+    let is_member = known.is_some() || state.group.voters.contains(&member);
+    // A new name of its machine counts once the spec has it: until then its nodes are the old one's.
+    if let (Some(known), Ok(Some(spec))) = (known, cluster.spec())
+        && form_group::hosts(&spec).contains(&known.host)
+    {
+        own.host.clone_from(&known.host);
+        own.address = format!("{}:{}", known.host, group.file.listen.port());
+    }
+    if !is_member || known == Some(&own) {
+        return;
+    }
+    let AgentRecord { host, address, build, entry_version } = own;
+    let entry = Entry::Agent { member, host, address, build, entry_version };
+    if let Err(error) = cluster.control.commit(entry).await {
+        tracing::debug!("not registered: {}", base::ErrorChain(&error));
+    }
+}
+
+/// The first change that is due, if any.
+async fn keep_group(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    silent: &mut BTreeMap<String, Instant>,
+    suspects: &mut BTreeMap<String, String>,
+) {
+    let state = cluster.control.state();
+    let Some((own, number)) = cluster.control.membership() else { return };
+    let wanted: BTreeSet<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
+    for host in &wanted {
+        let Some(address) = wanted_address(host, group, spec) else { continue };
+        let known = state.group.of_host(host);
+        if known.is_some_and(|(member, _)| member == own) {
+            continue;
+        }
+        let Ok(greeting) = group.peers.greet(Target { host, address: &address }).await else {
+            continue;
+        };
+        if greeting.host != *host {
+            tracing::warn!("{address} is the agent of {:?}, not of {host:?}", greeting.host);
+            continue;
+        }
+        if greeting.standing() == Standing::Seated && gives_way(&state, &greeting, number) {
+            // It would put that host's data away, and nobody would be asked.
+            let counts_on_loss = |recovery: &Recovery| recovery.counts_on_loss_of(host);
+            if !cluster.control.state().recovery.as_ref().is_some_and(counts_on_loss) {
+                dissolve(group, Target { host, address: &address }, (greeting.group, number)).await;
+            }
+            continue;
+        }
+        let answering = state.group.agents.get(&greeting.member);
+        // Its machine has got this name, which may still be another's in the log.
+        if let Some(recorded) = answering.filter(|agent| agent.host != *host) {
+            match clones::check_moved((cluster, group), spec, recorded, &greeting).await {
+                Ok(()) => return rename(cluster, greeting, address).await,
+                Err(clone) => suspects.insert(greeting.host, clone.to_string()),
+            };
+            continue;
+        }
+        match known {
+            Some((member, _)) if member != greeting.member && answering.is_some() => {}
+            Some((member, _)) if member != greeting.member => {
+                tracing::warn!("the agent of {host} lost its records: agent {member:x} leaves");
+                return cluster.control.propose_change(removal(member));
+            }
+            Some((member, agent)) => {
+                if greeting.standing() != Standing::Seated {
+                    let target = Target { host, address: &address };
+                    return enlist(cluster, group, target, (number, member)).await;
+                }
+                if !state.group.voters.contains(&member) && is_caught_up(cluster, &state, member) {
+                    let contact = Contact { member, host: agent.host.clone(), address };
+                    return cluster.control.propose_change(addition(&contact, true));
+                }
+            }
+            None if greeting.must_choose => {}
+            None => return admit(cluster, &greeting, address, number),
+        }
+    }
+    forget_moved(cluster, spec, silent).await;
+    dismiss_unwanted((cluster, group), spec, (&state, own), silent).await;
+}
+
+/// Removes an agent whose host has no node in the spec any more.
+async fn dismiss_unwanted(
+    (cluster, group): (&Cluster, &AgentGroup),
+    spec: &ClusterSpec,
+    (state, own): (&ControlState, u64),
+    silent: &mut BTreeMap<String, Instant>,
+) {
+    let wanted: BTreeSet<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
+    let gone = state.group.agents.iter().find(|(member, agent)| {
+        **member != own && !agent.host.is_empty() && !wanted.contains(agent.host.as_str())
+    });
+    if let Some((member, agent)) = gone
+        && holds_no_member(cluster, spec, (&agent.host, &|_| true), silent).await
+        && is_idle(cluster)
+    {
+        tracing::info!("the agent of {} leaves: the spec has no node there", agent.host);
+        return cluster.control.propose_change(removal(*member));
+    }
+    // Not by the name in its file: that counts once the spec has it.
+    let host = state.group.agents.get(&own).map_or(&group.file.host, |agent| &agent.host);
+    if !wanted.contains(host.as_str())
+        && holds_no_member(cluster, spec, (host, &|_| true), silent).await
+        && is_idle(cluster)
+    {
+        hand_over(cluster, state, &wanted);
+    }
+}
+
+/// Nodes that begin anew on another host are forgotten on the one before, as a host that leaves is.
+async fn forget_moved(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    silent: &mut BTreeMap<String, Instant>,
+) {
+    let state = cluster.control.state();
+    for node in &spec.nodes {
+        let before = state.node(&node.name).and_then(|record| record.host.clone());
+        if let Some(before) = before.filter(|before| *before != node.host)
+            && host::is_renewed(&state, node)
+        {
+            let is_it = |name: &str| name == node.name;
+            holds_no_member(cluster, spec, (&before, &is_it), silent).await;
+        }
+    }
+}
+
+/// Whether an agent is in a group that was given up for this one, or knows itself that its cluster went on here.
+fn gives_way(state: &ControlState, told: &GreetResponse, number: u64) -> bool {
+    let is_ours = state.lineage().is_some_and(|own| own.uuid.to_string() == told.cluster);
+    let is_left_behind = is_ours && told.keeps_nodes_down && !told.must_choose;
+    told.group != number && (is_left_behind || state.group.former.contains(&told.group))
+}
+
+/// Tells an agent that is still in a group that was given up that this one is in its place.
+async fn dissolve(group: &AgentGroup, target: Target<'_>, (former, number): (u64, u64)) {
+    let reason = format!("group {number:x} is in its place");
+    if let Err(refused) = group.peers.give_up(target, (former, &reason), false).await {
+        let host = target.host;
+        tracing::debug!("the agent of {host} stays in group {former:x}: {refused}");
+    }
+}
+
+/// The agents of hosts that a person says are off for good leave: they count nowhere from now on. One that comes back wiped is
+/// admitted like any other.
+///
+/// # Errors
+/// The others do not agree in time.
+pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), String> {
+    let lost = |state: &ControlState| {
+        let mut agents = state.group.agents.iter();
+        agents.find(|(_, agent)| hosts.contains(&agent.host)).map(|(member, _)| *member)
+    };
+    while let Some(member) = lost(&cluster.control.state()) {
+        cluster.control.propose_change(removal(member));
+        let mut states = cluster.control.watch();
+        let left = states.wait_for(|state| !state.group.agents.contains_key(&member));
+        if tokio::time::timeout(DISMISSED_MAX, left).await.is_err() {
+            return Err("the agents do not agree that those of lost hosts leave".to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// While something is under way all agents stay: who follows it at one that left would not hear of its end.
+fn is_idle(cluster: &Cluster) -> bool {
+    cluster.control.state().goal.is_none()
+}
+
+/// An agent does not let itself go: whoever leads next does.
+fn hand_over(cluster: &Cluster, state: &ControlState, wanted: &BTreeSet<&str>) {
+    let heir = state.group.agents.iter().find(|(member, agent)| {
+        wanted.contains(agent.host.as_str())
+            && state.group.voters.contains(member)
+            && is_caught_up(cluster, state, **member)
+    });
+    if let Some((member, agent)) = heir {
+        tracing::info!("the spec has no node here: the agent of {} leads from now on", agent.host);
+        cluster.control.hand_over(*member);
+    }
+}
+
+fn wanted_address(host: &str, group: &AgentGroup, spec: &ClusterSpec) -> Option<String> {
+    (host != group.file.host).then(|| format!("{host}:{}", spec.agent.port))
+}
+
+fn admit(cluster: &Cluster, greeting: &GreetResponse, address: String, number: u64) {
+    if greeting.standing() == Standing::Seated && greeting.group != number {
+        tracing::warn!("the agent of {} is in group {:x}", greeting.host, greeting.group);
+        return;
+    }
+    if greeting.entry_version < cluster.control.state().entry_version {
+        let (host, build) = (&greeting.host, &greeting.version);
+        tracing::warn!("the agent of {host} is build {build}, too old for this group: upgrade it");
+        return;
+    }
+    tracing::info!("admits the agent of {} as {:x}", greeting.host, greeting.member);
+    let contact = Contact { member: greeting.member, host: greeting.host.clone(), address };
+    cluster.control.propose_change(addition(&contact, false));
+}
+
+/// It cannot say so itself: nobody answers it before they know where it is.
+async fn rename(cluster: &Cluster, greeting: GreetResponse, address: String) {
+    let GreetResponse { member, host, version: build, entry_version, .. } = greeting;
+    tracing::info!("agent {member:x} is that of {host} from now on");
+    let entry = Entry::Agent { member, host, address, build, entry_version };
+    if let Err(error) = cluster.commit_as_leader(entry).await {
+        tracing::warn!("agent {member:x}: {}", base::ErrorChain(&error));
+    }
+}
+
+async fn enlist(cluster: &Cluster, group: &AgentGroup, target: Target<'_>, place: (u64, u64)) {
+    let contacts = contacts(&cluster.control.state());
+    if let Err(reason) = group.peers.enlist(target, place, &contacts).await {
+        tracing::warn!("{} does not join the group: {reason}", target.address);
+    }
+}
+
+fn is_caught_up(cluster: &Cluster, state: &ControlState, member: u64) -> bool {
+    let matched = cluster.control.progress_of(member).unwrap_or(0);
+    matched + LAG_MAX >= state.applied
+}
+
+/// A host's agent leaves, and a node begins elsewhere, only after the host's voters are out of every configuration in force, and their
+/// data put away; of a host that has been silent for long enough that is not waited for.
+async fn holds_no_member(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    (host, concerns): (&str, &(dyn Fn(&str) -> bool + Sync)),
+    silent: &mut BTreeMap<String, Instant>,
+) -> bool {
+    let state = cluster.control.state();
+    let is_theirs = |(name, record): &(&String, &NodeRecord)| {
+        record.host.as_deref() == Some(host) && concerns(name)
+    };
+    if !state.nodes.iter().any(|node| is_theirs(&node)) {
+        return true;
+    }
+    let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    let is_silent = answers.iter().any(|answer| answer.host == host && answer.facts.is_err());
+    if !is_silent {
+        silent.remove(host);
+        return false;
+    }
+    let since = *silent.entry(host.to_owned()).or_insert_with(Instant::now);
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+    let Fact::Known(members) = observation.members else { return false };
+    let is_listed = |(name, record): (&String, &NodeRecord)| {
+        // One that has never started is on record by its id only.
+        let own = record.member().or_else(|| state.lineage()?.member(name));
+        let id = own.map(|(_, member)| member);
+        let listed = |member: &Member| Some(member.id) == id || member.name == *name;
+        members.iter().any(listed)
+    };
+    let mut theirs = state.nodes.iter().filter(is_theirs);
+    if theirs.any(is_listed) || since.elapsed() <= SILENT_MAX {
+        return false;
+    }
+    for (name, record) in state.nodes.iter().filter(is_theirs) {
+        let dir = record.data_dir.as_deref().unwrap_or("its data dir");
+        let place = Some(format!("{dir} on {host}, which does not answer"));
+        let entry = Entry::Left { node: name.clone(), archived: place };
+        if let Err(error) = cluster.commit_as_leader(entry).await {
+            tracing::warn!("{name}: {}", base::ErrorChain(&error));
+            return false;
+        }
+    }
+    silent.remove(host);
+    true
+}
+
+fn addition(contact: &Contact, votes: bool) -> ConfChange {
+    let kind = if votes {
+        ConfChangeType::ConfChangeAddNode
+    } else {
+        ConfChangeType::ConfChangeAddLearnerNode
+    };
+    change(kind, contact.member, serde_json::to_vec(contact).unwrap_or_default())
+}
+
+fn removal(member: u64) -> ConfChange {
+    change(ConfChangeType::ConfChangeRemoveNode, member, Vec::new())
+}
+
+fn change(kind: ConfChangeType, member: u64, context: Vec<u8>) -> ConfChange {
+    ConfChange { id: 0, r#type: kind.into(), node_id: member, context: Some(Bytes::from(context)) }
+}

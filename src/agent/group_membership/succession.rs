@@ -1,0 +1,376 @@
+//! `control recover`: where most agents are gone for good, one of those that are left begins the next group with its log, and the
+//! others join that one. Nodes run on.
+
+use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
+
+use base::ErrorChain;
+use control::{
+    ControlError, GivenUp, Leadership,
+    majority::{Verdict, Voter, judge},
+    recovery::RECOVERY_VERSION,
+};
+use futures::future::join_all;
+use serde::Serialize;
+use tokio::net::TcpStream;
+use tonic::Status;
+use wire::agentpb::{MajorityRequest, MajorityResponse, greet_response::Standing};
+
+use crate::{
+    cluster::Cluster,
+    group::{AgentGroup, connection::Target, peers},
+    group_membership::{calls, form_group, superseded_check},
+};
+
+/// Longest wait for a host that is said to be off.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The group as it is found.
+#[derive(Debug)]
+pub(crate) struct Found {
+    own: u64,
+    group: u64,
+    /// HOST:PORT of the agents by their hosts, those included that this one does not know.
+    addresses: BTreeMap<String, String>,
+    voters: BTreeMap<u64, (String, Voter)>,
+    verdict: Verdict,
+    awaited: Vec<String>,
+}
+
+/// Asks all agents that there are.
+///
+/// # Errors
+/// This agent is in no group, or no agent is on a host that is named.
+pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<Found, Status> {
+    let alone = "one agent has all nodes of this cluster: there is no majority to lose";
+    let group = cluster.group.as_ref().ok_or_else(|| Status::failed_precondition(alone))?;
+    if let Some(refusal) = group.clones.refusal() {
+        return Err(Status::failed_precondition(refusal));
+    }
+    let none = || Status::failed_precondition(peers::NO_GROUP_YET);
+    let (own, number) = cluster.control.membership().ok_or_else(none)?;
+    if let Some((why, host)) = group.superseded.choice() {
+        let address = cluster.host.address_of(&host, cluster.spec().ok().flatten().as_deref());
+        let address = address.unwrap_or_default();
+        let answer = group.peers.greet(Target { host: &host, address: &address }).await;
+        let verdict = match answer {
+            Ok(_) => Verdict::Join(why),
+            Err(silent) => Verdict::Wait(vec![format!(
+                "the agent of {host}, where the cluster went on, does not answer ({silent}): start it. Or keep this side: see that {host} stays \
+                 off, and restart the agents here"
+            )]),
+        };
+        let (addresses, voters) = (BTreeMap::new(), BTreeMap::new());
+        return Ok(Found { own, group: number, addresses, voters, verdict, awaited: Vec::new() });
+    }
+    let members = calls::members(cluster, group);
+    let by_spec = asked.agents.iter().filter_map(|address| {
+        let (host, _) = address.rsplit_once(':')?;
+        Some((host.to_owned(), address.clone()))
+    });
+    let mut addresses: BTreeMap<String, String> = by_spec.collect();
+    let known = members.iter().map(|contact| (contact.host.clone(), contact.address.clone()));
+    addresses.extend(known);
+    if let Some(unknown) = asked.confirm_lost.iter().find(|host| !addresses.contains_key(*host)) {
+        let hosts = Vec::from_iter(addresses.keys().map(String::as_str)).join(", ");
+        return Err(Status::not_found(format!(
+            "no agent of this cluster is on host {unknown:?}; they are on: {hosts}"
+        )));
+    }
+    let state = cluster.control.state();
+    let lineage = state.lineage().map(|it| (it.uuid.to_string(), it.epoch.get()));
+    let lineage = &lineage.unwrap_or_default();
+    let recorded = state.group.voters.clone();
+    let votes = |member: &u64| recorded.is_empty() || recorded.contains(member);
+    let judged = |host: &str, voter: Voter| match voter {
+        Voter::Silent { .. } if asked.confirm_lost.iter().any(|lost| lost == host) => Voter::Lost,
+        voter => voter,
+    };
+    let voters =
+        members.iter().filter(|contact| votes(&contact.member)).map(|contact| async move {
+            let voter = if contact.member == own {
+                Voter::Answers { last: cluster.control.log_end().unwrap_or_default() }
+            } else {
+                ask(group, Target::of(contact), (number, Some(contact.member), lineage)).await
+            };
+            (contact.member, (contact.host.clone(), judged(&contact.host, voter)))
+        });
+    let is_known = |host: &str| members.iter().any(|contact| contact.host == host);
+    let further = addresses.iter().filter(|(host, _)| !is_known(host));
+    let further = further.map(|(host, address)| async move {
+        let voter = ask(group, Target { host, address }, (number, None, lineage)).await;
+        (host.clone(), judged(host, voter))
+    });
+    let (voters, further) = tokio::join!(join_all(voters), join_all(further));
+    let voters: BTreeMap<u64, (String, Voter)> = voters.into_iter().collect();
+    let verdict = if is_led(cluster).await { Verdict::Majority } else { judge(&voters, &further) };
+    let spec = cluster.spec().ok().flatten();
+    let mut awaited: Vec<String> =
+        spec.map(|spec| form_group::hosts(&spec).into_iter().collect()).unwrap_or_default();
+    awaited.retain(|host| !voters.values().any(|(known, _)| known == host));
+    Ok(Found { own, group: number, addresses, voters, verdict, awaited })
+}
+
+/// An agent of the group `number`, by the member that it is known as; `lineage` is what is in force here: cluster and epoch.
+async fn ask(
+    group: &AgentGroup,
+    target: Target<'_>,
+    (number, known, lineage): (u64, Option<u64>, &(String, u64)),
+) -> Voter {
+    let told = match group.peers.greet(target).await {
+        Ok(told) => told,
+        Err(reason) => return Voter::Silent { reason },
+    };
+    let is_it = known == Some(told.member);
+    if !is_it && told.host != target.host {
+        return Voter::Silent { reason: format!("the agent there is that of {:?}", told.host) };
+    }
+    match told.standing() {
+        _ if told.entry_version < RECOVERY_VERSION => Voter::Outdated { build: told.version },
+        Standing::Seated if told.group != number => {
+            let is_later = told.cluster == lineage.0 && told.lineage > lineage.1;
+            Voter::InGroup { group: told.group, is_later }
+        }
+        _ if is_it => Voter::Answers { last: (told.log_term, told.log_index) },
+        Standing::Seated => Voter::Readmitted,
+        Standing::Blank | Standing::Promised => Voter::Replaced,
+    }
+}
+
+/// Whether the group still decides. Neither a leader that has just lost the others nor who follows it knows of that by itself:
+/// they find out when they ask for something.
+async fn is_led(cluster: &Cluster) -> bool {
+    if matches!(cluster.control.leadership(), Leadership::Nobody | Leadership::NoGroup) {
+        return false;
+    }
+    let asked = tokio::time::timeout(ANSWER_MAX, cluster.control.catch_up()).await;
+    matches!(asked, Ok(Ok(())))
+}
+
+/// Refuses a person's word for a host whose machine answers: a refused connection is an answer too.
+pub(crate) async fn doubt(found: &Found, asked: &MajorityRequest) -> Result<(), String> {
+    let is_silent = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
+    let answers = |host: &String| found.voters.values().any(|it| it.0 == *host && !is_silent(it));
+    if let Some(host) = asked.confirm_lost.iter().find(|host| answers(host)) {
+        return Err(format!("the agent of {host} answers, so it is not off"));
+    }
+    let looks = asked.confirm_lost.iter().map(|host| async move {
+        let address = found.addresses.get(host)?;
+        is_up(address).await.then(|| format!("{host} answers at {address}"))
+    });
+    match join_all(looks).await.into_iter().flatten().next() {
+        Some(answers) => Err(format!("{answers}, so it is not off: start its agent")),
+        None => Ok(()),
+    }
+}
+
+/// Whether a machine answers at this address, be it by refusing the connection.
+pub(crate) async fn is_up(address: &str) -> bool {
+    match tokio::time::timeout(ANSWER_MAX, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_elapsed) => false,
+    }
+}
+
+impl Found {
+    /// For the command line.
+    ///
+    /// # Errors
+    /// It cannot be written down: a bug.
+    pub(crate) fn answer(&self, refused: String) -> Result<MajorityResponse, Status> {
+        let view = self.view();
+        let json =
+            serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
+        let successor = match &self.verdict {
+            Verdict::Successor(member) => Some(*member),
+            Verdict::Majority | Verdict::Join(_) | Verdict::Wait(_) => None,
+        };
+        let successor_host = successor.and_then(|member| self.host_of(member)).unwrap_or_default();
+        let successor_address = self.addresses.get(&successor_host).cloned().unwrap_or_default();
+        Ok(MajorityResponse {
+            text: view.text(),
+            json,
+            verdict: view.verdict.to_owned(),
+            refused,
+            group: self.group,
+            successor_host,
+            successor_address,
+            is_successor: successor == Some(self.own),
+            awaited: self.awaited.clone(),
+        })
+    }
+
+    fn host_of(&self, member: u64) -> Option<String> {
+        self.voters.get(&member).map(|(host, _)| host.clone())
+    }
+
+    fn view(&self) -> View {
+        let agents = self.voters.values().map(|(host, voter)| {
+            let (state, reason) = match voter {
+                Voter::Answers { last: (term, index) } => {
+                    ("answers", format!("its log ends at term {term}, index {index}"))
+                }
+                Voter::Replaced => ("replaced", "it has lost its records".to_owned()),
+                Voter::Readmitted => {
+                    ("elsewhere", "it is in this group as another member".to_owned())
+                }
+                Voter::Outdated { build } => ("outdated", format!("it is of build {build}")),
+                Voter::InGroup { group, .. } => ("elsewhere", format!("it is in group {group:x}")),
+                Voter::Silent { reason } => ("silent", reason.clone()),
+                Voter::Lost => ("lost", "off for good, by a person's word".to_owned()),
+            };
+            AgentView { host: host.clone(), state, reason }
+        });
+        let mut agents: Vec<AgentView> = agents.collect();
+        agents.sort_by(|one, other| one.host.cmp(&other.host));
+        let (verdict, successor, unblocked_by) = match &self.verdict {
+            Verdict::Majority => ("majority", None, Vec::new()),
+            Verdict::Successor(member) => ("successor", self.host_of(*member), Vec::new()),
+            Verdict::Join(why) => ("join", None, vec![why.clone()]),
+            Verdict::Wait(obstacles) => ("wait", None, obstacles.clone()),
+        };
+        View {
+            schema: 1,
+            group: format!("{:x}", self.group),
+            agents,
+            verdict,
+            successor,
+            unblocked_by,
+        }
+    }
+}
+
+/// The document: docs/recovery.md
+#[derive(Debug, Serialize)]
+struct View {
+    schema: u32,
+    group: String,
+    agents: Vec<AgentView>,
+    verdict: &'static str,
+    successor: Option<String>,
+    unblocked_by: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct AgentView {
+    host: String,
+    state: &'static str,
+    reason: String,
+}
+
+impl View {
+    fn text(&self) -> String {
+        if self.verdict == "join" {
+            return self.unblocked_by.join("\n");
+        }
+        let agents = self
+            .agents
+            .iter()
+            .map(|AgentView { host, state, reason }| format!("{host:<30}{state}: {reason}\n"));
+        let verdict = match &self.successor {
+            Some(host) => format!(
+                "the agent of {host} begins the next group, and the others that answer join it"
+            ),
+            None if self.verdict == "majority" => {
+                "a majority of the agents answers: there is nothing to recover".to_owned()
+            }
+            None => format!("not possible now; in the way:\n  {}", self.unblocked_by.join("\n  ")),
+        };
+        let agents: String = agents.collect();
+        format!("group {} of the agents\n\n{agents}\n{verdict}\n", self.group)
+    }
+}
+
+/// Gives the group up and has this agent, which must be the one with the newest log, begin the next one. Returns its number, or 0 if it
+/// joins one that is there already; the agent starts again right after. Agents that are left in the old group are told by the new one
+/// (`keep_group`).
+///
+/// # Errors
+/// Why not; nothing was done.
+pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Result<u64, Status> {
+    let found = look(cluster, asked).await?;
+    doubt(&found, asked).await.map_err(Status::failed_precondition)?;
+    let refused = |text: String| Status::failed_precondition(text);
+    let Some(group) = &cluster.group else { return Err(refused("it is alone".to_owned())) };
+    match &found.verdict {
+        Verdict::Join(_) => {
+            let reason = "a person chose the cluster that went on without it".to_owned();
+            let others = calls::members(cluster, group);
+            let others = others.iter().filter(|other| other.member != found.own);
+            // One that does not hear of it now is asked for a choice of its own; those that went on are in another group.
+            let told = others.map(|other| async {
+                let target = Target::of(other);
+                match group.peers.greet(target).await {
+                    Ok(told) if told.group != found.group => Ok(()),
+                    _ => group.peers.give_up(target, (found.group, &reason), true).await,
+                }
+            });
+            for refused in join_all(told).await.into_iter().filter_map(Result::err) {
+                tracing::warn!(
+                    "another agent of this side does not join the others yet: {refused}"
+                );
+            }
+            return decide(cluster, group, (found.group, false), reason).map_err(refused);
+        }
+        Verdict::Successor(member) if *member == found.own => {}
+        Verdict::Successor(_) => {
+            return Err(refused("another agent has a newer log: ask that one".to_owned()));
+        }
+        Verdict::Majority => return Err(refused("a majority of the agents answers".to_owned())),
+        Verdict::Wait(obstacles) => return Err(refused(obstacles.join("; "))),
+    }
+    let reason = match asked.confirm_lost.as_slice() {
+        [] => "most of its agents have lost their records".to_owned(),
+        hosts => format!("{} confirmed to be off for good", hosts.join(", ")),
+    };
+    decide(cluster, group, (found.group, true), reason).map_err(refused)
+}
+
+/// Another agent's word that this one's group is given up.
+///
+/// # Errors
+/// Somebody leads it, so there is a majority, and it has something to lose.
+pub(crate) async fn leave(
+    cluster: &Arc<Cluster>,
+    group: &AgentGroup,
+    (number, reason): (u64, String),
+    is_chosen: bool,
+) -> Result<(), String> {
+    superseded_check::look_again(cluster, group).await;
+    // Its nodes may go on serving if it is cut off again, and without a group nobody would note that: a person says which side ends.
+    if !is_chosen && group.superseded.has_served_alone() && is_led(cluster).await {
+        group.superseded.leave_choice();
+    }
+    if !is_chosen && group.superseded.must_choose() {
+        return Err("this side has something that the other lacks, so a person chooses: etcd-manager status".to_owned());
+    }
+    if group.superseded.is_over().is_none() && is_led(cluster).await {
+        return Err("a majority of its agents answers".to_owned());
+    }
+    decide(cluster, group, (number, false), reason).map(drop)
+}
+
+/// Durable first: whatever happens, this agent takes no further part in the group once it starts again. Returns the next group's
+/// number, if this agent begins it. What was decided before stays.
+fn decide(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    (number, begins_next): (u64, bool),
+    reason: String,
+) -> Result<u64, String> {
+    let settings = &cluster.host.settings;
+    let control = settings.state_dir.join("control");
+    let told = |error: ControlError| ErrorChain(&error).to_string();
+    let decided = GivenUp::read(&*settings.disk, &control).map_err(told)?;
+    let given_up = if let Some(decided) = decided.filter(|decided| decided.group == number) {
+        decided
+    } else {
+        let successor = begins_next.then(|| rand::random_range(1..=u64::MAX));
+        let given_up =
+            GivenUp::new(number, successor, reason, base::unix_ms(settings.clock.wall()));
+        given_up.write(&*settings.disk, &control).map_err(told)?;
+        given_up
+    };
+    group.begins_anew.notify_one();
+    Ok(given_up.successor.unwrap_or_default())
+}

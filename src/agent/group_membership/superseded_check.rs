@@ -1,0 +1,176 @@
+//! Asks the other hosts before this one starts a node, and goes on asking: the nodes here stop if the cluster went on without them.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use base::ErrorChain;
+use control::{Contact, Entry, recovery::RECOVERY_VERSION};
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
+use wire::agentpb::GreetResponse;
+
+use crate::{
+    cluster::Cluster,
+    group::{
+        AgentGroup,
+        connection::Target,
+        superseded::{Heard, Successor, Superseded},
+    },
+    group_membership::calls,
+};
+
+/// Pause between two looks.
+const PAUSE: Duration = Duration::from_secs(2);
+/// Longest wait for an answer before nodes are started, and pause before the next try.
+const FIRST_MAX: Duration = Duration::from_millis(500);
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// After a boot the network may come up later than the agent: silent hosts are asked again for so long.
+const BOOT_MAX: Duration = Duration::from_secs(3);
+
+/// Asks the others, for the agent's life, and stops the nodes of this host if the cluster went on without them.
+pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
+    let own = &group.superseded;
+    own.runs_on.store(cluster.host.runs_a_node(), Ordering::Release);
+    first_look(&cluster, &group).await;
+    let mut before = None;
+    loop {
+        let now = judge(&cluster, &group).await;
+        if now != before {
+            match own.note() {
+                Some(why) => tracing::error!("{why}"),
+                None if before > Some(Successor::Ahead) => {
+                    tracing::warn!("what went on without this agent is gone, or has taken it in");
+                }
+                None => {}
+            }
+        }
+        if !own.has_asked.send_replace(true) || now != before {
+            cluster.host.touch();
+        }
+        before = now;
+        tokio::time::sleep(PAUSE).await;
+        look(&cluster, &group, None).await;
+    }
+}
+
+/// The same now, for one who cannot wait for the next look.
+pub(crate) async fn look_again(cluster: &Arc<Cluster>, group: &AgentGroup) {
+    look(cluster, group, None).await;
+    judge(cluster, group).await;
+}
+
+/// What follows from the last look; returns what was found.
+async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> {
+    let own = &group.superseded;
+    let runs = cluster.host.runs_a_node();
+    let Some((successor, told)) = own.successor() else {
+        own.runs_on.fetch_or(runs, Ordering::AcqRel);
+        if runs {
+            own.keep(|findings| findings.must_choose = false);
+        }
+        tell_epoch(cluster, own).await;
+        return None;
+    };
+    let hosts = own.went_on();
+    let gives_way = own.keeps_nodes_down().is_some();
+    let is_later_lineage = successor == Successor::Lineage;
+    own.keep(|findings| {
+        findings.must_choose |= findings.has_more_than(&hosts, successor);
+        if is_later_lineage {
+            findings.epoch = findings.epoch.max(told.lineage).max(told.epoch);
+        }
+    });
+    if is_later_lineage && gives_way && runs {
+        own.runs_on.store(false, Ordering::Release);
+        stop_nodes(cluster).await;
+    }
+    Some(successor)
+}
+
+/// Agents that join later, and know nothing of a lineage that was given up, must not use its epoch again.
+async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
+    let (epoch, state) = (own.epoch_elsewhere(), cluster.control.state());
+    if epoch >= state.next_epoch().get()
+        && state.group.understands(RECOVERY_VERSION)
+        && let Err(error) = cluster.control.commit(Entry::EpochUsed { epoch }).await
+    {
+        tracing::debug!("epoch {epoch} is not on record yet: {}", ErrorChain(&error));
+    }
+}
+
+async fn stop_nodes(cluster: &Arc<Cluster>) {
+    // Those that an earlier agent left running may have no supervisor yet.
+    cluster.host.supervise_nodes(cluster.spec().ok().flatten().as_deref()).await;
+    let stops = cluster.host.nodes().into_iter().map(|(name, node)| async move {
+        if let Err(reason) = node.supervisor.stop().await {
+            tracing::error!("{name}: not stopped: {reason}");
+        }
+    });
+    join_all(stops).await;
+}
+
+/// Before any node is started; soon over, but for the first time after a boot.
+async fn first_look(cluster: &Cluster, group: &AgentGroup) {
+    let begun = Instant::now();
+    let has_time = cluster.host.has_run_since_boot() == Some(false);
+    while !look(cluster, group, Some(FIRST_MAX)).await.is_empty()
+        && has_time
+        && begun.elapsed() < BOOT_MAX
+    {
+        tokio::time::sleep(FIRST_PAUSE).await;
+    }
+}
+
+/// Asks all others; returns who is silent.
+async fn look(cluster: &Cluster, group: &AgentGroup, limit: Option<Duration>) -> BTreeSet<String> {
+    let Some((own, number)) = cluster.control.membership() else { return BTreeSet::new() };
+    let mut others = calls::members(cluster, group);
+    others.retain(|known| known.member != own);
+    let spec = cluster.spec().ok().flatten();
+    for node in spec.iter().flat_map(|spec| &spec.nodes) {
+        let is_known = others.iter().any(|known| known.host == node.host);
+        if !is_known && Some(node.host.as_str()) != cluster.host.name() {
+            let address = cluster.host.address_of(&node.host, spec.as_deref()).unwrap_or_default();
+            others.push(Contact { member: 0, host: node.host.clone(), address });
+        }
+    }
+    let before = Heard { at: Instant::now(), log: cluster.control.state().applied };
+    let told = join_all(others.iter().map(|other| async move {
+        let greeting = group.peers.greet(Target::of(other));
+        match limit {
+            Some(limit) => timeout(limit, greeting).await.ok()?.ok(),
+            None => greeting.await.ok(),
+        }
+    }));
+    let told: Vec<GreetResponse> = told.await.into_iter().flatten().collect();
+    let mut silent: BTreeSet<String> = others.iter().map(|other| other.host.clone()).collect();
+    silent.retain(|host| !told.iter().any(|told| told.host == *host));
+    let own = &group.superseded;
+    let mut lagging = BTreeSet::new();
+    for told in told {
+        if told.group == number {
+            own.heard.note(&told.host, Heard { log: told.log_index, ..before });
+            lagging.extend((told.log_index < before.log).then(|| told.host.clone()));
+        }
+        own.told.hear(told);
+    }
+    own.told.miss(&silent);
+    let (last_read, applied) = (cluster.host.last_read(), cluster.control.state().applied);
+    let is_alone = own.successor().is_none();
+    own.keep(|findings| {
+        if is_alone {
+            // Who answers again has what was written meanwhile.
+            findings.served_without.retain(|host| silent.contains(host));
+            findings.decided_without.retain(|host| silent.contains(host) || lagging.contains(host));
+        }
+        for host in &silent {
+            let (served, decided) = own.heard.went_on_without(host, before, last_read, applied);
+            findings.served_without.extend(served.then(|| host.clone()));
+            findings.decided_without.extend(decided.then(|| host.clone()));
+        }
+    });
+    silent
+}

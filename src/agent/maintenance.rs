@@ -1,0 +1,8 @@
+//! Maintenance outside the reconcile loop: consistency checks, disk space, moving leadership off a
+//! slow disk, archived data directories, and warnings about certificates and `agent.toml`.
+
+pub(crate) mod archives;
+pub(crate) mod comparison;
+pub(crate) mod slow_leader;
+pub(crate) mod space;
+pub(crate) mod upkeep;

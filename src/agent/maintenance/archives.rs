@@ -1,0 +1,205 @@
+//! Data dirs that were put away (R4), for the command line on another machine: each agent looks at its own host, and the
+//! one that is asked puts the answers together. Purging is the operator's; an agent only keeps to what it has told of.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use host::archives::{self, Archive};
+use spec::ClusterSpec;
+use tonic::{Request, Status};
+use wire::agentpb::{
+    ArchivesRequest, ArchivesResponse, PurgeArchiveRequest, SilentHost, agent_client::AgentClient,
+};
+
+use crate::{
+    cluster::Cluster,
+    group::connection::{self, Target},
+    progress::forwarded,
+};
+
+/// How long a host may take: it reads the sizes of all files.
+const LIST_MAX: Duration = Duration::from_secs(30);
+/// The same for a deletion.
+const PURGE_MAX: Duration = Duration::from_secs(120);
+
+/// The archives of all hosts; of this one only, if another agent asks.
+///
+/// # Errors
+/// `InvalidArgument` if the spec cannot be read, `PermissionDenied` if a folder is not to be looked at, the system's.
+pub(crate) async fn list(
+    cluster: &Cluster,
+    request: ArchivesRequest,
+    is_forwarded: bool,
+) -> Result<ArchivesResponse, Status> {
+    let own = cluster.host.name().unwrap_or_default().to_owned();
+    let mut found = Vec::new();
+    let mut silent = Vec::new();
+    match here(cluster, &request).await {
+        Ok(archives) => found.extend(archives),
+        Err(status) if is_forwarded => return Err(status),
+        Err(status) => silent.push(SilentHost { host: own.clone(), reason: reason(&status) }),
+    }
+    if !is_forwarded {
+        let others = cluster.control.state().group.agents.clone();
+        let others = others.into_values().filter(|agent| agent.host != own);
+        let asked = others.map(|agent| {
+            let request = request.clone();
+            async move {
+                let told = there(cluster, Target::of_record(&agent), request).await;
+                (agent.host, told)
+            }
+        });
+        for (host, told) in futures::future::join_all(asked).await {
+            match told {
+                Ok(archives) => found.extend(archives),
+                Err(status) => silent.push(SilentHost { host, reason: reason(&status) }),
+            }
+        }
+    }
+    found.sort_by(|a, b| (a.at_ms, &a.host, &a.path).cmp(&(b.at_ms, &b.host, &b.path)));
+    let json = serde_json::to_string(&found).map_err(|e| Status::internal(e.to_string()))?;
+    Ok(ArchivesResponse { json, silent })
+}
+
+/// Deletes one, on the host that it is on.
+///
+/// # Errors
+/// `NotFound` if it is not there as it was told, `FailedPrecondition` if it must stay, the system's.
+pub(crate) async fn purge(
+    cluster: &Cluster,
+    request: PurgeArchiveRequest,
+    is_forwarded: bool,
+) -> Result<(), Status> {
+    let own = cluster.host.name().unwrap_or_default();
+    if request.host != own {
+        if is_forwarded {
+            return Err(Status::not_found(format!("this is {own}, not {}", request.host)));
+        }
+        let state = cluster.control.state();
+        let unknown = || Status::not_found(format!("no agent is of host {:?}", request.host));
+        let (_, agent) = state.group.of_host(&request.host).ok_or_else(unknown)?;
+        let mut agent = dial(cluster, Target::of_record(agent))?;
+        let call = agent.purge_archive(limited(forwarded(request), PURGE_MAX));
+        return call.await.map(drop);
+    }
+    let among = request.among.clone().unwrap_or_default();
+    let found = here(cluster, &among)
+        .await?
+        .into_iter()
+        .find(|archive| archive.path == Path::new(&request.path) && archive.at_ms == request.at_ms);
+    let gone = || Status::not_found(format!("there is no archive {} any more", request.path));
+    let archive = found.ok_or_else(gone)?;
+    if let Some(why) = archive.stays {
+        return Err(Status::failed_precondition(why));
+    }
+    tracing::info!("deletes {}, as its operator asks", archive.path.display());
+    blocking(move || archives::purge(&archive)).await
+}
+
+/// What is put away on this host.
+async fn here(cluster: &Cluster, request: &ArchivesRequest) -> Result<Vec<Archive>, Status> {
+    let (folders, specs) = folders(cluster, request)?;
+    let host = cluster.host.name().unwrap_or_default().to_owned();
+    let state_dir = cluster.host.settings.state_dir.clone();
+    blocking(move || {
+        let mut found = archives::list(&folders)?;
+        for archive in &mut found {
+            archive.host.clone_from(&host);
+            archive.stays = specs
+                .iter()
+                .find_map(|spec| archives::in_use(archive, spec))
+                .or_else(|| archives::holds(archive, &state_dir));
+        }
+        Ok(found)
+    })
+    .await
+}
+
+/// Where to look, and the specs whose places must stay.
+fn folders(
+    cluster: &Cluster,
+    request: &ArchivesRequest,
+) -> Result<(BTreeSet<PathBuf>, Vec<ClusterSpec>), Status> {
+    let mut specs = Vec::new();
+    if let Some(spec) = cluster.spec().map_err(Status::failed_precondition)? {
+        specs.push((*spec).clone());
+    }
+    if !request.text.is_empty() {
+        let draft = spec::parse(request.source.as_ref(), &request.text);
+        specs.push(draft.map_err(|errors| Status::invalid_argument(errors.to_string()))?.spec);
+    }
+    let own = |mut spec: ClusterSpec| {
+        if let Some(host) = cluster.host.name() {
+            spec.nodes.retain(|node| node.host == host);
+        }
+        spec
+    };
+    let own: Vec<ClusterSpec> = specs.into_iter().map(own).collect();
+    let mut folders: BTreeSet<PathBuf> = own.iter().flat_map(archives::folders).collect();
+    let further: BTreeSet<PathBuf> = request.folders.iter().map(PathBuf::from).collect();
+    if let Some(group) = &cluster.group {
+        let judge =
+            |folder: &PathBuf| group.file.allow.permits_archive_folder(folder, &group.file.host);
+        // Nothing of a node's was ever put away where the host does not allow it.
+        folders.retain(|folder| judge(folder).is_ok());
+        further.iter().try_for_each(judge).map_err(Status::permission_denied)?;
+    }
+    if let Some(relative) = further.iter().find(|folder| folder.is_relative()) {
+        let text = format!("{} is not an absolute path", relative.display());
+        return Err(Status::permission_denied(text));
+    }
+    folders.extend(further);
+    Ok((folders, own))
+}
+
+async fn there(
+    cluster: &Cluster,
+    target: Target<'_>,
+    request: ArchivesRequest,
+) -> Result<Vec<Archive>, Status> {
+    let mut agent = dial(cluster, target)?;
+    let answer = agent.archives(limited(forwarded(request), LIST_MAX)).await?.into_inner();
+    let mut found: Vec<Archive> = serde_json::from_str(&answer.json)
+        .map_err(|error| Status::internal(format!("its answer is not understood: {error}")))?;
+    for archive in &mut found {
+        target.host.clone_into(&mut archive.host);
+    }
+    Ok(found)
+}
+
+fn dial(
+    cluster: &Cluster,
+    target: Target<'_>,
+) -> Result<AgentClient<tonic::transport::Channel>, Status> {
+    let group = cluster.group.as_ref().ok_or_else(|| Status::internal("it is alone"))?;
+    group.peers.agent(target).map_err(Status::unavailable)
+}
+
+fn limited<T>(mut request: Request<T>, limit: Duration) -> Request<T> {
+    request.set_timeout(limit);
+    request
+}
+
+fn reason(status: &Status) -> String {
+    if status.code() == tonic::Code::Unimplemented {
+        return "its agent is of an earlier build, which lists none".to_owned();
+    }
+    connection::reason(status)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    use std::io::ErrorKind;
+    let done = tokio::task::spawn_blocking(work).await;
+    let done = done.map_err(|error| Status::internal(error.to_string()))?;
+    done.map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::CrossesDevices => {
+            Status::failed_precondition(error.to_string())
+        }
+        _ => Status::unknown(error.to_string()),
+    })
+}

@@ -1,0 +1,79 @@
+//! Reduces an observation and the control state to the inputs of a decision. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::ControlState;
+use host::{MemberReport, serde_word};
+use plan::{Fact, NodeObservation, Observation, Process};
+use supervise::Cause;
+
+use super::{
+    decide::{Record, Scene, Standing},
+    poll::{Voters, answering},
+};
+use crate::recovery::suspicion::lost_beside_a_quorum;
+
+pub(super) fn scene(
+    voters: &Voters<'_>,
+    observation: &Observation,
+    reports: &[&MemberReport],
+    state: &ControlState,
+) -> Scene {
+    let lost = lost_beside_a_quorum(observation);
+    let of = |node: &&NodeObservation| {
+        let report = reports.iter().find(|it| it.name == node.name).copied();
+        let standing = match standing(node, report, &lost) {
+            // Further failures add nothing, and must not each trigger a comparison.
+            Standing::Barred { .. } if state.divergence(&node.name).is_some() => {
+                Standing::Barred { ended_ms: 0 }
+            }
+            standing => standing,
+        };
+        (node.name.clone(), standing)
+    };
+    Scene {
+        voters: voters.count,
+        nodes: voters.nodes.iter().map(of).collect(),
+        reports_alarm: reports.iter().flat_map(|it| &it.errors).any(|it| it.contains("CORRUPT")),
+        has_learner: observation.members.known().into_iter().flatten().any(|it| it.learner),
+    }
+}
+
+fn standing(
+    node: &NodeObservation,
+    report: Option<&MemberReport>,
+    lost: &BTreeSet<String>,
+) -> Standing {
+    let exit = report.and_then(|it| it.last_exit.as_ref());
+    let barred = exit.filter(|it| it.cause == serde_word(&Cause::DataDiffers));
+    let barred = barred.map(|it| Standing::Barred { ended_ms: it.at_ms });
+    let Fact::Known(process) = &node.process else { return Standing::Unknown };
+    match process {
+        _ if lost.contains(&node.name) => Standing::Lost,
+        Process::Running(run) | Process::Starting(run) if answering(node).is_some() => {
+            Standing::Answering { pid: run.pid }
+        }
+        Process::Running(_) => Standing::Starting,
+        Process::Starting(_) => barred.unwrap_or(Standing::Starting),
+        Process::BackingOff { .. } | Process::CrashLoop { .. } => {
+            barred.unwrap_or(Standing::Stopped)
+        }
+        Process::Stopped { .. } | Process::Removed => Standing::Stopped,
+        Process::Foreign { .. } => Standing::Unknown,
+    }
+}
+
+pub(super) fn records(voters: &Voters<'_>, state: &ControlState) -> BTreeMap<String, Record> {
+    let record = |node: &String| {
+        let Some(divergence) = state.divergence(node) else { return Record::Replaced };
+        let serving = voters
+            .nodes
+            .iter()
+            .filter(|it| it.is_healthy() && divergence.majority.contains(&it.name));
+        Record::Current {
+            finding: divergence.finding,
+            majority_serves: serving.count() > voters.count / 2,
+        }
+    };
+    state.divergent.keys().map(|node| (node.clone(), record(node))).collect()
+}

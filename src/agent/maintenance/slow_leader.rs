@@ -1,0 +1,96 @@
+//! Moves etcd's leadership away from a member whose disk is slow. Every write waits for the leader's disk, but not for the slowest
+//! follower's.
+
+mod decide;
+
+use std::sync::Arc;
+
+use base::{ErrorChain, MemberId};
+use client::ClientOptions;
+use control::Entry;
+use host::MOVE_LEADER_MAX;
+use plan::{Fact, NodeObservation, Process, Role};
+use spec::{ClusterSpec, Launch};
+use tokio::time::{Duration, Instant};
+
+use self::decide::{Detector, Transfer, Voter};
+use crate::{cluster::Cluster, hosts, maintenance::space};
+
+const POLL: Duration = Duration::from_secs(3);
+
+/// Runs for the agent's life; only the leader agent acts.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut detector = Detector::default();
+    loop {
+        tokio::time::sleep(POLL).await;
+        let Some(spec) =
+            cluster.spec().ok().flatten().filter(|spec| spec.nodes.len() > 1 && may_act(&cluster))
+        else {
+            detector.reset();
+            continue;
+        };
+        let voters = observe(&cluster, &spec).await;
+        if let Some(transfer) = detector.observe(&voters, Instant::now())
+            && may_act(&cluster)
+        {
+            let succeeded = carry_out(&cluster, transfer).await;
+            detector.note_attempt(succeeded, Instant::now());
+        }
+    }
+}
+
+/// Not during a pause, a request, a recovery or a defragmentation.
+fn may_act(cluster: &Cluster) -> bool {
+    cluster.leader_term().is_some()
+        && space::busy(cluster).is_none()
+        && cluster.space.defragmenting.lock().is_none()
+}
+
+/// How a voter is reached.
+#[derive(Debug)]
+struct Contact {
+    member: MemberId,
+    launch: Launch,
+}
+
+async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
+    let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+    let voter = |node: &NodeObservation| {
+        let status = node.status.known().filter(|status| status.role != Role::Learner)?;
+        let Fact::Known(Process::Running(process)) = &node.process else { return None };
+        let mut reports = answers.iter().flat_map(hosts::HostAnswer::reports);
+        let report = reports.find(|report| report.name == node.name)?;
+        Some(Voter {
+            name: node.name.clone(),
+            is_leader: status.role == Role::Leader,
+            is_healthy: node.is_healthy(),
+            fsync: report.fsync_ms.map(Duration::from_millis),
+            contact: Contact { member: status.member, launch: process.launch.clone() },
+        })
+    };
+    observation.nodes.iter().filter_map(voter).collect()
+}
+
+/// Asks the leader to step down, records an event, and returns whether the target leads.
+async fn carry_out(cluster: &Cluster, transfer: Transfer<'_, Contact>) -> bool {
+    let Transfer { from, to } = transfer;
+    let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
+    let leader = std::slice::from_ref(&from.contact.launch);
+    let moved = match host::client_of(&cluster.host, leader, options) {
+        Ok(client) => host::hand_over(&client, to.contact.member).await,
+        Err(reason) => Err(reason),
+    };
+    let millis = |voter: &Voter<Contact>| voter.fsync.map_or(0, base::millis);
+    let (slow, fast) = (millis(from), millis(to));
+    let change = format!("from {} ({slow} ms per sync) to {} ({fast} ms)", from.name, to.name);
+    let text = match &moved {
+        Ok(_) => format!("slow disk: moved leadership {change}"),
+        Err(reason) => format!("slow disk: failed to move leadership {change}: {reason}"),
+    };
+    tracing::warn!("{text}");
+    if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
+        tracing::warn!("failed to record the event: {}", ErrorChain(&error));
+    }
+    moved.is_ok()
+}

@@ -1,0 +1,118 @@
+//! What somebody has to see to before it does harm: certificates that end, or cannot be used, and an `agent.toml` with which this agent
+//! would not start again. It is told in the log and in the status; nodes are started and kept all the same.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use base::ErrorChain;
+use host::CertificateReport;
+use spec::{agent_file::AgentFile, tls::bare};
+use tls::{Role, TlsError, Usage};
+
+use crate::{
+    cluster::Cluster,
+    error::AgentError,
+    group::{
+        AgentGroup,
+        connection::{Dialer, pair},
+    },
+};
+
+/// Pause between two looks at the certificates.
+const PACE: Duration = Duration::from_secs(30);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Whether an agent with this file could speak with others.
+///
+/// # Errors
+/// What is wrong, with the file's name.
+pub fn check_agent_file(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
+    judge(file, now)?;
+    if let Some(dialer) = Dialer::of(file) {
+        dialer.tls()?;
+    }
+    Ok(())
+}
+
+/// Whether the others will take its certificate for that of its host.
+fn judge(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
+    let Some(tls) = &file.tls else { return Ok(()) };
+    let found = tls::check(&pair(tls), &tls.trusted, Usage::Both, &[], now)?;
+    if found.role() == Some(Role::Agent) && found.host() == Some(bare(&file.host)) {
+        return Ok(());
+    }
+    Err(AgentError::WrongCertificate {
+        file: tls.certificate.clone(),
+        host: file.host.clone(),
+        found: found.subject,
+    })
+}
+
+/// The agent's own certificate; none without TLS.
+pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<CertificateReport> {
+    let file = &group.file;
+    let tls = file.tls.as_ref()?;
+    let report = host::read_certificate(&tls.certificate, Some(&tls.trusted), now);
+    let fault = judge(file, now).err().or_else(|| group.peers.obstacle().map(AgentError::from));
+    let warning = fault.map(|fault| {
+        let again = match &fault {
+            AgentError::Tls(TlsError::Expired { .. } | TlsError::Unreadable { .. }) => {
+                format!(" (`etcd-manager pki issue {} --renew`, docs/pki.md)", file.host)
+            }
+            _ => String::new(),
+        };
+        format!("{}{again}", ErrorChain(&fault))
+    });
+    Some(CertificateReport { warning: warning.or(report.warning), ..report })
+}
+
+/// What else is wrong with the agent, though it runs.
+pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
+    let unused = group.peers.fault();
+    let unused =
+        unused.map(|why| format!("its new certificates are not in use, the old ones stay: {why}"));
+    let unserved = group.unserved.lock().clone();
+    let unserved = unserved.map(|why| format!("no other agent reaches it: {why}"));
+    let lost = group.file.fault().map(|why| format!("it would not start again: {why}"));
+    let refused = group.refused_edit.lock().clone();
+    let returned = group.returned.lock().clone().into_values();
+    let clones = group.clones.suspects.lock().clone().into_values();
+    [unused, unserved, lost, refused].into_iter().flatten().chain(returned).chain(clones).collect()
+}
+
+/// Tells the log of certificates that end soon, each day anew; for the agent's life.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut told = BTreeMap::new();
+    let mut day = 0;
+    loop {
+        let since =
+            cluster.host.settings.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+        if std::mem::replace(&mut day, since.as_secs() / DAY.as_secs()) != day {
+            told.clear();
+        }
+        let found = warnings(&cluster);
+        for (whose, warning) in &found {
+            if told.get(whose) != Some(warning) {
+                tracing::warn!("{whose}: {warning}");
+            }
+        }
+        told = found;
+        tokio::time::sleep(PACE).await;
+    }
+}
+
+/// Of this agent and its nodes, each by its name.
+fn warnings(cluster: &Cluster) -> BTreeMap<String, String> {
+    let now = cluster.host.settings.clock.wall();
+    let own = cluster.group.as_ref().and_then(|group| certificate(group, now));
+    let own = own.map(|found| ("this agent".to_owned(), found));
+    let nodes = cluster.host.nodes().into_iter().filter_map(|(name, node)| {
+        let launch = node.state.borrow().phase.running()?.launch.clone();
+        Some((name, host::first_certificate_to_expire(&launch, now)?))
+    });
+    let all = own.into_iter().chain(nodes);
+    all.filter_map(|(whose, found)| Some((whose, found.warning?))).collect()
+}

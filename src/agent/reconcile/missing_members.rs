@@ -1,0 +1,171 @@
+//! What joins without an apply, while a quorum serves: nodes that a recovery had to leave out, once their hosts are back, and under
+//! `[recovery] mode = "auto"` also members that lost their data. Nothing else is changed without one.
+
+use std::collections::BTreeSet;
+
+use control::{
+    ControlError, ControlState, Entry, Finding, GoalOutcome, Settled, recovery::RECOVERY_VERSION,
+};
+use plan::{DataDir, Observation};
+use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
+use tokio::time::{Duration, Instant};
+
+use crate::{
+    hosts,
+    progress::ProgressSender,
+    reconcile::{Reconciler, active::Active, allowance},
+    recovery::{
+        driver::monitor::LOOK_GAP_MAX,
+        suspicion::{lost_beside_a_quorum, may_replace},
+    },
+};
+
+/// Between two looks while nothing is wrong.
+const IDLE: Duration = Duration::from_secs(5);
+/// The same while somebody's data is lost.
+const SOON: Duration = Duration::from_secs(1);
+/// Pause after a try that came to nothing; it doubles with each.
+const PAUSE: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// What this leader remembers of members that are missing.
+#[derive(Debug, Default)]
+pub(crate) struct MissingMembers {
+    looked: Option<Instant>,
+    /// Whose data is lost, and since when.
+    lost: Option<(Instant, BTreeSet<String>)>,
+    /// The last try, and the pause after it.
+    tried: Option<(Instant, Duration)>,
+}
+
+impl Reconciler {
+    /// One look, if it is time; wants the cluster whole if it must be.
+    pub(crate) async fn complete_members(&mut self) -> Result<(), ControlError> {
+        let state = self.cluster.control.state();
+        let Ok(Some(spec)) = self.cluster.spec() else { return Ok(()) };
+        let looked = self.missing.looked.map(|looked| looked.elapsed());
+        let pause = if self.missing.lost.is_some() { SOON } else { IDLE };
+        let is_auto = spec.recovery.mode == RecoveryMode::Auto;
+        let unfinished = unfinished(&state, &spec);
+        let is_due = looked.is_none_or(|looked| looked >= pause);
+        if !is_due || !is_at_rest(&state) || unfinished.is_empty() && !is_auto {
+            return Ok(());
+        }
+        // What was seen before something else took the time may be over since.
+        if looked.is_none_or(|looked| looked > LOOK_GAP_MAX) {
+            self.missing.lost = None;
+        }
+        let observation = hosts::observe(&self.cluster, &spec).await;
+        self.missing.looked = Some(Instant::now());
+        let mut lost = lost_beside_a_quorum(&observation);
+        lost.extend(confirmed_divergent(&state, &observation));
+        lost.retain(|node| is_auto && !unfinished.contains(node) && state.is_wanted(node));
+        if lost.is_empty() {
+            self.missing.lost = None;
+        } else if self.missing.lost.as_ref().is_none_or(|(_, known)| *known != lost) {
+            self.missing.lost = Some((Instant::now(), lost.clone()));
+        }
+        let is_young = |(since, _): &(Instant, _)| since.elapsed() < spec.recovery.after;
+        if self.missing.lost.as_ref().is_some_and(is_young) {
+            lost.clear();
+        }
+        let now = base::unix_ms(self.cluster.host.settings.clock.wall());
+        for node in lost.clone() {
+            if let Err(why_not) = may_replace(&spec.recovery, &state.replaced, (&node, now)) {
+                self.recovery.complain(why_not).await?;
+                lost.remove(&node);
+            }
+        }
+        let only: BTreeSet<String> = unfinished.union(&lost).cloned().collect();
+        if only.is_empty() {
+            self.missing.tried = None;
+            return Ok(());
+        }
+        let replaced =
+            lost.into_iter().map(|node| (why(&state, &observation, &node), node)).collect();
+        self.take_in(&spec, only, replaced).await
+    }
+
+    /// Wants these nodes to be members, if there is something to do for that now.
+    async fn take_in(
+        &mut self,
+        spec: &ClusterSpec,
+        only: BTreeSet<String>,
+        replaced: Vec<(String, String)>,
+    ) -> Result<(), ControlError> {
+        if self.missing.tried.is_some_and(|(tried, pause)| tried.elapsed() < pause) {
+            return Ok(());
+        }
+        let revision = self.cluster.control.state().spec_revision();
+        let goal = Goal::Converge(ApplyOptions { revision, only, ..ApplyOptions::default() });
+        let plan = self.plan_anew(spec, &goal).await;
+        if plan.steps.is_empty() || plan.is_refused() {
+            return Ok(());
+        }
+        let pause = self.missing.tried.map_or(PAUSE, |(_, pause)| (pause * 2).min(PAUSE_MAX));
+        self.missing.tried = Some((Instant::now(), pause));
+        let deadline = Instant::now() + allowance(&goal, Some(spec));
+        self.cluster.commit_as_leader(Entry::Goal(goal)).await?;
+        self.active = Some(Active::new(ProgressSender::to_log(), deadline));
+        for (why, node) in replaced {
+            tracing::warn!("replaces {node}: {why}");
+            self.cluster.commit_as_leader(Entry::AutoReplaced { node, why }).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Nodes that are to be members and are not yet: left out by a recovery, without a vote, or not brought to an end the last time.
+fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
+    let Some(lineage) = state.lineage() else { return BTreeSet::new() };
+    let begun = match &state.settled {
+        Some(Settled { goal: Goal::Converge(last), outcome, .. })
+            if *outcome != GoalOutcome::Reached =>
+        {
+            last.only.clone()
+        }
+        _ => BTreeSet::new(),
+    };
+    let is_missing = |name: &String| {
+        let is_left_out = lineage.incarnation(name).is_none() && !lineage.left.contains(name);
+        let has_no_vote = lineage.joined.get(name).is_some_and(|joined| !joined.votes);
+        is_left_out || has_no_vote || begun.contains(name)
+    };
+    let stopped = state.stopped();
+    let names = spec.nodes.iter().map(|node| &node.name);
+    names.filter(|name| is_missing(name) && !stopped.contains(*name)).cloned().collect()
+}
+
+/// Whether the last apply has come to its end, and nobody wants anything else.
+fn is_at_rest(state: &ControlState) -> bool {
+    let is_held = state.settled.as_ref().is_some_and(|last| {
+        last.outcome == GoalOutcome::Interrupted && matches!(last.goal, Goal::Converge(_))
+    });
+    state.goal.is_none()
+        && state.deferred.is_none()
+        && state.paused.is_none()
+        && state.recovery.is_none()
+        && !is_held
+        && state.reached_revision == state.spec_revision()
+        && state.group.understands(RECOVERY_VERSION)
+}
+
+/// R8: outvoted members whose own hosts have confirmed the fault, while a quorum serves.
+fn confirmed_divergent(state: &ControlState, observation: &Observation) -> Vec<String> {
+    let confirmed = state.divergences().filter(|(_, it)| it.finding.is_some_and(Finding::confirms));
+    let replaceable = confirmed.filter(|_| observation.members.known().is_some());
+    replaceable.map(|(node, _)| node.clone()).collect()
+}
+
+fn why(state: &ControlState, observation: &Observation, node: &str) -> String {
+    if let Some(divergence) = state.divergence(node) {
+        return divergence.to_string();
+    }
+    let dir = observation.node(node).and_then(|node| node.data_dir.known().copied());
+    let what = match dir {
+        Some(DataDir::Damaged) => "damaged",
+        Some(DataDir::Stale) => "older than what it has acknowledged",
+        _ => "lost",
+    };
+    format!("its data is {what}, and a quorum serves without it")
+}

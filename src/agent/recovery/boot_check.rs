@@ -1,0 +1,66 @@
+//! Asks the other agents after a boot whether this host has missed a recovery (`[recovery] boot-check`).
+
+use std::{sync::Arc, time::Duration};
+
+use base::ErrorChain;
+use futures::future::join_all;
+
+use crate::{cluster::Cluster, hosts, recovery::suspicion::misses_nothing};
+
+/// Pause between two tries.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Asks the others until it is sure.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    while cluster.host.held_back().is_some() {
+        match ask(&cluster).await {
+            Ok(()) => {
+                tracing::info!("no recovery was missed: the nodes of this host may start");
+                cluster.host.boot_check.pass();
+                cluster.host.keep_nodes(cluster.spec().ok().flatten().as_deref()).await;
+                cluster.host.touch();
+            }
+            Err(why) => {
+                let before = cluster.host.boot_check.note_obstacle(why.clone());
+                if before != why {
+                    tracing::warn!("the nodes of this host are not started yet: {why}");
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn ask(cluster: &Arc<Cluster>) -> Result<(), String> {
+    let spec = cluster.spec()?.ok_or("no spec is in force")?;
+    let Ok(question) = host::recovery_question(&cluster.host, &spec) else {
+        // A bootstrap that was cut off has no recovery behind it, unless this host does not know of that yet.
+        let current = cluster.control.catch_up().await;
+        current.map_err(|error| ErrorChain(&error).to_string())?;
+        return match host::recovery_question(&cluster.host, &spec) {
+            Ok(_) => Err("the cluster has been formed meanwhile".to_owned()),
+            Err(_) => Ok(()),
+        };
+    };
+    let own = cluster.host.name().unwrap_or_default();
+    let here = question.voters.values().filter(|asked| asked.host == own).count();
+    let others = question.voters.values().filter(|asked| asked.host != own);
+    let others: Vec<&str> = others.map(|asked| asked.host.as_str()).collect();
+    let told = join_all(others.iter().map(|host| cluster.greet_host(host, &spec))).await;
+    let known = cluster.host.known_epoch();
+    let uuid = question.cluster.to_string();
+    if told.iter().flatten().any(|told| told.cluster == uuid && told.epoch > known) {
+        return Err("another host knows of a later recovery than this one".to_owned());
+    }
+    let silent = others.iter().zip(&told).filter(|(_, told)| told.is_none());
+    let silent: Vec<&str> = silent.map(|(host, _)| *host).collect();
+    if silent.is_empty() || hosts::observe(cluster, &spec).await.members.known().is_some() {
+        return Ok(());
+    }
+    // Another one that was just booted may have been put back too.
+    let vouches = told.iter().flatten().filter(|told| told.has_run_since_boot).count();
+    if misses_nothing(question.voters.len(), here, others.len() - vouches) {
+        return Ok(());
+    }
+    Err(format!("no quorum serves, and the agents of {} do not answer", silent.join(", ")))
+}

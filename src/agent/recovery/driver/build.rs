@@ -1,0 +1,231 @@
+//! Chosen: hosts accept, the image is made at the seed and built into a dir on each host, and the new lineage opened.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::MemberId;
+use control::{
+    ControlError, Task,
+    recovery::{Built, Image, Recovery, RecoveryEntry},
+};
+use futures::future::join_all;
+use host::ImageFacts;
+use lineage::{Candidates, Word, may_open};
+use spec::{ClusterSpec, INCARNATION_FIRST, InitialState, Lineage};
+use tokio::time::Duration;
+
+use crate::recovery::driver::{Next, RecoveryDriver};
+
+/// After this without a new lineage the attempt is given up.
+const BUILDING_MAX: Duration = Duration::from_secs(6 * 60 * 60);
+/// How long hosts that have promised are waited for to accept.
+const ACCEPTING_MAX: Duration = Duration::from_secs(60);
+/// How long the host of the seed may be silent: all nodes are stopped meanwhile.
+const SEED_MAX: Duration = Duration::from_secs(10 * 60);
+/// So often the image or a host's dir is tried.
+const TRIES_MAX: u32 = 3;
+
+impl RecoveryDriver {
+    pub(crate) async fn build(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+    ) -> Result<Next, ControlError> {
+        let answering = self.answering(spec).await;
+        let attested =
+            |member: MemberId| matches!(recovery.words.get(&member), Some(Word::Attested(_)));
+        let here = Self::reachable(recovery, &answering, attested);
+        let open: Vec<_> =
+            here.iter().filter(|(member, _)| !recovery.accepted.contains(member)).collect();
+        if !open.is_empty() {
+            self.accept_all(recovery, spec, &open).await?;
+        }
+        let Some(recovery) = self.renewed(recovery) else { return Ok(Next::Again) };
+        let evidence = recovery.evidence();
+        if !may_open(&Candidates::of(&evidence), &evidence, &recovery.accepted) {
+            if self.lasted() < ACCEPTING_MAX {
+                return Ok(Next::Wait);
+            }
+            let reason = "too few hosts have accepted the choice".to_owned();
+            return self.abort(&recovery, reason).await;
+        }
+        if self.lasted() > BUILDING_MAX {
+            return self.abort(&recovery, "it takes too long".to_owned()).await;
+        }
+        let seed = recovery.choice().map(|choice| choice.seed);
+        let seed = here.iter().find(|(member, _)| Some(*member) == seed).map(|(_, node)| *node);
+        // The seed's host makes and verifies the image, and may only be rebooting.
+        let needs_seed = recovery.image.as_ref().is_none_or(|image| image.is_unverified);
+        if needs_seed && seed.is_none() && self.lasted() < SEED_MAX {
+            return Ok(Next::Wait);
+        }
+        let Some(image) = &recovery.image else {
+            return self.make_image(&recovery, spec).await;
+        };
+        let members: BTreeMap<String, Vec<String>> = here
+            .iter()
+            .filter(|(member, node)| {
+                recovery.accepted.contains(member) && self.failures(&stage(node)) < TRIES_MAX
+            })
+            .filter_map(|(member, node)| {
+                let asked = recovery.question.voters.get(member)?;
+                Some(((*node).to_owned(), asked.peer_urls.clone()))
+            })
+            .collect();
+        if image.is_unverified && seed.is_none_or(|seed| !members.contains_key(seed)) {
+            return self
+                .abort(&recovery, "the seed's host could not verify the image".to_owned())
+                .await;
+        }
+        if members.is_empty() {
+            return self.abort(&recovery, "no host could build its dir".to_owned()).await;
+        }
+        let staged = Built::Staged(members.keys().cloned().collect());
+        if members.keys().all(|node| recovery.built.get(node) == Some(&staged)) {
+            return self.open(&recovery, spec, members).await;
+        }
+        self.stage_all(&recovery, spec, (image, &members)).await
+    }
+
+    async fn accept_all(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        open: &[&(MemberId, &str)],
+    ) -> Result<(), ControlError> {
+        let Some(choice) = recovery.choice() else { return Ok(()) };
+        let attempt = recovery.attempt;
+        let orders = open.iter().map(|(_, node)| async {
+            let task = Task::Accept { attempt, choice: choice.clone() };
+            (*node, self.order(spec, node, task).await)
+        });
+        for (node, done) in join_all(orders).await {
+            if let Err(reason) = done {
+                self.tell(recovery, format!("{node} does not accept: {reason}")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The image is made of the seed as it was chosen, or not at all.
+    async fn make_image(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+    ) -> Result<Next, ControlError> {
+        let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
+            return Ok(Next::Again);
+        };
+        let Some(asked) = recovery.question.voters.get(&choice.seed) else {
+            let reason = "the seed is no voter by the manager's record".to_owned();
+            return self.abort(recovery, reason).await;
+        };
+        let task = Task::Image { attempt, choice: choice.clone() };
+        let made = self.order(spec, &asked.node, task).await;
+        let made = made.and_then(|text| {
+            serde_json::from_str::<ImageFacts>(&text).map_err(|error| format!("{text}: {error}"))
+        });
+        let Some(renewed) = self.renewed(recovery) else { return Ok(Next::Again) };
+        let refusal = match (&renewed.salvage, &renewed.chosen) {
+            (Some(salvage), _) => renewed.refusal(salvage),
+            (None, Some(chosen)) if made.is_ok() => renewed.question.excess(chosen.loss),
+            (None, _) => None,
+        };
+        if let Some(reason) = refusal {
+            return self.abort(recovery, reason).await; // R18
+        }
+        match made {
+            Ok(ImageFacts { sha256, bytes, revision, is_unverified }) => {
+                let host = asked.host.clone();
+                let image = Image { host, sha256, bytes, revision, is_unverified };
+                self.commit_recovery(RecoveryEntry::Imaged { attempt, image }).await?;
+                Ok(Next::Again)
+            }
+            Err(reason) => {
+                let reason = format!("{} gives no image: {reason}", asked.node);
+                if self.failed("image") >= TRIES_MAX {
+                    return self.abort(recovery, reason).await;
+                }
+                self.tell(recovery, reason).await?;
+                Ok(Next::Wait)
+            }
+        }
+    }
+
+    /// On all hosts at once. One that fails too often is left out, and the others are built anew without it.
+    async fn stage_all(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        (image, members): (&Image, &BTreeMap<String, Vec<String>>),
+    ) -> Result<Next, ControlError> {
+        let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
+            return Ok(Next::Again);
+        };
+        let with: BTreeSet<String> = members.keys().cloned().collect();
+        let staged = Built::Staged(with.clone());
+        let is_open = |node: &&String| recovery.built.get(*node) != Some(&staged);
+        let orders = members.keys().filter(is_open).map(|node| async {
+            let task = Task::Stage {
+                attempt,
+                choice: choice.clone(),
+                from_host: image.host.clone(),
+                sha256: image.sha256.clone(),
+                bytes: image.bytes,
+                members: members.clone(),
+            };
+            (node.clone(), self.order(spec, node, task).await)
+        });
+        let mut next = Next::Again;
+        for (node, done) in join_all(orders).await {
+            match done {
+                Ok(_) => {
+                    let with = with.clone();
+                    let entry = RecoveryEntry::Staged { attempt, node, with };
+                    self.commit_recovery(entry).await?;
+                }
+                Err(reason) => {
+                    self.failed(&stage(&node));
+                    self.tell(recovery, format!("{node} is not built: {reason}")).await?;
+                    next = Next::Wait;
+                }
+            }
+        }
+        Ok(next)
+    }
+
+    /// OPEN: from here on the old lineage is over for good.
+    async fn open(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        members: BTreeMap<String, Vec<String>>,
+    ) -> Result<Next, ControlError> {
+        let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
+            return Ok(Next::Again);
+        };
+        let state = self.cluster.control.state();
+        let lives = |node: &String| {
+            let before = state.lineage().and_then(|lineage| lineage.incarnation(node));
+            let wanted = spec.node(node).map(|node| node.incarnation);
+            before.or(wanted).filter(|life| *life != INCARNATION_FIRST)
+        };
+        let incarnations = members.keys().filter_map(|node| Some((node.clone(), lives(node)?)));
+        let lineage = Lineage {
+            uuid: choice.lineage.cluster,
+            token: choice.lineage.token.clone(),
+            epoch: choice.lineage.epoch,
+            initial_state: InitialState::Existing,
+            incarnations: incarnations.collect(),
+            initial_cluster: members.into_iter().collect(),
+            joined: BTreeMap::new(),
+            left: BTreeSet::new(),
+            adopted: None,
+        };
+        self.commit_recovery(RecoveryEntry::Open { attempt, lineage }).await?;
+        Ok(Next::Again)
+    }
+}
+
+fn stage(node: &str) -> String {
+    format!("stage {node}")
+}

@@ -1,0 +1,139 @@
+//! Gathering: nodes are stopped, hosts promise and tell, and it is decided on what they told.
+
+use base::MemberId;
+use control::{
+    ControlError, Task,
+    recovery::{Recovery, RecoveryEntry},
+};
+use futures::future::join_all;
+use lineage::{Choice, EntryId, FenceOrder, Identity, Loss, Verdict, Word, decide};
+use spec::ClusterSpec;
+use tokio::time::Duration;
+
+use crate::recovery::{
+    driver::{Next, RecoveryDriver},
+    outlook,
+    view::View,
+};
+
+/// How long a host that does not answer is waited for though it could be decided without it.
+const SILENCE: Duration = Duration::from_secs(3);
+/// After this the attempt is given up: nodes may run again.
+const GATHERING_MAX: Duration = Duration::from_secs(60);
+
+impl RecoveryDriver {
+    pub(crate) async fn gather(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+    ) -> Result<Next, ControlError> {
+        self.fence(recovery, spec).await?;
+        let Some(recovery) = self.renewed(recovery) else { return Ok(Next::Again) };
+        let silent = recovery.question.voters.keys().any(|member| !recovery.has_heard(*member));
+        if silent && self.lasted() < SILENCE {
+            return Ok(Next::Wait);
+        }
+        let evidence = recovery.evidence();
+        let lineage = || Identity {
+            cluster: evidence.cluster,
+            epoch: recovery.attempt.epoch,
+            token: format!("{}-{}", spec.token, recovery.attempt.epoch),
+            cluster_id: None,
+        };
+        if let Some((_, seed)) = recovery.question.begins_with_snapshot(&evidence) {
+            let choice = Choice { lineage: lineage(), seed, image_end: EntryId::default() };
+            return self.choose(&recovery, spec, (choice, Loss::Unknown), false).await;
+        }
+        match decide(&evidence) {
+            // The old lineage is not barred yet.
+            Verdict::Restart | Verdict::Choose { .. }
+                if recovery.question.restores() && self.lasted() < GATHERING_MAX =>
+            {
+                Ok(Next::Wait)
+            }
+            Verdict::Restart | Verdict::Choose { .. } if recovery.question.restores() => {
+                let reason = "too few hosts have promised that their nodes stay stopped";
+                self.abort(&recovery, reason.to_owned()).await // R1
+            }
+            Verdict::Restart => {
+                let reason =
+                    "the intact logs are a quorum, or may be: it is an outage, not a disaster";
+                self.abort(&recovery, reason.to_owned()).await // R1
+            }
+            Verdict::Choose { seed, log, loss } => {
+                let choice = Choice { lineage: lineage(), seed, image_end: log.last };
+                self.choose(&recovery, spec, (choice, loss), false).await
+            }
+            Verdict::Adopt { choice, loss } => {
+                self.choose(&recovery, spec, (choice, loss), true).await
+            }
+            Verdict::Wait { .. } if self.lasted() < GATHERING_MAX => Ok(Next::Wait),
+            Verdict::Wait { missing } => {
+                let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
+                let mut reason = missing.join("; ");
+                if let Some(step) = View::of(&recovery).unblocked_by.first() {
+                    reason = format!("{reason}; it would help that {step}");
+                }
+                self.abort(&recovery, reason).await
+            }
+        }
+    }
+
+    /// FENCE to the hosts that answer and have not promised yet.
+    async fn fence(&self, recovery: &Recovery, spec: &ClusterSpec) -> Result<(), ControlError> {
+        let answering = self.answering(spec).await;
+        let attempt = recovery.attempt;
+        let is_open = |member: MemberId| !recovery.has_heard(member);
+        let asked = Self::reachable(recovery, &answering, is_open);
+        let order = FenceOrder {
+            cluster: recovery.question.cluster,
+            replaces: recovery.question.replaces,
+            attempt,
+        };
+        let orders = asked.into_iter().map(|(member, node)| async move {
+            (member, self.order(spec, node, Task::Fence { order }).await)
+        });
+        let mut silent: Vec<(MemberId, String)> = Vec::new();
+        for (member, done) in join_all(orders).await {
+            silent.extend(done.err().map(|reason| (member, reason)));
+        }
+        for (member, asked) in &recovery.question.voters {
+            let away = match answering.get(&asked.host) {
+                Some(Ok(())) => continue,
+                Some(Err(reason)) => reason.clone(),
+                None => "nobody knows its host".to_owned(),
+            };
+            silent.push((*member, format!("the agent of {}: {away}", asked.host)));
+        }
+        for (member, reason) in silent.into_iter().filter(|(member, _)| is_open(*member)) {
+            let is_told = matches!(recovery.words.get(&member), Some(Word::Silent { reason: told }) if *told == reason);
+            if !is_told {
+                self.commit_recovery(RecoveryEntry::Silent { attempt, member, reason }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// CHOSEN, if so much may be lost.
+    async fn choose(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        (choice, loss): (Choice, Loss),
+        is_adopted: bool,
+    ) -> Result<Next, ControlError> {
+        let has_backups = spec.backup.is_some() && !choice.is_of_snapshot();
+        let unused = outlook::unused(&self.cluster.control.state()).filter(|_| has_backups);
+        // Backups and deltas may reduce a bound. The limit is then checked when the content of the image is known.
+        let may_shrink = has_backups && unused.is_none() && !is_adopted && loss != Loss::Unknown;
+        if let Some(reason) = recovery.question.excess(loss).filter(|_| !may_shrink) {
+            return self.abort(recovery, reason).await; // R18
+        }
+        let attempt = recovery.attempt;
+        if let Some(text) = unused {
+            self.commit_recovery(RecoveryEntry::Told { attempt, text }).await?;
+        }
+        self.commit_recovery(RecoveryEntry::Chosen { attempt, choice, loss, is_adopted }).await?;
+        Ok(Next::Again)
+    }
+}

@@ -1,0 +1,264 @@
+//! Watches, while it leads and nobody wants anything, for what restarts cannot cure, and begins a recovery if the spec
+//! lets the cluster do so by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::{
+    ControlError, ControlState, Entry,
+    recovery::{Phase, Question, RecoveryEntry},
+};
+use lineage::Attempt;
+use plan::Observation;
+use spec::{ClusterSpec, RecoveryMode};
+use tokio::time::{Duration, Instant};
+
+use crate::{
+    cluster::Cluster,
+    group_membership::keep_group,
+    hosts,
+    recovery::{
+        driver::RecoveryDriver,
+        preview::{self, Preview},
+        suspicion::{self, Grounds},
+        view::View,
+    },
+};
+
+/// Between two looks while nothing changes.
+const IDLE: Duration = Duration::from_secs(5);
+/// For this long after a change, the lack of a quorum is watched closely.
+const ALERT: Duration = Duration::from_secs(10);
+/// Other work, which can take about this long without a quorum, is skipped so shortly before `after` ends.
+const IMMINENT: Duration = Duration::from_secs(1);
+/// After a longer pause between two looks it is not known what was so between.
+pub(crate) const LOOK_GAP_MAX: Duration = Duration::from_secs(30);
+
+/// Since when there are grounds, and who was told of them.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    since: Option<Instant>,
+    /// Voters whose hosts do not answer, and since when.
+    silent: BTreeMap<String, Instant>,
+    looked: Option<Instant>,
+    /// The applied index of the control log and this host's count of changes, before the last look. A node that exits changes one.
+    progress: (u64, u64),
+    /// When that last changed.
+    changed: Option<Instant>,
+    /// Whether the last look found no quorum.
+    lacks_quorum: bool,
+    /// When `after` ends, if there are grounds and it has not yet.
+    due: Option<Instant>,
+    told: Option<String>,
+    /// Hosts that were switched off since they fell silent.
+    pub(crate) off: BTreeSet<String>,
+    /// When hosts could not be switched off last, and why.
+    pub(crate) fence_failed: Option<(Instant, String)>,
+}
+
+impl Monitor {
+    /// What was seen is over; what was told stays told.
+    fn forget(&mut self) {
+        *self = Self {
+            looked: self.looked,
+            progress: self.progress,
+            changed: self.changed,
+            lacks_quorum: self.lacks_quorum,
+            told: self.told.take(),
+            fence_failed: self.fence_failed.take(),
+            ..Self::default()
+        };
+    }
+
+    /// Whether there are grounds, or a quorum has just been lost and they may appear at any moment.
+    fn is_alert(&self) -> bool {
+        let is_recent = self.changed.is_some_and(|changed| changed.elapsed() < ALERT);
+        self.since.is_some() || self.lacks_quorum && is_recent
+    }
+
+    /// Shortens the pause before the next look while it is alert.
+    pub(crate) fn sooner(&self, pause: Option<Duration>) -> Option<Duration> {
+        if self.is_alert() {
+            pause.map(|pause| pause.min(crate::recovery::driver::POLL_INTERVAL))
+        } else {
+            pause
+        }
+    }
+}
+
+impl RecoveryDriver {
+    /// One look, if it is time; begins a recovery if it must be.
+    pub(crate) async fn watch_quorum(&mut self) -> Result<(), ControlError> {
+        let state = self.cluster.control.state();
+        let Ok(Some(spec)) = self.cluster.spec() else {
+            self.monitor = Monitor::default();
+            return Ok(());
+        };
+        let mode = spec.recovery.mode;
+        if mode == RecoveryMode::Off || state.paused.is_some() || state.recovery.is_some() {
+            self.monitor = Monitor::default();
+            return Ok(());
+        }
+        let progress = (state.applied, *self.cluster.host.changes.borrow());
+        let has_changed = std::mem::replace(&mut self.monitor.progress, progress) != progress;
+        if has_changed {
+            self.monitor.changed = Some(Instant::now());
+        }
+        let is_calm = !has_changed && !self.monitor.is_alert();
+        if is_calm && self.monitor.looked.is_some_and(|looked| looked.elapsed() < IDLE) {
+            return Ok(());
+        }
+        // What was seen before something else took the time may be over since.
+        let is_continued =
+            self.monitor.looked.is_some_and(|looked| looked.elapsed() < LOOK_GAP_MAX);
+        if !is_continued {
+            self.monitor.forget();
+        }
+        let grounds = self.grounds(&spec).await;
+        self.monitor.looked = Some(Instant::now());
+        let Some(grounds) = grounds else {
+            self.monitor.forget();
+            return Ok(());
+        };
+        self.monitor.silent.retain(|node, _| grounds.silent.contains(node));
+        for node in &grounds.silent {
+            self.monitor.silent.entry(node.clone()).or_insert_with(Instant::now);
+        }
+        let since = *self.monitor.since.get_or_insert_with(Instant::now);
+        // A host that somebody reboots in the middle of it is none that is gone.
+        let silent = self.monitor.silent.values().copied().filter(|_| grounds.depends_on_silent);
+        let left = spec.recovery.after.saturating_sub(silent.fold(since, Instant::max).elapsed());
+        self.monitor.due = (!left.is_zero()).then(|| Instant::now() + left.min(LOOK_GAP_MAX));
+        if self.monitor.due.is_some() {
+            return Ok(());
+        }
+        let now = base::unix_ms(self.cluster.host.settings.clock.wall());
+        let done = match suspicion::may_begin(&spec.recovery, &state.recoveries, now) {
+            Ok(()) => self.begin_by_itself(&spec, &grounds).await,
+            Err(why_not) => self.complain(format!("{grounds}; {why_not}")).await,
+        };
+        // That may have taken long, and was spent on the same matter.
+        self.monitor.looked = Some(Instant::now());
+        done
+    }
+
+    /// The time until the next turn, if a recovery has just begun or is about to, and no other work should delay it.
+    pub(crate) fn due_in(&self) -> Option<Duration> {
+        let recovery = self.cluster.control.state().recovery.as_ref().map(|it| it.phase);
+        if recovery == Some(Phase::Gathering) {
+            return Some(Duration::ZERO);
+        }
+        let left = self.monitor.due?.saturating_duration_since(Instant::now());
+        (left <= IMMINENT).then_some(left)
+    }
+
+    async fn grounds(&mut self, spec: &ClusterSpec) -> Option<Grounds> {
+        self.monitor.lacks_quorum = false;
+        let question = host::recovery_question(&self.cluster.host, spec).ok()?;
+        let voters: Vec<String> =
+            question.voters.values().map(|asked| asked.node.clone()).collect();
+        // What somebody stopped is not down by itself.
+        let stopped = self.cluster.control.state().stopped();
+        if voters.iter().any(|voter| stopped.contains(voter)) {
+            return None;
+        }
+        let observation = observe_afresh(&self.cluster, spec).await;
+        self.monitor.lacks_quorum = observation.members.known().is_none();
+        suspicion::grounds(&voters, &observation)
+    }
+
+    async fn begin_by_itself(
+        &mut self,
+        spec: &ClusterSpec,
+        grounds: &Grounds,
+    ) -> Result<(), ControlError> {
+        let preview = match preview::ask_all_hosts(&self.cluster, spec).await {
+            Ok(preview) => preview,
+            Err(reason) => return self.complain(reason).await,
+        };
+        let preview = if grounds.depends_on_silent {
+            match self.switch_off(spec, (grounds, preview)).await {
+                Ok(preview) => preview,
+                Err(reason) => return self.complain(format!("{grounds}; {reason}")).await,
+            }
+        } else {
+            preview
+        };
+        let view = View::of_look(&preview, &hosts::observe(&self.cluster, spec).await);
+        // Time has passed: disks come back, and people do something.
+        if matches!(view.verdict, "serves" | "restart")
+            || !is_undisturbed(&self.cluster.control.state())
+        {
+            return Ok(());
+        }
+        if let (Some(seed), "wait") = (&view.seed, view.verdict) {
+            let reasons = view.missing.join("; ");
+            return self
+                .complain(format!("{grounds}; {seed} cannot be begun with: {reasons}"))
+                .await;
+        }
+        let question = Question {
+            why: grounds.to_string(),
+            by_hand: false,
+            loss_max: Some(spec.recovery.loss_max),
+            ..preview.question.clone()
+        };
+        let confirmed = question.confirmed.iter().filter_map(|it| question.voters.get(it));
+        let lost: Vec<String> = confirmed.map(|asked| asked.host.clone()).collect();
+        if let Err(reason) = keep_group::dismiss(&self.cluster, &lost).await {
+            return self.complain(reason).await;
+        }
+        tracing::warn!("begins a recovery: {grounds}");
+        match begin(&self.cluster, question, &preview).await {
+            Ok(()) | Err(ControlError::Rejected(_)) => Ok(()),
+            Err(error @ ControlError::NotYet { .. }) => self.complain(error.to_string()).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// On record, once for each reason.
+    pub(crate) async fn complain(&mut self, text: String) -> Result<(), ControlError> {
+        if self.monitor.told.as_ref() == Some(&text) {
+            return Ok(());
+        }
+        tracing::error!("{text}");
+        let (node, restarts, ended_run) = (String::new(), 0, None);
+        let told = Some(text.clone());
+        self.cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
+        self.monitor.told = told;
+        Ok(())
+    }
+}
+
+/// Observes the cluster, and starts over once if a node exits meanwhile. The first observation would wait for a quorum that has just
+/// been lost, and still show that node as running.
+async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
+    let exits =
+        |state: &ControlState| state.nodes.values().map(|node| node.ended_run).collect::<Vec<_>>();
+    let mut states = cluster.control.watch();
+    let before = exits(&states.borrow());
+    let exited = async { drop(states.wait_for(|state| exits(state) != before).await) };
+    tokio::select! {
+        observation = Box::pin(hosts::observe(cluster, spec)) => observation,
+        () = exited => Box::pin(hosts::observe(cluster, spec)).await,
+    }
+}
+
+/// Whether nobody wants anything else of the cluster.
+pub(crate) fn is_undisturbed(state: &ControlState) -> bool {
+    state.paused.is_none() && state.goal.is_none() && state.stopped().is_empty()
+}
+
+/// BEGIN, with an epoch above all that anybody knows of.
+///
+/// # Errors
+/// As `Control::commit`.
+pub(crate) async fn begin(
+    cluster: &Cluster,
+    question: Question,
+    preview: &Preview,
+) -> Result<(), ControlError> {
+    let epoch = preview.next_epoch.max(cluster.control.state().next_epoch());
+    let attempt = Attempt { epoch, by: host::attempt_author(&cluster.host) };
+    let entry = RecoveryEntry::Begin { attempt, question };
+    cluster.commit_as_leader(Entry::Recovery(entry)).await.map(drop)
+}

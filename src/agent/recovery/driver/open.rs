@@ -1,0 +1,130 @@
+//! Opened: the built dirs are put into place and started, and it is over once the new lineage serves.
+
+use control::{
+    ControlError, NodeRecord, Task,
+    recovery::{Built, Recovery, RecoveryEntry},
+};
+use futures::future::join_all;
+use plan::{Fact, Health, Process};
+use spec::{ClusterSpec, DataPlace, Lineage};
+use tokio::time::Duration;
+
+use crate::{
+    hosts,
+    recovery::{
+        driver::{Next, RecoveryDriver},
+        outcome::Outcome,
+    },
+};
+
+/// After this a host that took part and is gone since is not waited for any more.
+const MISSING_MAX: Duration = Duration::from_secs(10 * 60);
+/// For this long, the first election is awaited at a short interval.
+const STARTING: Duration = Duration::from_secs(10);
+
+impl RecoveryDriver {
+    pub(crate) async fn put_in_place(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+    ) -> Result<Next, ControlError> {
+        let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
+            return Ok(Next::Again);
+        };
+        let state = self.cluster.control.state();
+        let Some(lineage) = state.lineage().cloned() else { return Ok(Next::Wait) };
+        let members: Vec<&str> = lineage.members().collect();
+        let is_placed = |node: &str| matches!(recovery.built.get(node), Some(Built::Installed(_)));
+        let answering = self.answering(spec).await;
+        let answers = |node: &str| {
+            let host = self.cluster.host.host_of(node, Some(spec));
+            answering.get(&host).is_some_and(Result::is_ok)
+        };
+        let open = members.iter().copied().filter(|node| !is_placed(node) && answers(node));
+        let label = |node: &str| {
+            let member = recovery.member_of(node).unwrap_or_default();
+            format!("{node}-{member}-e{}", recovery.question.replaces)
+        };
+        let orders = open.map(|node| async {
+            let task = Task::Install { choice: choice.clone(), label: label(node) };
+            (node.to_owned(), self.order(spec, node, task).await)
+        });
+        let done = join_all(orders).await;
+        let mut next = Next::Wait;
+        for (node, done) in done {
+            match done {
+                Ok(text) => {
+                    next = Next::Again;
+                    self.commit_recovery(RecoveryEntry::Installed { attempt, node, text }).await?;
+                }
+                Err(reason) => {
+                    self.tell(recovery, format!("{node} is not in place: {reason}")).await?;
+                }
+            }
+        }
+        if matches!(next, Next::Again) {
+            return Ok(next);
+        }
+        let placed: Vec<&str> = members.iter().copied().filter(|node| is_placed(node)).collect();
+        if placed.len() < members.len() / 2 + 1 {
+            return Ok(Next::Wait);
+        }
+        self.serve(recovery, (spec, &lineage), &placed).await
+    }
+
+    /// Starts what is in place, and ends the recovery once it answers.
+    async fn serve(
+        &mut self,
+        recovery: &Recovery,
+        (spec, lineage): (&ClusterSpec, &Lineage),
+        placed: &[&str],
+    ) -> Result<Next, ControlError> {
+        let observation = hosts::observe(&self.cluster, spec).await;
+        let rests = |node: &&&str| {
+            let process = observation.node(node).map(|node| &node.process);
+            matches!(process, Some(Fact::Known(Process::Stopped { .. })))
+        };
+        let starts = placed.iter().filter(rests).filter_map(|node| {
+            let wanted = spec.node(node).map(DataPlace::of);
+            let state = self.cluster.control.state();
+            let place = state.node(node).and_then(NodeRecord::place).or(wanted)?;
+            let task = Task::Start {
+                data_dir: place.data_dir.to_string_lossy().into_owned(),
+                wal_dir: place.wal_dir.map(|dir| dir.to_string_lossy().into_owned()),
+                epoch: lineage.epoch.get(),
+                launch: None,
+            };
+            Some((*node, task))
+        });
+        let starts: Vec<_> = starts.collect();
+        let is_started = !starts.is_empty();
+        let orders = starts
+            .into_iter()
+            .map(async |(node, task)| (node.to_owned(), self.order(spec, node, task).await));
+        for (node, done) in join_all(orders).await {
+            if let Err(reason) = done {
+                self.tell(recovery, format!("{node} is not started: {reason}")).await?;
+            }
+        }
+        let observation =
+            if is_started { hosts::observe(&self.cluster, spec).await } else { observation };
+        let serves = |node: &&&str| {
+            let health = observation.node(node).map(|node| &node.health);
+            health == Some(&Fact::Known(Health::Healthy))
+        };
+        let healthy = placed.iter().filter(serves).count();
+        let members = lineage.members().count();
+        if healthy < members / 2 + 1 {
+            return Ok(if self.lasted() < STARTING { Next::Soon } else { Next::Wait });
+        }
+        if placed.len() < members && self.lasted() < MISSING_MAX {
+            return Ok(Next::Beside);
+        }
+        let (attempt, epoch) = (recovery.attempt, lineage.epoch);
+        let serves = format!("lineage {epoch} serves, with {healthy} of {members} members");
+        let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
+        let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");
+        self.commit_recovery(RecoveryEntry::Closed { attempt, text }).await?;
+        Ok(Next::Again)
+    }
+}

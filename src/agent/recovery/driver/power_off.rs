@@ -1,0 +1,150 @@
+//! `[recovery] fence`: where hosts that do not answer could still make a quorum, a program of the operator switches them off
+//! before the cluster recovers itself.
+
+use std::collections::BTreeSet;
+
+use base::ErrorChain;
+use control::Entry;
+use futures::future::join_all;
+use host::HOOK_PATH;
+use lineage::Word;
+use spec::{ClusterSpec, HookSpec};
+use supervise::hook::{self, Hook};
+use tokio::time::{Duration, Instant};
+
+use crate::{
+    hosts,
+    recovery::{
+        confirm,
+        driver::{RecoveryDriver, monitor::is_undisturbed},
+        preview::Preview,
+        suspicion::{self, Grounds},
+        view::View,
+    },
+};
+
+/// Pause after a try that failed.
+const PAUSE: Duration = Duration::from_secs(60);
+
+impl RecoveryDriver {
+    /// Has the silent hosts switched off, and returns the evidence with them counted as gone.
+    ///
+    /// # Errors
+    /// Why nothing can be begun. Nothing was switched off for a recovery that is not allowed.
+    pub(crate) async fn switch_off(
+        &mut self,
+        spec: &ClusterSpec,
+        (grounds, preview): (&Grounds, Preview),
+    ) -> Result<Preview, String> {
+        let silent =
+            preview.question.voters.iter().filter(|(_, it)| grounds.silent.contains(&it.node));
+        let answers = |member| matches!(preview.words.get(member), Some(Word::Attested(_)));
+        if let Some((_, asked)) = silent.clone().find(|(member, _)| answers(*member)) {
+            return Err(format!("{} answers again", asked.host));
+        }
+        let hosts: BTreeSet<String> = silent.map(|(_, asked)| asked.host.clone()).collect();
+        let named = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
+        let by_hand = format!(
+            "`etcd-manager recover --confirm-lost HOST` takes your word that {named} is off for good"
+        );
+        let Some(fence) = &spec.recovery.fence else {
+            return Err(format!(
+                "`[recovery] fence` names no program that switches a host off: {by_hand}"
+            ));
+        };
+        let supposed = hosts.iter().fold(preview.clone(), |preview, host| preview.without(host));
+        // The evidence may have taken a minute: a host that answers by now is not switched off, nor any during a pause.
+        let observation = hosts::observe(&self.cluster, spec).await;
+        let voters: Vec<String> =
+            preview.question.voters.values().map(|asked| asked.node.clone()).collect();
+        let now = suspicion::grounds(&voters, &observation);
+        if now.as_ref() != Some(grounds) || !is_undisturbed(&self.cluster.control.state()) {
+            return Err("something has changed meanwhile: it is looked at again".to_owned());
+        }
+        let view = View::of_look(&supposed, &observation);
+        if !matches!(view.verdict, "choose" | "adopt") {
+            return Err(format!(
+                "it would not help to switch {named} off: {}",
+                view.missing.join("; ")
+            ));
+        }
+        let allowed = spec.recovery.loss_max;
+        if let Some(loss) = view.loss.filter(|loss| loss.entries.is_none_or(|most| most > allowed))
+        {
+            return Err(format!("may be lost: {loss}, and `max-loss` allows {allowed}: {by_hand}"));
+        }
+        self.run_where_needed(spec, fence, &hosts)
+            .await
+            .map_err(|why| format!("{why}; {by_hand}"))?;
+        let list = Vec::from_iter(hosts);
+        let confirmed = confirm(&self.cluster, spec, (preview, &list)).await;
+        if confirmed.is_err() {
+            self.monitor.off.clear();
+        }
+        confirmed
+    }
+
+    /// Runs the program, but not again for hosts that it has switched off since they fell silent.
+    async fn run_where_needed(
+        &mut self,
+        spec: &ClusterSpec,
+        fence: &HookSpec,
+        hosts: &BTreeSet<String>,
+    ) -> Result<(), String> {
+        let on: BTreeSet<String> = hosts.difference(&self.monitor.off).cloned().collect();
+        if on.is_empty() {
+            return Ok(());
+        }
+        if let Some((failed, why)) = &self.monitor.fence_failed
+            && failed.elapsed() < PAUSE
+        {
+            return Err(why.clone());
+        }
+        if let Err(why) = self.run_fence(spec, fence, &on).await {
+            self.monitor.fence_failed = Some((Instant::now(), why.clone()));
+            return Err(why);
+        }
+        let (node, restarts, ended_run) = (String::new(), 0, None);
+        let named = Vec::from_iter(on.iter().map(String::as_str)).join(", ");
+        let text = format!("{} says that {named} is switched off", fence.program.display());
+        let entry = Entry::Happened { node, text, restarts, ended_run };
+        self.monitor.off.extend(on);
+        let told = self.cluster.commit_as_leader(entry).await;
+        told.map(drop).map_err(|error| ErrorChain(&error).to_string())
+    }
+
+    async fn run_fence(
+        &self,
+        spec: &ClusterSpec,
+        HookSpec { program, timeout }: &HookSpec,
+        hosts: &BTreeSet<String>,
+    ) -> Result<(), String> {
+        let settings = &self.cluster.host.settings;
+        if let Some(group) = &self.cluster.group {
+            group.file.allow.permits_hook(program, &group.file.host)?;
+        }
+        // Its rounds wait for the program.
+        self.cluster.watchdog.expect_round(*timeout);
+        let runs = hosts.iter().map(|host| async move {
+            tracing::warn!("has {host} switched off: {}", program.display());
+            let variables = [
+                ("PATH", HOOK_PATH),
+                ("ETCD_MANAGER_STEP", "fence"),
+                ("ETCD_MANAGER_HOST", host),
+                ("ETCD_MANAGER_CLUSTER", &spec.name),
+            ];
+            let hook = Hook {
+                program: program.clone(),
+                environment: variables
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .into(),
+                timeout: *timeout,
+                output: settings.state_dir.join(format!("fence-{host}.log")),
+            };
+            hook::run(&hook)
+                .await
+                .map_err(|reason| format!("{host} is not known to be off: {reason}"))
+        });
+        join_all(runs).await.into_iter().collect()
+    }
+}

@@ -1,0 +1,119 @@
+//! The part of a recovery's evidence that concerns backups and deltas: how far they reach, and what they are expected to add.
+
+use control::{
+    ControlState,
+    recovery::{Phase, Recovery},
+    salvage::{SALVAGE_VERSION, SourceReach},
+};
+use lineage::{Objection, Word};
+use serde::Serialize;
+
+use crate::{
+    cluster::Cluster,
+    recovery::{preview::Preview, sources::Sources},
+};
+
+/// The seed that a recovery would choose.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Seed<'a> {
+    pub(crate) node: &'a str,
+    /// The index at which its log ends.
+    pub(crate) end: u64,
+}
+
+/// Backups and deltas as evidence.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Outlook {
+    /// The backup directories and object stores that were listed.
+    pub(crate) sources: Vec<SourceReach>,
+    /// The hosts, directories and stores that could not be listed, and why.
+    pub(crate) unread_sources: Vec<String>,
+    /// The revision that the seed's log and the sources are expected to lead to.
+    pub(crate) expected_revision: Option<i64>,
+    /// The reasons for which an automatic recovery stops.
+    pub(crate) objections: Vec<Objection>,
+    /// Why the sources are not used at all.
+    pub(crate) sources_unused: Option<String>,
+}
+
+impl Outlook {
+    /// From listings and from the seed's high-water mark, which may be a second old. Only the recovery itself reads the files.
+    pub(crate) async fn of_look(
+        cluster: &Cluster,
+        preview: &Preview,
+        seed: Option<Seed<'_>>,
+    ) -> Self {
+        let sources = Sources::gather(cluster, preview.question.replaces).await;
+        let state = cluster.control.state();
+        let has_backups = cluster.spec().ok().flatten().is_some_and(|spec| spec.backup.is_some());
+        let sources_unused = unused(&state).filter(|_| has_backups);
+        let seed = seed.filter(|_| sources_unused.is_none() && !sources.reaches.is_empty());
+        let estimate =
+            seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
+        let expected_revision = estimate.as_ref().map(|it| it.revision);
+        let mut objections = estimate.map(|it| it.objections).unwrap_or_default();
+        // An earlier attempt with the same log has read the files, and knows more.
+        let is_same_log = |recovery: &&Recovery| {
+            let end = recovery.choice().map(|choice| choice.image_end.index.get());
+            recovery.phase == Phase::Aborted
+                && recovery.question.replaces == preview.question.replaces
+                && seed.is_some_and(|seed| end >= Some(seed.end))
+        };
+        let earlier =
+            state.recoveries.last().filter(is_same_log).and_then(|it| it.salvage.as_ref());
+        let found = earlier.into_iter().flat_map(|salvage| &salvage.objections);
+        objections.extend(found.filter(|it| !matches!(it, Objection::Gap { .. })).cloned());
+        Self {
+            sources: sources.reaches,
+            unread_sources: sources.unread,
+            expected_revision,
+            objections,
+            sources_unused,
+        }
+    }
+
+    /// As a recovery has found it.
+    pub(crate) fn of(recovery: &Recovery) -> Self {
+        let Some(salvage) = &recovery.salvage else { return Self::default() };
+        Self {
+            sources: salvage.sources.clone(),
+            unread_sources: salvage.unread_sources.clone(),
+            expected_revision: None,
+            objections: salvage.objections.clone(),
+            sources_unused: None,
+        }
+    }
+
+    /// One line for each source.
+    pub(crate) fn source_lines(&self) -> Vec<String> {
+        let unread = self.unread_sources.iter().map(|problem| format!("not read: {problem}"));
+        self.sources.iter().map(ToString::to_string).chain(unread).collect()
+    }
+
+    /// The lines that follow the verdict.
+    pub(crate) fn remarks(&self) -> impl Iterator<Item = String> {
+        let expected = self.expected_revision.map(|revision| {
+            format!("with backups and deltas, it is expected to reach revision {revision}")
+        });
+        let objections = self.objections.iter().map(|it| format!("needs a decision: {it}"));
+        expected.into_iter().chain(self.sources_unused.clone()).chain(objections)
+    }
+}
+
+/// Why this group of agents recovers from the log alone, if it does.
+pub(crate) fn unused(state: &ControlState) -> Option<String> {
+    let earlier = state.group.lacking(SALVAGE_VERSION);
+    (!earlier.is_empty()).then(|| {
+        format!(
+            "backups and deltas are not used until all agents are upgraded; an earlier build runs on {}",
+            earlier.join(", ")
+        )
+    })
+}
+
+fn marked_revision(preview: &Preview, seed: Seed<'_>) -> Option<i64> {
+    let mut voters = preview.question.voters.iter();
+    let (member, _) = voters.find(|(_, asked)| asked.node == seed.node)?;
+    let Word::Attested(word) = preview.words.get(member)? else { return None };
+    Some(word.mark?.revision.get())
+}

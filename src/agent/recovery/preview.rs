@@ -1,0 +1,170 @@
+//! What the hosts would tell if they were fenced now, and whether their disks have room for a recovery. Nothing is stopped, promised or
+//! written: it is for a person, and to see whether a recovery is worth its fences. It decides nothing.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use base::{Epoch, MemberId};
+use control::recovery::{Question, SnapshotFile};
+use futures::future::join_all;
+use host::{VoterPreview, rebuild_bytes};
+use lineage::{Attempt, Word};
+use plan::Observation;
+use spec::ClusterSpec;
+
+use crate::{cluster::Cluster, group::connection::Target};
+
+const MIB: u64 = 1024 * 1024;
+
+/// What all hosts would tell.
+#[derive(Debug, Clone)]
+pub(crate) struct Preview {
+    pub(crate) question: Question,
+    pub(crate) attempt: Attempt,
+    pub(crate) words: BTreeMap<MemberId, Word>,
+    /// Voters whose process runs.
+    pub(crate) running: Vec<MemberId>,
+    /// What the largest store takes, or the backup if that is larger.
+    pub(crate) store_bytes: u64,
+    /// Above all epochs that anybody told of, and all that are on record.
+    pub(crate) next_epoch: Epoch,
+}
+
+impl Preview {
+    /// With the voters of a host counted as gone: it is off for good.
+    pub(crate) fn without(mut self, host: &str) -> Self {
+        let voters = self.question.voters.iter().filter(|(_, asked)| asked.host == host);
+        for member in voters.map(|(member, _)| *member) {
+            self.words
+                .insert(member, Word::Confirmed { by: "a look".to_owned(), attempt: self.attempt });
+            self.question.confirmed.insert(member);
+        }
+        self
+    }
+
+    /// With a backup on a host, if one is named or any is wanted.
+    ///
+    /// # Errors
+    /// No voter is there, so none can be made of it.
+    pub(crate) fn with_snapshot(mut self, snapshot: Snapshot<'_>) -> Result<Self, String> {
+        let Snapshot { host, path, restores, bytes } = snapshot;
+        if path.is_empty() && !restores {
+            return Ok(self);
+        }
+        if !self.question.voters.values().any(|asked| asked.host == host) {
+            return Err(if restores {
+                format!(
+                    "no voter is on {host}: restore on the host of one, which has the backups too"
+                )
+            } else {
+                format!("no voter is on {host}: copy {path} to a voter's host, and ask there")
+            });
+        }
+        self.store_bytes = self.store_bytes.max(bytes);
+        self.question.snapshot =
+            Some(SnapshotFile { host: host.to_owned(), path: path.to_owned(), restores });
+        Ok(self)
+    }
+}
+
+/// A backup on a voter's host, for the place of the logs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Snapshot<'a> {
+    /// The host.
+    pub(crate) host: &'a str,
+    /// Its file there; empty if it is not unpacked yet.
+    pub(crate) path: &'a str,
+    /// Whether it is wanted however whole the logs are.
+    pub(crate) restores: bool,
+    /// What it takes, if that is known.
+    pub(crate) bytes: u64,
+}
+
+/// Asks the agents of all voters' hosts at once; each answer is bounded.
+///
+/// # Errors
+/// If there is nothing to recover.
+pub(crate) async fn ask_all_hosts(
+    cluster: &Arc<Cluster>,
+    spec: &ClusterSpec,
+) -> Result<Preview, String> {
+    let question = host::recovery_question(&cluster.host, spec)?;
+    let mut hosts: Vec<&str> = question.voters.values().map(|asked| asked.host.as_str()).collect();
+    hosts.sort_unstable();
+    hosts.dedup();
+    let own = cluster.host.name().unwrap_or_default();
+    let told = join_all(hosts.into_iter().map(|host| async move {
+        let voters = if host == own {
+            host::preview_voters(&cluster.host).await
+        } else {
+            ask_host(cluster, (host, spec)).await
+        };
+        (host.to_owned(), voters)
+    }))
+    .await;
+    let told: BTreeMap<String, Result<Vec<VoterPreview>, String>> = told.into_iter().collect();
+    let attempt = host::pretended_attempt(&cluster.host);
+    let mut next_epoch = cluster.control.state().next_epoch();
+    let mut running = Vec::new();
+    let mut words = BTreeMap::new();
+    for (member, asked) in &question.voters {
+        let word = match told.get(&asked.host) {
+            Some(Ok(voters)) => match voters.iter().find(|it| it.member == *member) {
+                Some(voter) => {
+                    if voter.runs {
+                        running.push(*member);
+                    }
+                    let epoch = voter.epoch.map_or(0, |epoch| epoch.get() + 1);
+                    next_epoch = next_epoch.max(Epoch::new(epoch));
+                    match &voter.word {
+                        Ok(word) => Word::Attested(Box::new(word.clone())),
+                        Err(reason) => Word::Silent { reason: reason.clone() },
+                    }
+                }
+                None => Word::Silent { reason: "its agent does not know of it".to_owned() },
+            },
+            Some(Err(reason)) => Word::Silent {
+                reason: format!("the agent of {} does not answer: {reason}", asked.host),
+            },
+            None => continue,
+        };
+        words.insert(*member, word);
+    }
+    let store_bytes = told.values().flatten().flatten().map(|voter| voter.store_bytes).max();
+    let store_bytes = store_bytes.unwrap_or(0);
+    Ok(Preview { question, attempt, words, running, store_bytes, next_epoch })
+}
+
+async fn ask_host(
+    cluster: &Cluster,
+    (host, spec): (&str, &ClusterSpec),
+) -> Result<Vec<VoterPreview>, String> {
+    let group = cluster.group.as_ref().ok_or("this agent is alone")?;
+    let address = cluster.host.address_of(host, Some(spec)).ok_or("its address is not known")?;
+    let number = cluster.control.membership().map_or(0, |(_, group)| group);
+    let told = group.peers.witness(Target { host, address: &address }, number).await?;
+    serde_json::from_str(&told).map_err(|error| format!("its word is not understood: {error}"))
+}
+
+/// Voters whose hosts answer and cannot put the old data away or build the new, and why. `image_bytes`: no less than the
+/// image will have.
+pub(crate) fn obstacles(
+    (question, image_bytes): (&Question, u64),
+    observation: &Observation,
+) -> BTreeMap<MemberId, String> {
+    let found = question.voters.iter().filter_map(|(member, asked)| {
+        let storage = observation.node(&asked.node)?.storage.as_ref()?;
+        let away =
+            storage.hindrance.as_ref().map(|why| format!("its data cannot be put away: {why}"));
+        let full = || {
+            // All members of a host are built at once, most often on one disk.
+            let beside = question.voters.values().filter(|it| it.host == asked.host).count();
+            let bytes = image_bytes.saturating_mul(u64::try_from(beside).unwrap_or(u64::MAX));
+            let needed = rebuild_bytes(bytes);
+            let free = storage.free_bytes.filter(|free| *free < needed)?;
+            let (free, needed) = (free / MIB, needed.div_ceil(MIB));
+            Some(format!("its disk has {free} MiB free, and up to {needed} are needed"))
+        };
+        Some((*member, away.or_else(|| storage.unfit.clone()).or_else(full)?))
+    });
+    found.collect()
+}

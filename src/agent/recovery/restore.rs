@@ -1,0 +1,113 @@
+//! Whether the cluster can go back to a backup now: asked before a node is stopped, and before a backup is unpacked.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use control::{
+    ControlState,
+    recovery::{RECOVERY_VERSION, RESTORE_VERSION},
+};
+use plan::Observation;
+use tokio::time::timeout;
+
+use crate::{cluster::Cluster, recovery::view::View};
+
+/// How long a change that is under way is waited for.
+const SETTLED_MAX: Duration = Duration::from_secs(30);
+
+/// The version that every agent must understand.
+pub(crate) const fn entry_version(restores: bool) -> u32 {
+    if restores { RESTORE_VERSION } else { RECOVERY_VERSION }
+}
+
+/// Why not, as far as a look without fences tells.
+pub(crate) fn refusal(view: &View) -> Option<String> {
+    if view.verdict == "choose" {
+        return None;
+    }
+    if view.verdict == "adopt" {
+        let text = "an earlier recovery has chosen what the cluster goes on with, and may have begun it: `etcd-manager recover` ends that, \
+                    and then a backup can be restored";
+        return Some(text.to_owned());
+    }
+    let foreign = view.voters.iter().filter(|voter| voter.class == "AMNESIAC");
+    let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
+    if !foreign.is_empty() {
+        return Some(format!(
+            "cannot restore: {} runs stock etcd or is on a reinstalled host, and a full restore needs an `etcd-node` with its member record. Follow the manual procedure in docs/backups.md, or use `restore --prefix` to recover single keys",
+            foreign.join(", ")
+        ));
+    }
+    let reasons: BTreeSet<&str> = view.missing.iter().map(String::as_str).collect();
+    if reasons.is_empty() {
+        return Some("too few hosts answer to keep the old data from running again".to_owned());
+    }
+    Some(Vec::from_iter(reasons).join("; "))
+}
+
+/// Waits for a change of the cluster that is under way: the new lineage begins with the members that are on record.
+///
+/// # Errors
+/// It is not over. A cluster that does not serve is not waited for.
+pub(crate) async fn await_settled(
+    cluster: &Cluster,
+    observation: &Observation,
+) -> Result<(), String> {
+    if observation.members.known().is_none() {
+        return Ok(());
+    }
+    let is_settled = |state: &ControlState| {
+        state.goal.is_none()
+            && state.deferred.is_none()
+            && state.reached_revision == state.spec_revision()
+    };
+    let mut states = cluster.control.watch();
+    let settled = timeout(SETTLED_MAX, states.wait_for(|state| is_settled(state))).await;
+    settled.map(drop).map_err(|_elapsed| {
+        "the cluster is not as its spec says yet: `etcd-manager status` says why, and `etcd-manager apply` ends it".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recovery::view::VoterView;
+
+    #[test]
+    fn what_is_in_the_way_of_a_restore_is_told_with_its_remedy() {
+        let voter = |class: &str| VoterView {
+            node: "n1".to_owned(),
+            host: "h1".to_owned(),
+            member: "1".to_owned(),
+            class: class.to_owned(),
+            reason: String::new(),
+            runs: true,
+            reserved: None,
+        };
+        let view = |verdict, class, missing: &[&str]| View {
+            schema: 1,
+            cluster: String::new(),
+            replaces: 1,
+            voters: vec![voter(class)],
+            configurations: Vec::new(),
+            verdict,
+            seed: None,
+            snapshot: None,
+            seed_end: None,
+            loss: None,
+            missing: missing.iter().map(|text| (*text).to_owned()).collect(),
+            left_out: Vec::new(),
+            unblocked_by: Vec::new(),
+            outlook: crate::recovery::outlook::Outlook::default(),
+        };
+        assert_eq!(refusal(&view("choose", "LIVE", &[])), None);
+        for (view, word) in [
+            (view("adopt", "LIVE", &[]), "`etcd-manager recover` ends that"),
+            (view("wait", "AMNESIAC", &["n1: why"]), "the manual procedure in docs/backups.md"),
+            (view("wait", "LIVE", &["n1: full", "n1: full"]), "n1: full"),
+            (view("restart", "UNKNOWN", &[]), "too few hosts"),
+        ] {
+            let told = refusal(&view).unwrap();
+            assert!(told.contains(word) && told.matches(word).count() == 1, "{told}");
+        }
+    }
+}

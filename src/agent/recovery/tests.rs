@@ -1,0 +1,299 @@
+//! When the cluster suspects that it is beyond its own cure, and when it may recover itself.
+
+use std::time::Duration;
+
+use base::{Epoch, MemberId};
+use control::{
+    Replacement,
+    recovery::{Asked, Chosen, Image, Phase, Question, Recovery, Told},
+    salvage::{Dated, Salvage, SourceReach},
+};
+use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
+use plan::{DataDir, Fact, Storage};
+use spec::{RecoveryMode, RecoverySpec};
+use uuid::Uuid;
+
+use crate::{
+    fixture::Scene,
+    recovery::{
+        outcome, preview,
+        suspicion::{grounds, may_begin, may_replace, misses_nothing},
+    },
+};
+
+fn names(count: usize) -> Vec<String> {
+    (1..=count).map(|number| format!("n{number}")).collect()
+}
+
+fn without_quorum(count: usize) -> Scene {
+    let mut scene = Scene::healthy(count);
+    scene.observation.members = Fact::Unknown("no member answers".to_owned());
+    scene
+}
+
+fn lose(scene: &mut Scene, node: &str, dir: DataDir) {
+    scene.down(node, "it was killed");
+    let node = scene.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
+    node.data_dir = Fact::Known(dir);
+}
+
+fn silence(scene: &mut Scene, node: &str) {
+    let node = scene.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
+    node.process = Fact::Unknown("its agent does not answer".to_owned());
+    node.data_dir = Fact::Unknown("its agent does not answer".to_owned());
+}
+
+#[test]
+fn only_lost_data_of_so_many_that_no_quorum_is_left_is_a_disaster() {
+    let mut scene = without_quorum(3);
+    scene.down("n1", "it was killed");
+    scene.down("n2", "it was killed");
+    assert_eq!(grounds(&names(3), &scene.observation), None, "they can be started again");
+    lose(&mut scene, "n1", DataDir::Emptied);
+    assert_eq!(grounds(&names(3), &scene.observation), None, "two logs are a quorum");
+    lose(&mut scene, "n2", DataDir::Damaged);
+    let found = grounds(&names(3), &scene.observation).unwrap();
+    assert_eq!(found.lost, ["n1", "n2"]);
+    assert!(found.to_string().contains("2 of 3 voters"), "{found}");
+    scene.observation.members = Fact::Known(Vec::new());
+    assert_eq!(grounds(&names(3), &scene.observation), None, "a quorum answers");
+}
+
+/// R1, R8: a host that is silent may be running.
+#[test]
+fn silence_is_no_loss_and_most_agents_must_answer() {
+    let mut scene = without_quorum(3);
+    silence(&mut scene, "n1");
+    silence(&mut scene, "n2");
+    assert_eq!(grounds(&names(3), &scene.observation), None);
+    lose(&mut scene, "n3", DataDir::Emptied);
+    assert_eq!(grounds(&names(3), &scene.observation), None);
+    let mut scene = without_quorum(5);
+    for node in ["n1", "n2", "n3"] {
+        lose(&mut scene, node, DataDir::Emptied);
+    }
+    silence(&mut scene, "n4");
+    let found = grounds(&names(5), &scene.observation).unwrap();
+    assert_eq!((found.silent, found.depends_on_silent), (vec!["n4".to_owned()], false));
+}
+
+#[test]
+fn a_lost_disk_beside_a_silent_host_hangs_on_that_host() {
+    let mut scene = without_quorum(3);
+    silence(&mut scene, "n1");
+    assert_eq!(grounds(&names(3), &scene.observation), None, "two logs are a quorum");
+    lose(&mut scene, "n3", DataDir::Emptied);
+    let found = grounds(&names(3), &scene.observation).unwrap();
+    assert!(found.depends_on_silent, "R1: {found}");
+    assert!(found.to_string().contains("without the hosts of n1"), "{found}");
+}
+
+#[test]
+fn a_member_that_runs_is_not_lost_whatever_lies_in_its_dir() {
+    let mut scene = without_quorum(3);
+    for node in &mut scene.observation.nodes {
+        node.data_dir = Fact::Known(DataDir::Emptied);
+    }
+    assert_eq!(grounds(&names(3), &scene.observation), None);
+}
+
+fn spec(mode: RecoveryMode) -> RecoverySpec {
+    RecoverySpec {
+        mode,
+        after: Duration::from_secs(60),
+        loss_max: 0,
+        cool_down: Duration::from_secs(3600),
+        per_day: 2,
+        fence: None,
+        boot_check: false,
+    }
+}
+
+/// Decision 8: of three all must have been heard, of five three others.
+#[test]
+fn after_a_boot_so_many_others_rule_a_missed_recovery_out() {
+    let heard = |voters, others| misses_nothing(voters, 1, voters - 1 - others);
+    assert!(heard(3, 2) && !heard(3, 1));
+    assert!(heard(5, 3) && !heard(5, 2));
+    assert!(heard(1, 0), "nobody else has a vote");
+}
+
+#[test]
+fn a_member_that_loses_its_data_again_and_again_is_a_persons_case_r16() {
+    let spec = spec(RecoveryMode::Auto);
+    let day = 24 * 60 * 60 * 1000;
+    let replaced = |node: &str, at_ms| Replacement { node: node.to_owned(), at_ms };
+    let past = [replaced("n1", day), replaced("n2", day), replaced("n1", day + 5)];
+    assert_eq!(may_replace(&spec, &past, ("n2", day + 10)), Ok(()), "twice a day");
+    let refused = may_replace(&spec, &past, ("n1", day + 10)).unwrap_err();
+    assert!(refused.contains("2 times within a day"), "{refused}");
+    assert_eq!(may_replace(&spec, &past, ("n1", 2 * day + 1)), Ok(()));
+}
+
+fn past(id: u64, (phase, ended_ms): (Phase, u64), by_hand: bool) -> Recovery {
+    Recovery {
+        id,
+        attempt: Attempt { epoch: Epoch::new(id), by: Uuid::nil() },
+        question: Question {
+            cluster: Uuid::nil(),
+            replaces: Epoch::new(1),
+            why: String::new(),
+            by_hand,
+            loss_max: None,
+            voters: [].into(),
+            confirmed: [].into(),
+            restart_failed: true,
+            snapshot: None,
+        },
+        begun_ms: ended_ms,
+        phase,
+        words: [].into(),
+        chosen: None,
+        accepted: [].into(),
+        recorders: [].into(),
+        salvage: None,
+        image: None,
+        built: [].into(),
+        timeline: vec![Told { at_ms: ended_ms, text: "why".into() }],
+        ended_ms: Some(ended_ms),
+    }
+}
+
+const HOUR: u64 = 3_600_000;
+
+/// R16
+#[test]
+fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
+    let auto = spec(RecoveryMode::Auto);
+    assert_eq!(may_begin(&auto, &[], HOUR), Ok(()));
+    for policy in [RecoveryMode::Ask, RecoveryMode::Off] {
+        let why = may_begin(&spec(policy), &[], HOUR).unwrap_err();
+        assert!(why.contains("etcd-manager recover"), "{why}");
+    }
+    let closed = |id, at| past(id, (Phase::Closed, at), false);
+    let cooling = may_begin(&auto, &[closed(1, HOUR)], HOUR + HOUR / 2).unwrap_err();
+    assert!(cooling.contains("not before 1970-01-01T02:00:00Z"), "{cooling}");
+    assert_eq!(may_begin(&auto, &[closed(1, HOUR)], 2 * HOUR), Ok(()));
+    let both = [closed(1, HOUR), closed(2, 3 * HOUR)];
+    assert!(may_begin(&auto, &both, 5 * HOUR).unwrap_err().contains("2 times within a day"));
+    assert_eq!(may_begin(&auto, &both, 26 * HOUR), Ok(()), "another day");
+    let by_hand = past(1, (Phase::Closed, HOUR), true);
+    assert_eq!(may_begin(&auto, &[by_hand], HOUR + 1), Ok(()), "a person's count for nothing");
+}
+
+#[test]
+fn attempts_that_came_to_nothing_are_made_again_ever_more_rarely() {
+    let auto = spec(RecoveryMode::Auto);
+    let vain = |id: u64| past(id, (Phase::Aborted, HOUR), false);
+    let waits = |count: u64, later_s: u64| {
+        let past: Vec<Recovery> = (1..=count).map(vain).collect();
+        may_begin(&auto, &past, HOUR + later_s * 1000).is_err()
+    };
+    assert!(waits(1, 29) && !waits(1, 30));
+    assert!(waits(2, 59) && !waits(2, 60));
+    assert!(waits(20, 3599) && !waits(20, 3600), "no more rarely than the cool-down says");
+}
+
+#[test]
+fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
+    let auto = spec(RecoveryMode::Auto);
+    let objections = vec![Objection::Gap { after: 5, highest: 9 }];
+    let mut stopped = past(1, (Phase::Aborted, HOUR), false);
+    stopped.question.loss_max = Some(10_000);
+    stopped.salvage = Some(Salvage { objections, ..Salvage::default() });
+    let past = [stopped];
+    let why = may_begin(&auto, &past, 2 * HOUR - 1).unwrap_err();
+    assert!(why.contains("`etcd-manager recover --yes --accept-loss any`"), "{why}");
+    assert_eq!(may_begin(&auto, &past, 2 * HOUR), Ok(()));
+}
+
+/// A recovery from a log that ends at revision 50, with a bound of 100 entries.
+fn bounded(by_hand: bool, loss_max: Option<u64>) -> Recovery {
+    let mut recovery = past(1, (Phase::Closed, HOUR), by_hand);
+    let lineage = Identity {
+        cluster: Uuid::nil(),
+        epoch: Epoch::new(2),
+        token: String::new(),
+        cluster_id: None,
+    };
+    let image_end = EntryId { term: 2.into(), index: 60.into() };
+    let choice = Choice { lineage, seed: MemberId::new(1), image_end };
+    let loss = Loss::AtMost { entries: 100, kept: image_end.index };
+    recovery.chosen = Some(Chosen { choice, loss, is_adopted: false });
+    recovery.question.loss_max = loss_max;
+    recovery
+}
+
+fn salvaged(revision: i64, objections: Vec<Objection>) -> Salvage {
+    Salvage { log_revision: 50, revision, objections, ..Salvage::default() }
+}
+
+#[test]
+fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_to_any_loss() {
+    let refuses =
+        |by_hand, loss_max, salvage| bounded(by_hand, loss_max).refusal(&salvage).is_some();
+    assert!(refuses(false, Some(70), salvaged(79, vec![])));
+    assert!(!refuses(false, Some(70), salvaged(80, vec![])));
+    let gap = || salvaged(50, vec![Objection::Gap { after: 50, highest: 90 }]);
+    assert!(refuses(false, Some(100), gap()) && !refuses(true, Some(100), gap()));
+    let (recovered, observed) = (Access::default(), Access { revision: None, enabled: true });
+    let access = || salvaged(50, vec![Objection::AccessControl { recovered, observed }]);
+    assert!(refuses(true, Some(100), access()) && !refuses(true, None, access()));
+}
+
+#[test]
+fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
+    let mut recovery = bounded(true, None);
+    let (host, sha256) = (String::new(), String::new());
+    recovery.image = Some(Image { host, sha256, bytes: 1, revision: 70, is_unverified: false });
+    let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
+    let dated = Some(Dated { revision: 70, at_ms: HOUR });
+    recovery.salvage = Some(Salvage { sources, dated, ..salvaged(70, vec![]) });
+    assert_eq!(
+        outcome::Outcome::of(&recovery).unwrap().lines(),
+        [
+            "recovered: up to revision 70, written by 1970-01-01T01:00:00Z",
+            "known lost: revisions 71 to 90",
+            "possibly lost: at most 60 log entries of which no trace survives",
+        ]
+    );
+    recovery.phase = Phase::Aborted;
+    assert_eq!(outcome::Outcome::of(&recovery), None);
+}
+
+/// Before a node is stopped, and with the node whose disk it is.
+#[test]
+fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
+    const BYTES: u64 = 50 << 20;
+    let mut scene = without_quorum(5);
+    let asked = |host: &str, number: u64| {
+        let (node, host) = (format!("n{number}"), host.to_owned());
+        (MemberId::new(number), Asked { node, host, peer_urls: vec![] })
+    };
+    let voters = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("d", 5)];
+    let voters = voters.map(|(host, number)| asked(host, number)).into();
+    let question = Question { voters, ..past(1, (Phase::Closed, 0), true).question };
+    let needed = host::rebuild_bytes(BYTES);
+    let storage = |free_bytes, hindrance: Option<&str>| {
+        let hindrance = hindrance.map(str::to_owned);
+        Some(Storage { hindrance, free_bytes: Some(free_bytes), ..Storage::default() })
+    };
+    scene.observation.nodes[0].storage = storage(needed, None);
+    scene.observation.nodes[1].storage = storage(needed - 1, None);
+    scene.observation.nodes[2].storage = storage(needed, Some("it is a swap file"));
+    // Two members of one host are built at once.
+    scene.observation.nodes[3].storage = storage(needed, None);
+    scene.observation.nodes[4].storage = storage(2 * needed, None);
+    let found = preview::obstacles((&question, BYTES), &scene.observation);
+    assert_eq!(found.keys().map(|member| member.get()).collect::<Vec<_>>(), [2, 3, 4], "{found:?}");
+    assert!(found[&MemberId::new(2)].contains("MiB free"), "{found:?}");
+    assert!(found[&MemberId::new(3)].contains("it is a swap file"), "{found:?}");
+}
+
+#[test]
+fn a_recovery_is_not_complete_while_a_node_is_a_learner() {
+    let mut scene = Scene::healthy(3);
+    assert!(super::is_healthy_voter(scene.see("n3")));
+    scene.status("n3").role = plan::Role::Learner;
+    assert!(scene.see("n3").is_healthy() && !super::is_healthy_voter(scene.see("n3")));
+}

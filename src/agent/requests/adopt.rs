@@ -1,0 +1,232 @@
+//! Takes over a cluster that ran before there was a manager: its members stay what they are, and its processes go on.
+
+mod identity;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+
+use base::{ClusterId, Epoch, MemberId};
+use control::{ControlState, Entry};
+use plan::{DataDir, Fact, History, Member, NoteKind, Observation};
+use spec::{ClusterSpec, Goal, Lineage, Loaded, tls::MANAGER_TRUSTS};
+use uuid::Uuid;
+use wire::agentpb::AdoptRequest;
+
+use crate::{cluster::Cluster, group_membership::form_group, hosts, requests::pause::commit_soon};
+
+/// Records the cluster as this manager's, if the spec names its members as they are. Nothing is recorded if that was done before, or if
+/// this is only a look.
+///
+/// # Errors
+/// All that is in the way.
+pub(crate) async fn record(
+    cluster: &Cluster,
+    loaded: &Loaded,
+    request: &AdoptRequest,
+) -> Result<(), String> {
+    let state = cluster.control.state();
+    if let Some(lineage) = state.lineage() {
+        let own = || {
+            format!(
+                "this manager has formed a cluster of its own (lineage {}): it adopts no other",
+                lineage.uuid
+            )
+        };
+        lineage.adopted.ok_or_else(own)?;
+        let differs = state.spec.as_ref().is_some_and(|in_force| in_force.text != loaded.text);
+        let refused =
+            || "it is adopted already, by another spec: `etcd-manager apply` changes that";
+        return if differs { Err(refused().to_owned()) } else { Ok(()) };
+    }
+    if state.paused.is_some() {
+        return Err("nothing is changed while it is paused: `etcd-manager resume` first".to_owned());
+    }
+    let spec = &loaded.spec;
+    if let Some(group) = &cluster.group {
+        form_group::check(cluster, group, spec).await?;
+    }
+    let answers = hosts::ask_all_hosts(cluster, spec, Some((&loaded.text, true))).await;
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+    let held = held(spec, &observation)?;
+    if request.stopped {
+        identity::check_programs(&answers).map_err(|it| it.to_string())?;
+    }
+    let members = match members(cluster, spec, held.id).await {
+        Err(_) if request.stopped => held.members(spec),
+        listed => listed?,
+    };
+    compare(&held, &members)?;
+    let members: Vec<(String, MemberId, Vec<String>, bool)> = members
+        .into_iter()
+        .map(|member| (member.name, member.id, member.peer_urls, !member.learner))
+        .collect();
+    let before = epoch_before(&state);
+    let mut lineage = Lineage::adopted(spec, (Uuid::new_v4(), before), held.id, &members);
+    if let Some(identity) = identity::common(&answers, before).map_err(|it| it.to_string())? {
+        lineage = lineage.with_identity(identity);
+    }
+    check_start(spec, &observation, (&state, &lineage))?;
+    if request.looks_only {
+        return Ok(());
+    }
+    let recorded = commit_soon(cluster, Entry::Adopted { lineage }).await;
+    recorded.map(drop).map_err(|error| base::ErrorChain(&error).to_string())
+}
+
+/// Plans the start that follows the adoption, so that a dry run reports its obstacles and a real run records nothing in vain.
+fn check_start(
+    spec: &ClusterSpec,
+    observation: &Observation,
+    (state, lineage): (&ControlState, &Lineage),
+) -> Result<(), String> {
+    let mut history =
+        History { lineage: Fact::Known(Some(lineage.clone())), ..host::history(state) };
+    history.stopped.clear();
+    let nodes = spec.nodes.iter().map(|node| node.name.clone()).collect();
+    let plan = plan::plan(&Goal::Start { nodes }, spec, observation, &history);
+    let obstacle = [NoteKind::Refused, NoteKind::Blocked].into_iter().find(|kind| plan.has(*kind));
+    obstacle.map_or(Ok(()), |kind| Err(plan.notes_of(kind)))
+}
+
+/// The cluster is kept without this manager again: its processes run on, and each host puts back what started them at boot.
+///
+/// # Errors
+/// Why it must not be.
+pub(crate) async fn release(cluster: &Cluster) -> Result<(), String> {
+    let state = cluster.control.state();
+    let last = state.destroyed.as_ref().filter(|last| last.is_released && state.lineage.is_none());
+    let entry = if let Some(last) = last {
+        // Each host tries again with what it could not put back.
+        Entry::happened(format!("what started {} before is to start it again", last.cluster))
+    } else {
+        let spec = cluster.spec()?.ok_or("this manager keeps no cluster")?;
+        Entry::Released { cluster: spec.name.clone() }
+    };
+    let released = commit_soon(cluster, entry).await;
+    released.map(drop).map_err(|error| base::ErrorChain(&error).to_string())
+}
+
+/// The highest epoch that was used here.
+fn epoch_before(state: &ControlState) -> Epoch {
+    let destroyed = state.destroyed.as_ref().map_or(0, |destroyed| destroyed.epoch);
+    Epoch::new(destroyed.max(state.recovery_epoch))
+}
+
+/// What the nodes' data dirs hold.
+struct Held {
+    id: ClusterId,
+    nodes: BTreeMap<String, MemberId>,
+}
+
+impl Held {
+    /// The member list according to the spec and the data directories, for a cluster that cannot be asked.
+    fn members(&self, spec: &ClusterSpec) -> Vec<Member> {
+        let members = spec.nodes.iter().filter_map(|node| {
+            Some(Member {
+                id: *self.nodes.get(&node.name)?,
+                name: node.name.clone(),
+                peer_urls: node.advertise_peer_urls.clone(),
+                client_urls: node.advertise_client_urls.clone(),
+                learner: false,
+            })
+        });
+        members.collect()
+    }
+}
+
+fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, String> {
+    let (mut nodes, mut clusters, mut trouble) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    for node in &spec.nodes {
+        match observation.node(&node.name).map(|seen| &seen.data_dir) {
+            Some(Fact::Known(DataDir::Formed { cluster, member })) => {
+                clusters.insert(*cluster);
+                nodes.insert(node.name.clone(), *member);
+            }
+            Some(Fact::Unknown(reason)) => trouble.push(format!("{}: {reason}", node.name)),
+            _ => {
+                trouble.push(format!("{}: {} holds no member", node.name, node.data_dir.display()));
+            }
+        }
+    }
+    if nodes.values().collect::<BTreeSet<_>>().len() < nodes.len() {
+        trouble.push("two data directories hold the same member: one is a copy".to_owned());
+    }
+    let ids: Vec<String> = clusters.iter().map(ToString::to_string).collect();
+    match (clusters.first(), clusters.len()) {
+        _ if !trouble.is_empty() => Err(trouble.join("; ")),
+        (Some(id), 1) => Ok(Held { id: *id, nodes }),
+        _ => Err(format!("the data dirs are of different clusters: {}", ids.join(", "))),
+    }
+}
+
+/// As a member of this host tells them.
+async fn members(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    id: ClusterId,
+) -> Result<Vec<Member>, String> {
+    let trusted = spec.nodes.iter().find_map(|node| node.environment.get(MANAGER_TRUSTS));
+    let disk = &*cluster.host.settings.disk;
+    let (found, trouble) = host::find_members(disk, None, trusted.map(PathBuf::from)).await;
+    let member = found.into_iter().find(|member| member.ids.0 == id.get());
+    let silent = || {
+        let host = cluster.host.name().unwrap_or("this host");
+        format!(
+            "no member of the cluster runs on {host}, whose agent leads: start it first; {}",
+            trouble.join("; ")
+        )
+    };
+    member.ok_or_else(silent)?.members
+}
+
+/// Whether the spec names exactly the members, each by its name.
+fn compare(held: &Held, members: &[Member]) -> Result<(), String> {
+    let unnamed = members.iter().filter(|member| held.nodes.get(&member.name) != Some(&member.id));
+    let unnamed = unnamed.map(|member| {
+        let name = if member.name.is_empty() { "never started" } else { &member.name };
+        format!(
+            "member {} ({name}, {}) is no node of the spec",
+            member.id,
+            member.peer_urls.join(",")
+        )
+    });
+    let is_listed = |id: &MemberId| members.iter().any(|member| member.id == *id);
+    let gone = held.nodes.iter().filter(|(_, id)| !is_listed(id));
+    let gone =
+        gone.map(|(name, id)| format!("{name} holds member {id}, which the cluster does not list"));
+    let trouble: Vec<String> = unnamed.chain(gone).collect();
+    if trouble.is_empty() { Ok(()) } else { Err(trouble.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64, name: &str) -> Member {
+        let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
+        Member {
+            id: id.into(),
+            name: name.to_owned(),
+            peer_urls,
+            client_urls: Vec::new(),
+            learner: false,
+        }
+    }
+
+    #[test]
+    fn a_spec_of_an_adopted_cluster_names_its_members_and_no_others() {
+        let nodes = [("n1".to_owned(), 1.into()), ("n2".to_owned(), 2.into())];
+        let held = Held { id: 9.into(), nodes: nodes.into() };
+        compare(&held, &[member(1, "n1"), member(2, "n2")]).unwrap();
+        let more = compare(&held, &[member(1, "n1"), member(2, "n2"), member(3, "")]).unwrap_err();
+        assert!(
+            more.contains("member 3 (never started, http://10.0.0.3:2380) is no node"),
+            "{more}"
+        );
+        let fewer = compare(&held, &[member(1, "n1")]).unwrap_err();
+        assert!(fewer.contains("n2 holds member 2, which the cluster does not list"), "{fewer}");
+        assert!(compare(&held, &[member(2, "n1"), member(1, "n2")]).is_err(), "names are crossed");
+    }
+}

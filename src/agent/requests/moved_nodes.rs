@@ -1,0 +1,114 @@
+//! Nodes that the spec wants elsewhere than where they were started: on another host, as new members there, or because their
+//! machine has got another name or address; or with their data in another place.
+
+use control::{ControlState, NodeRecord};
+use host::{Look, is_renewed};
+use plan::{DataDir, Fact};
+use spec::{ClusterSpec, DataPlace, Loaded, NodeSpec};
+
+use crate::{
+    cluster::Cluster,
+    group::connection::Target,
+    group_membership::{
+        clones::{self, CloneError},
+        form_group,
+    },
+    hosts::observe_here,
+};
+
+/// The first version of control entries whose builds know a machine by its new name.
+const NAMES_SINCE: u32 = 7;
+/// The first one whose builds move data.
+const MOVES_SINCE: u32 = 5;
+
+/// The version of control entries whose builds know the keys of a spec and, where it wants a member's data in another place, can
+/// move it.
+pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
+    let is_moved = |node: &NodeSpec| {
+        let place = state.node(&node.name).and_then(NodeRecord::place);
+        place.is_some_and(|place| place != DataPlace::of(node)) && !is_renewed(state, node)
+    };
+    let keys = spec.entry_version;
+    if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
+}
+
+/// Whether each node that goes to another host begins there anew, or is on the same machine by another name: the member in its data dir
+/// cannot be in two places. Returns the version of control entries whose builds know of all that the spec asks for.
+///
+/// # Errors
+/// The first that is neither, and what to do.
+pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, String> {
+    let state = cluster.control.state();
+    let mut version = needed_version(&state, &loaded.spec);
+    for node in &loaded.spec.nodes {
+        let before = state.node(&node.name).and_then(|record| record.host.as_deref());
+        let Some(before) = before.filter(|before| *before != node.host) else { continue };
+        let is_same = is_same_machine(cluster, (before, node), loaded).await;
+        let (name, host) = (&node.name, &node.host);
+        match (is_renewed(&state, node), is_same) {
+            (false, Ok(true)) => version = version.max(NAMES_SINCE),
+            (true, Ok(true)) => {
+                return Err(format!(
+                    "{host} is the machine that {name} is on already, by another name: `etcd-manager member move {name} --host {host} \
+                     --keep-data` tells the cluster so, and its data and member stay"
+                ));
+            }
+            // Whether a new member can begin there is the plan's to say.
+            (true, Ok(false) | Err(_)) => {}
+            (false, Ok(false)) => {
+                return Err(format!(
+                    "node {name} is on {before}, and {host} is another machine: its data does not come along. `etcd-manager member move \
+                     {name} --host {host}` begins a new member there (it counts `incarnation` up)"
+                ));
+            }
+            (false, Err(reason)) => {
+                return Err(format!(
+                    "node {name} is on {before}, and {host} does not answer as the same machine: {reason}. If it is, write `host = \
+                     \"{host}\"` in its agent.toml and restart its agent; if it is another, `etcd-manager member move {name} --host \
+                     {host}` begins a new member there"
+                ));
+            }
+        }
+    }
+    Ok(version)
+}
+
+/// By the agent there, which is the one of the host before; where the group has noted its new name already, by the data of the node.
+async fn is_same_machine(
+    cluster: &Cluster,
+    (before, node): (&str, &NodeSpec),
+    loaded: &Loaded,
+) -> Result<bool, String> {
+    let Some(group) = &cluster.group else { return Ok(true) };
+    let (host, spec) = (&node.host, &loaded.spec);
+    let is_here = *host == group.file.host;
+    let greeting = if is_here {
+        form_group::greeting(cluster, group, false).await
+    } else {
+        let address = format!("{host}:{}", spec.agent.port);
+        group.peers.greet(Target { host, address: &address }).await?
+    };
+    if greeting.host != *host {
+        return Err(format!("the agent there is that of {:?}", greeting.host));
+    }
+    let state = cluster.control.state();
+    if let Some((member, recorded)) = state.group.of_host(before) {
+        if member == greeting.member
+            && let Err(clone @ CloneError::Certain { .. }) =
+                clones::check_moved((cluster, group), spec, recorded, &greeting).await
+        {
+            return Err(clone.to_string());
+        }
+        return Ok(member == greeting.member);
+    }
+    let own = state.node(&node.name).and_then(NodeRecord::member);
+    let facts = if is_here {
+        observe_here(cluster, spec, Look::Draft { asks_programs: false }).await
+    } else {
+        cluster.ask_host(host, spec, Some((&loaded.text, false))).await?
+    };
+    let seen = facts.nodes.iter().find(|seen| seen.name == node.name);
+    Ok(own.is_some_and(|(cluster, member)| {
+        seen.is_some_and(|seen| seen.data_dir == Fact::Known(DataDir::Formed { cluster, member }))
+    }))
+}

@@ -1,0 +1,100 @@
+//! The first apply without an operator: when the agents of all hosts of a spec have the same spec file
+//! (`spec` in their agent.toml) and no cluster yet, one of them applies it.
+
+use std::time::Duration;
+
+use control::Leadership;
+use futures::future::join_all;
+use spec::Loaded;
+use tokio_stream::StreamExt;
+use wire::agentpb::{ApplyRequest, progress::Kind};
+
+use crate::{
+    group::{AgentGroup, connection::Target},
+    group_membership::form_group,
+    requests::{Call, Origin, RequestRouter},
+    spec_watch::load_unwritten,
+};
+
+/// Pause between two looks at the other agents.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until a spec is on record, whoever put it there.
+pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>) {
+    let Some(path) = group.file.spec.clone() else { return };
+    let mut told = String::new();
+    // What was destroyed is not formed anew by a file that was forgotten.
+    while router.cluster.control.state().spec_revision() == 0 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(Ok(loaded)) = load_unwritten(&path) else { continue };
+        if !is_its_turn(&router, &group, &loaded) {
+            continue;
+        }
+        if let Err(reason) = all_have_it(&group, &loaded).await {
+            if reason != told {
+                tracing::info!("{} is not applied by itself: {reason}", path.display());
+                told = reason;
+            }
+            continue;
+        }
+        let ended = apply(&router, loaded).await;
+        if ended != told {
+            tracing::info!("all hosts have the same {}: the first apply: {ended}", path.display());
+            told = ended;
+        }
+    }
+}
+
+/// One agent acts, so that they do not hinder each other: the first host's, and once there is a group
+/// the one that leads.
+fn is_its_turn(router: &RequestRouter, group: &AgentGroup, loaded: &Loaded) -> bool {
+    match router.cluster.control.leadership() {
+        Leadership::NoGroup => {
+            form_group::hosts(&loaded.spec).first().is_some_and(|first| *first == group.file.host)
+        }
+        Leadership::Own(_) => router.cluster.leader_term().is_some(),
+        Leadership::Other(_) | Leadership::Nobody => false,
+    }
+}
+
+async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), String> {
+    let calls = form_group::hosts(&loaded.spec).into_iter().map(|host| async move {
+        if host == group.file.host {
+            return Ok(());
+        }
+        let address = format!("{host}:{}", loaded.spec.agent.port);
+        match group.peers.greet(Target { host: &host, address: &address }).await {
+            Ok(greeting) if greeting.spec_digest == loaded.digest => Ok(()),
+            Ok(greeting) if greeting.spec_digest.is_empty() => {
+                Err(format!("the agent of {host} has no spec file that can be read"))
+            }
+            Ok(_) => Err(format!("the spec file of {host} says something else")),
+            Err(reason) => Err(format!("the agent of {host}: {reason}")),
+        }
+    });
+    join_all(calls).await.into_iter().collect()
+}
+
+/// To its end, and tells that: a request that nobody listens to is held. One that is refused is made again, for what is in the
+/// way may go.
+async fn apply(router: &RequestRouter, loaded: Loaded) -> String {
+    let request = ApplyRequest {
+        text: loaded.text,
+        source: loaded.spec.source.to_string_lossy().into_owned(),
+        timeout_ms: 0,
+        // Nothing was ever applied; whoever comes first wins.
+        expect: Some(0),
+        ..ApplyRequest::default()
+    };
+    let mut lines = match router.route(Call::Apply(request), Origin::Operator).await {
+        Ok(lines) => lines.into_inner(),
+        Err(status) => return status.message().to_owned(),
+    };
+    let mut ended = String::new();
+    while let Some(Ok(line)) = lines.next().await {
+        if line.kind() == Kind::End {
+            ended = line.text;
+        }
+    }
+    ended
+}
