@@ -21,11 +21,11 @@ use base::MemberId;
 use client::ClientOptions;
 use control::{
     ControlState, Leadership,
-    recovery::{Asked, Phase, Question, Recovery},
+    recovery::{Asked, Phase, Recovery, RecoveryRequest},
 };
 use futures::future::join_all;
 use hyper::Uri;
-use lineage::Word;
+use lineage::VoterReport;
 use spec::ClusterSpec;
 use tonic::Status;
 use wire::agentpb::{
@@ -127,7 +127,11 @@ pub(crate) async fn evidence(
 }
 
 /// Names a host that is neither in the spec nor a voter's.
-fn unknown_host(spec: &ClusterSpec, question: &Question, named: &[String]) -> Option<String> {
+fn unknown_host(
+    spec: &ClusterSpec,
+    question: &RecoveryRequest,
+    named: &[String],
+) -> Option<String> {
     let voters = question.voters.values().map(|asked| asked.host.as_str());
     let hosts: BTreeSet<&str> =
         spec.nodes.iter().map(|node| node.host.as_str()).chain(voters).collect();
@@ -165,7 +169,9 @@ async fn sign_of_life(
     }
     let voters = preview.question.voters.iter().filter(|(_, asked)| asked.host == host);
     let voters: Vec<(MemberId, &Asked)> = voters.map(|(member, asked)| (*member, asked)).collect();
-    if voters.iter().any(|(member, _)| matches!(preview.words.get(member), Some(Word::Attested(_))))
+    if voters
+        .iter()
+        .any(|(member, _)| matches!(preview.words.get(member), Some(VoterReport::Attested(_))))
     {
         return Some(format!("the agent of {host} answers"));
     }
@@ -289,8 +295,12 @@ async fn carry_out(
         [] => "asked for".to_owned(),
         hosts => format!("asked for; {} confirmed to be off for good", hosts.join(", ")),
     };
-    let question =
-        Question { why, by_hand: true, loss_max: request.max_loss, ..preview.question.clone() };
+    let question = RecoveryRequest {
+        why,
+        by_hand: true,
+        loss_max: request.max_loss,
+        ..preview.question.clone()
+    };
     keep_group::dismiss(cluster, hosts).await.map_err(refused)?;
     let begun = monitor::begin(cluster, question, &preview).await;
     begun.map_err(|error| commit_failure(&error))?;
@@ -455,7 +465,7 @@ fn given_up(recovery: &Recovery) -> String {
 fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
     let state = cluster.control.state();
     let Some(recovery) = state.recovery_of(id) else { return "out of time".to_owned() };
-    let attested = |member| matches!(recovery.words.get(member), Some(Word::Attested(_)));
+    let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
     let held = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
     let held: Vec<&str> = held.map(|(_, asked)| asked.node.as_str()).collect();
     match recovery.phase {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lineage::{Loss, Objection};
 
 use crate::{
-    recovery::{Question, Recovery},
+    recovery::{Recovery, RecoveryRequest},
     salvage::Salvage,
 };
 
@@ -35,7 +35,7 @@ impl Recovery {
     }
 }
 
-impl Question {
+impl RecoveryRequest {
     /// Why the loss is more than was allowed, if it is (R18).
     #[must_use]
     pub fn excess(&self, loss: Loss) -> Option<String> {

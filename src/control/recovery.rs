@@ -7,7 +7,9 @@ use std::{
 };
 
 use base::{Epoch, MemberId};
-use lineage::{Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, Word};
+use lineage::{
+    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, VoterReport,
+};
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
 use uuid::Uuid;
@@ -27,13 +29,13 @@ pub struct Recovery {
     /// What the hosts promise.
     pub attempt: Attempt,
     /// What was asked.
-    pub question: Question,
+    pub question: RecoveryRequest,
     /// Wall time of its beginning, in milliseconds since 1970.
     pub begun_ms: u64,
     /// How far it came.
     pub phase: Phase,
     /// What was heard of each voter.
-    pub words: BTreeMap<MemberId, Word>,
+    pub words: BTreeMap<MemberId, VoterReport>,
     /// What was chosen, and what may be lost by it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Chosen>,
@@ -62,7 +64,7 @@ pub struct Recovery {
 
 /// What a recovery is begun with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct RecoveryRequest {
     /// The cluster.
     pub cluster: Uuid,
     /// The lineage that is to be replaced.
@@ -194,7 +196,7 @@ impl Recovery {
     /// Whether it is under way, and takes a host for one that is off for good.
     #[must_use]
     pub fn counts_on_loss_of(&self, host: &str) -> bool {
-        let Question { confirmed, voters, .. } = &self.question;
+        let RecoveryRequest { confirmed, voters, .. } = &self.question;
         let is_there = |member| voters.get(member).is_some_and(|asked: &Asked| asked.host == host);
         matches!(self.phase, Phase::Gathering | Phase::Chosen) && confirmed.iter().any(is_there)
     }
@@ -214,15 +216,15 @@ impl Recovery {
     /// Whether anything is known of a voter but its silence.
     #[must_use]
     pub fn has_heard(&self, member: MemberId) -> bool {
-        self.words.get(&member).is_some_and(|word| !matches!(word, Word::Silent { .. }))
+        self.words.get(&member).is_some_and(|word| !matches!(word, VoterReport::Silent { .. }))
     }
 
     /// The highest revision that is known to have been committed, by the voters' high-water marks and by backups and deltas.
     #[must_use]
     pub fn highest_revision(&self) -> i64 {
         let marks = self.words.values().filter_map(|word| match word {
-            Word::Attested(word) => word.mark.map(|mark| mark.revision.get()),
-            Word::Confirmed { .. } | Word::Silent { .. } => None,
+            VoterReport::Attested(word) => word.mark.map(|mark| mark.revision.get()),
+            VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
         });
         marks.chain(self.salvage.as_ref().map(Salvage::highest)).max().unwrap_or_default()
     }
@@ -235,7 +237,7 @@ impl Recovery {
     }
 }
 
-impl Question {
+impl RecoveryRequest {
     /// Whether a person wants an earlier state, however whole the logs are.
     #[must_use]
     pub fn restores(&self) -> bool {
@@ -273,9 +275,9 @@ impl fmt::Display for SnapshotFile {
 /// What these words add up to under an attempt. A person's confirmation comes with the voters of the manager's record.
 #[must_use]
 pub fn evidence(
-    question: &Question,
+    question: &RecoveryRequest,
     attempt: Attempt,
-    words: BTreeMap<MemberId, Word>,
+    words: BTreeMap<MemberId, VoterReport>,
 ) -> Evidence {
     let listed = (!question.confirmed.is_empty()).then(|| Configuration {
         index: base::Index::default(),
@@ -284,8 +286,8 @@ pub fn evidence(
         learners: BTreeSet::new(),
     });
     let newest = words.values().filter_map(|word| match word {
-        Word::Attested(word) => word.configurations.iter().max(),
-        Word::Confirmed { .. } | Word::Silent { .. } => None,
+        VoterReport::Attested(word) => word.configurations.iter().max(),
+        VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
     });
     // What is told from outside is no older than what anybody knows.
     let listed = listed.map(|listed| match newest.max() {
@@ -311,7 +313,7 @@ pub enum RecoveryEntry {
         /// What the hosts are to promise.
         attempt: Attempt,
         /// What is asked.
-        question: Question,
+        question: RecoveryRequest,
     },
     /// A host has stopped its node, promised, and tells what it found. By its agent.
     Attested {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::{Epoch, MemberId};
 use control::{
     NodeRecord,
-    recovery::{Asked, Question},
+    recovery::{Asked, RecoveryRequest},
 };
 use lineage::{Attempt, Attestation, FenceOrder, LogState};
 use plan::Fact;
@@ -45,7 +45,7 @@ pub struct VoterPreview {
 ///
 /// # Errors
 /// If there is no cluster that could be recovered.
-pub fn recovery_question(host: &Host, spec: &ClusterSpec) -> Result<Question, String> {
+pub fn recovery_question(host: &Host, spec: &ClusterSpec) -> Result<RecoveryRequest, String> {
     let state = host.control.state();
     let lineage =
         state.formed_lineage().ok_or("no cluster was formed: there is nothing to recover")?;
@@ -61,7 +61,7 @@ pub fn recovery_question(host: &Host, spec: &ClusterSpec) -> Result<Question, St
         let kept_by = host.host_of(node, Some(spec));
         Some((member, Asked { node: node.to_owned(), host: kept_by, peer_urls }))
     });
-    Ok(Question {
+    Ok(RecoveryRequest {
         cluster: lineage.uuid,
         replaces: lineage.epoch,
         why: String::new(),

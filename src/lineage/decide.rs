@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Accepted, Attestation, Candidates, Choice, Class, Configuration, EntryId, Evidence, Fence,
-    Hold, LogPosition, LogState, Loss, Missing, RecordState, Word, bound, choose, missing::missing,
+    Hold, LogPosition, LogState, Loss, Missing, RecordState, VoterReport, bound, choose,
+    missing::missing,
 };
 
 /// What is to be done.
@@ -99,7 +100,7 @@ pub fn lacks_only_a_log(evidence: &Evidence) -> bool {
     let is_lost = |voter: &MemberId| match (evidence.class(*voter), evidence.words.get(voter)) {
         (Class::Lost(_) | Class::Fenced, _) => true,
         // Nobody remembers whose log it is, and yet it may be the best one.
-        (Class::Amnesiac, Some(Word::Attested(word))) => {
+        (Class::Amnesiac, Some(VoterReport::Attested(word))) => {
             !matches!(word.log, LogState::Intact(_) | LogState::Unread(_))
         }
         _ => false,
@@ -210,11 +211,11 @@ impl Step {
     }
 
     /// The least that would be heard then.
-    fn word(self, evidence: &Evidence) -> Word {
+    fn word(self, evidence: &Evidence) -> VoterReport {
         let log = match self {
             Self::Confirm(_) => {
                 let by = "a person".to_owned();
-                return Word::Confirmed { by, attempt: evidence.attempt };
+                return VoterReport::Confirmed { by, attempt: evidence.attempt };
             }
             Self::AnswerLost(_) => LogState::Empty,
             Self::Answer(_) => LogState::Intact(assumed_log(evidence)),
@@ -226,7 +227,7 @@ impl Step {
             hold: Hold::Promised,
         };
         let known = newest(evidence);
-        Word::Attested(Box::new(Attestation {
+        VoterReport::Attested(Box::new(Attestation {
             record: RecordState::Intact,
             fence,
             dir_lineage: None,
@@ -243,8 +244,8 @@ impl Step {
 /// A log that passes every mark.
 fn assumed_log(evidence: &Evidence) -> LogPosition {
     let marks = evidence.words.values().filter_map(|word| match word {
-        Word::Attested(word) => word.mark.as_ref(),
-        Word::Confirmed { .. } | Word::Silent { .. } => None,
+        VoterReport::Attested(word) => word.mark.as_ref(),
+        VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
     });
     marks.fold(LogPosition::default(), |log, mark| {
         let index = mark.commit.max(mark.acknowledged).max(log.last.index);

@@ -21,7 +21,7 @@ pub struct Evidence {
     /// The attempt under which the promises were made.
     pub attempt: Attempt,
     /// A word from or about each member. A member without one is silent.
-    pub words: BTreeMap<MemberId, Word>,
+    pub words: BTreeMap<MemberId, VoterReport>,
     /// The newest voter set, told from outside (a person's statement, the manager's own record of each change), no older
     /// than the last of the confirmations. Needed only where the witnesses do not suffice.
     pub listed: Option<Configuration>,
@@ -32,7 +32,7 @@ pub struct Evidence {
 /// What was heard from or about one member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Word {
+pub enum VoterReport {
     /// Its agent followed the FENCE order, or says why not.
     Attested(Box<Attestation>),
     /// Its host is off and boots only wiped: reported by a fence hook, or promised by a person under this attempt.
@@ -144,13 +144,15 @@ impl Evidence {
     pub fn class(&self, member: MemberId) -> Class {
         match self.words.get(&member) {
             None => Class::Unknown("nobody was asked".to_owned()),
-            Some(Word::Silent { reason }) => Class::Unknown(reason.clone()),
-            Some(Word::Confirmed { attempt, .. }) if *attempt == self.attempt => Class::Fenced,
-            Some(Word::Confirmed { attempt, .. }) => Class::Unknown(format!(
+            Some(VoterReport::Silent { reason }) => Class::Unknown(reason.clone()),
+            Some(VoterReport::Confirmed { attempt, .. }) if *attempt == self.attempt => {
+                Class::Fenced
+            }
+            Some(VoterReport::Confirmed { attempt, .. }) => Class::Unknown(format!(
                 "it was confirmed off for attempt {}, not for this",
                 attempt.epoch
             )),
-            Some(Word::Attested(attestation)) => self.class_attested(attestation),
+            Some(VoterReport::Attested(attestation)) => self.class_attested(attestation),
         }
     }
 
@@ -184,7 +186,7 @@ impl Evidence {
     /// The attestations of all agents that promised this attempt and kept their record.
     pub fn witnesses(&self) -> impl Iterator<Item = (MemberId, &Attestation)> {
         self.words.iter().filter_map(|(member, word)| {
-            let Word::Attested(attestation) = word else { return None };
+            let VoterReport::Attested(attestation) = word else { return None };
             match self.class(*member) {
                 Class::Live(_) | Class::Lost(_) => Some((*member, attestation.as_ref())),
                 Class::Fenced | Class::Amnesiac | Class::Unknown(_) => None,
@@ -196,8 +198,15 @@ impl Evidence {
     #[must_use]
     pub fn reservation_of(&self, member: MemberId) -> Option<Reservation> {
         match self.words.get(&member) {
-            Some(Word::Attested(word)) if word.record == RecordState::Intact => word.reservation,
-            Some(Word::Attested(_) | Word::Confirmed { .. } | Word::Silent { .. }) | None => None,
+            Some(VoterReport::Attested(word)) if word.record == RecordState::Intact => {
+                word.reservation
+            }
+            Some(
+                VoterReport::Attested(_)
+                | VoterReport::Confirmed { .. }
+                | VoterReport::Silent { .. },
+            )
+            | None => None,
         }
     }
 }

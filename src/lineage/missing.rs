@@ -90,8 +90,8 @@ fn forbids(candidate: &Configuration, evidence: &Evidence) -> Option<Missing> {
 /// A dir or a fence of a lineage above the one to be replaced.
 fn newer_lineage(evidence: &Evidence) -> Option<Missing> {
     let words = evidence.words.values().filter_map(|word| match word {
-        crate::Word::Attested(word) => Some(word),
-        crate::Word::Confirmed { .. } | crate::Word::Silent { .. } => None,
+        crate::VoterReport::Attested(word) => Some(word),
+        crate::VoterReport::Confirmed { .. } | crate::VoterReport::Silent { .. } => None,
     });
     let seen = words.flat_map(|word| [Some(word.fence.lineage), word.dir_lineage]).flatten();
     let newest = seen.max().filter(|newest| *newest > evidence.replaces)?;

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     Attempt, Attestation, Configuration, EntryId, Evidence, Fence, FenceOrder, HighWater, Identity,
-    LogPosition, LogState, RecordState, Reservation, Word,
+    LogPosition, LogState, RecordState, Reservation, VoterReport,
 };
 
 pub(super) const CLUSTER: Uuid = Uuid::from_u128(7);
@@ -72,8 +72,8 @@ pub(super) fn amnesiac() -> Attestation {
     Attestation { record: RecordState::Absent, reservation: None, ..word }
 }
 
-pub(super) fn confirmed() -> Word {
-    Word::Confirmed { by: "a test".to_owned(), attempt: ATTEMPT }
+pub(super) fn confirmed() -> VoterReport {
+    VoterReport::Confirmed { by: "a test".to_owned(), attempt: ATTEMPT }
 }
 
 pub(super) fn evidence(words: impl IntoIterator<Item = (u64, Attestation)>) -> Evidence {
@@ -83,7 +83,7 @@ pub(super) fn evidence(words: impl IntoIterator<Item = (u64, Attestation)>) -> E
         attempt: ATTEMPT,
         words: words
             .into_iter()
-            .map(|(id, word)| (MemberId::new(id), Word::Attested(Box::new(word))))
+            .map(|(id, word)| (MemberId::new(id), VoterReport::Attested(Box::new(word))))
             .collect(),
         listed: None,
         restart_failed: true,

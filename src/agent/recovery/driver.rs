@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What the leader remembers of the recovery under way; the next one begins it anew.
 #[derive(Debug)]
-pub(crate) struct Course {
+pub(crate) struct RecoveryProgress {
     /// Which.
     id: u64,
     /// In which phase since when.
@@ -65,7 +65,7 @@ pub(crate) enum Next {
 #[derive(Debug)]
 pub(crate) struct RecoveryDriver {
     cluster: Arc<Cluster>,
-    course: Option<Course>,
+    course: Option<RecoveryProgress>,
     monitor: Monitor,
 }
 
@@ -117,7 +117,8 @@ impl RecoveryDriver {
     fn follow(&mut self, recovery: &Recovery) {
         let (id, phase) = (recovery.id, recovery.phase);
         let known = self.course.take().filter(|course| course.id == id);
-        let begun = || Course { id, phase: (phase, Instant::now()), failures: BTreeMap::new() };
+        let begun =
+            || RecoveryProgress { id, phase: (phase, Instant::now()), failures: BTreeMap::new() };
         let course = self.course.insert(known.unwrap_or_else(begun));
         if course.phase.0 != phase {
             course.phase = (phase, Instant::now());

@@ -8,7 +8,7 @@ use control::{
     recovery::{Phase, Recovery, RecoveryEntry},
     salvage::SALVAGE_VERSION,
 };
-use lineage::{Access, Attempt, Word};
+use lineage::{Access, Attempt, VoterReport};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
@@ -58,7 +58,7 @@ fn pending(state: &ControlState, attempt: Attempt) -> BTreeSet<String> {
     let Some(recovery) = state.recovery.as_ref().filter(|it| it.attempt == attempt) else {
         return BTreeSet::new();
     };
-    let attested = |member| matches!(recovery.words.get(member), Some(Word::Attested(_)));
+    let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
     let voters = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
     let hosts = voters.map(|(_, asked)| asked.host.clone());
     hosts.filter(|host| !recovery.recorders.contains_key(host)).collect()

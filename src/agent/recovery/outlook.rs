@@ -5,7 +5,7 @@ use control::{
     recovery::{Phase, Recovery},
     salvage::{SALVAGE_VERSION, SourceReach},
 };
-use lineage::{Objection, Word};
+use lineage::{Objection, VoterReport};
 use serde::Serialize;
 
 use crate::{
@@ -114,6 +114,6 @@ pub(crate) fn unused(state: &ControlState) -> Option<String> {
 fn marked_revision(preview: &Preview, seed: Seed<'_>) -> Option<i64> {
     let mut voters = preview.question.voters.iter();
     let (member, _) = voters.find(|(_, asked)| asked.node == seed.node)?;
-    let Word::Attested(word) = preview.words.get(member)? else { return None };
+    let VoterReport::Attested(word) = preview.words.get(member)? else { return None };
     Some(word.mark?.revision.get())
 }

@@ -4,10 +4,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use base::{Epoch, MemberId};
-use control::recovery::{Question, SnapshotFile};
+use control::recovery::{RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
 use host::{VoterPreview, rebuild_bytes};
-use lineage::{Attempt, Word};
+use lineage::{Attempt, VoterReport};
 use plan::Observation;
 use spec::ClusterSpec;
 
@@ -18,9 +18,9 @@ const MIB: u64 = 1024 * 1024;
 /// What all hosts would tell.
 #[derive(Debug, Clone)]
 pub(crate) struct Preview {
-    pub(crate) question: Question,
+    pub(crate) question: RecoveryRequest,
     pub(crate) attempt: Attempt,
-    pub(crate) words: BTreeMap<MemberId, Word>,
+    pub(crate) words: BTreeMap<MemberId, VoterReport>,
     /// Voters whose process runs.
     pub(crate) running: Vec<MemberId>,
     /// What the largest store takes, or the backup if that is larger.
@@ -34,8 +34,10 @@ impl Preview {
     pub(crate) fn without(mut self, host: &str) -> Self {
         let voters = self.question.voters.iter().filter(|(_, asked)| asked.host == host);
         for member in voters.map(|(member, _)| *member) {
-            self.words
-                .insert(member, Word::Confirmed { by: "a look".to_owned(), attempt: self.attempt });
+            self.words.insert(
+                member,
+                VoterReport::Confirmed { by: "a look".to_owned(), attempt: self.attempt },
+            );
             self.question.confirmed.insert(member);
         }
         self
@@ -116,13 +118,13 @@ pub(crate) async fn ask_all_hosts(
                     let epoch = voter.epoch.map_or(0, |epoch| epoch.get() + 1);
                     next_epoch = next_epoch.max(Epoch::new(epoch));
                     match &voter.word {
-                        Ok(word) => Word::Attested(Box::new(word.clone())),
-                        Err(reason) => Word::Silent { reason: reason.clone() },
+                        Ok(word) => VoterReport::Attested(Box::new(word.clone())),
+                        Err(reason) => VoterReport::Silent { reason: reason.clone() },
                     }
                 }
-                None => Word::Silent { reason: "its agent does not know of it".to_owned() },
+                None => VoterReport::Silent { reason: "its agent does not know of it".to_owned() },
             },
-            Some(Err(reason)) => Word::Silent {
+            Some(Err(reason)) => VoterReport::Silent {
                 reason: format!("the agent of {} does not answer: {reason}", asked.host),
             },
             None => continue,
@@ -148,7 +150,7 @@ async fn ask_host(
 /// Voters whose hosts answer and cannot put the old data away or build the new, and why. `image_bytes`: no less than the
 /// image will have.
 pub(crate) fn obstacles(
-    (question, image_bytes): (&Question, u64),
+    (question, image_bytes): (&RecoveryRequest, u64),
     observation: &Observation,
 ) -> BTreeMap<MemberId, String> {
     let found = question.voters.iter().filter_map(|(member, asked)| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Epoch, MemberId};
 use control::{
     Replacement,
-    recovery::{Asked, Chosen, Image, Phase, Question, Recovery, Told},
+    recovery::{Asked, Chosen, Image, Phase, Recovery, RecoveryRequest, Told},
     salvage::{Dated, Salvage, SourceReach},
 };
 use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
@@ -134,7 +134,7 @@ fn past(id: u64, (phase, ended_ms): (Phase, u64), by_hand: bool) -> Recovery {
     Recovery {
         id,
         attempt: Attempt { epoch: Epoch::new(id), by: Uuid::nil() },
-        question: Question {
+        question: RecoveryRequest {
             cluster: Uuid::nil(),
             replaces: Epoch::new(1),
             why: String::new(),
@@ -272,7 +272,7 @@ fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
     };
     let voters = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("d", 5)];
     let voters = voters.map(|(host, number)| asked(host, number)).into();
-    let question = Question { voters, ..past(1, (Phase::Closed, 0), true).question };
+    let question = RecoveryRequest { voters, ..past(1, (Phase::Closed, 0), true).question };
     let needed = host::rebuild_bytes(BYTES);
     let storage = |free_bytes, hindrance: Option<&str>| {
         let hindrance = hindrance.map(str::to_owned);

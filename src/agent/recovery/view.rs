@@ -6,10 +6,10 @@ use std::{
 };
 
 use base::MemberId;
-use control::recovery::{Built, Question, Recovery, evidence};
+use control::recovery::{Built, Recovery, RecoveryRequest, evidence};
 use lineage::{
-    Candidates, Evidence, Loss, Step, Verdict, Word, authority, decide, is_blocked, is_witnessed,
-    unblocked_by,
+    Candidates, Evidence, Loss, Step, Verdict, VoterReport, authority, decide, is_blocked,
+    is_witnessed, unblocked_by,
 };
 use plan::Observation;
 use serde::{Deserialize, Serialize};
@@ -163,7 +163,7 @@ impl View {
         Self { outlook: Outlook::of(recovery), ..view }
     }
 
-    fn new(question: &Question, evidence: &Evidence, running: &[MemberId]) -> Self {
+    fn new(question: &RecoveryRequest, evidence: &Evidence, running: &[MemberId]) -> Self {
         let name = |member: MemberId| name(question, member);
         let candidates = Candidates::of(evidence);
         let agents: BTreeSet<MemberId> = evidence.witnesses().map(|(member, _)| member).collect();
@@ -207,7 +207,7 @@ impl View {
     }
 
     /// What follows.
-    fn conclude(&mut self, question: &Question, evidence: &Evidence) {
+    fn conclude(&mut self, question: &RecoveryRequest, evidence: &Evidence) {
         let name = |member: MemberId| name(question, member);
         if let Some((snapshot, _)) = question.begins_with_snapshot(evidence) {
             self.verdict = "choose";
@@ -335,20 +335,20 @@ fn line(text: &mut String, line: &str) {
     writeln!(text, "{line}").unwrap_or_default();
 }
 
-fn name(question: &Question, member: MemberId) -> String {
+fn name(question: &RecoveryRequest, member: MemberId) -> String {
     let asked = question.voters.get(&member);
     asked.map_or_else(|| format!("member {member}"), |asked| asked.node.clone())
 }
 
 /// With names in the place of ids.
-fn named(question: &Question, text: &str) -> String {
+fn named(question: &RecoveryRequest, text: &str) -> String {
     question.voters.iter().fold(text.to_owned(), |text, (member, asked)| {
         text.replace(&member.to_string(), &asked.node)
     })
 }
 
 fn voter(
-    question: &Question,
+    question: &RecoveryRequest,
     evidence: &Evidence,
     (member, running): (MemberId, &[MemberId]),
 ) -> VoterView {
@@ -356,7 +356,7 @@ fn voter(
     let (class, reason) = told.split_once(": ").unwrap_or((&told, ""));
     let asked = question.voters.get(&member);
     let reserved = match evidence.words.get(&member) {
-        Some(Word::Attested(word)) => word.reservation.map(|it| it.index.get()),
+        Some(VoterReport::Attested(word)) => word.reservation.map(|it| it.index.get()),
         _ => None,
     };
     VoterView {
@@ -370,7 +370,7 @@ fn voter(
     }
 }
 
-fn steps(question: &Question, evidence: &Evidence) -> Vec<String> {
+fn steps(question: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
     let place = |member: MemberId| {
         let asked = question.voters.get(&member);
         let host = asked.map(|asked| asked.host.clone()).filter(|host| !host.is_empty());

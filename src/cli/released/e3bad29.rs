@@ -13,7 +13,7 @@ use control::{
     Control, ControlMark, ControlState, Entry, Envelope, GivenUp, LocalAgent, recovery::Phase,
 };
 use disk::{Disk, RealDisk};
-use lineage::{Configuration, Fence, HighWater, Hold, Loss, Reservation, Word};
+use lineage::{Configuration, Fence, HighWater, Hold, Loss, Reservation, VoterReport};
 use records::Charter;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -154,7 +154,7 @@ fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
     assert!(aborted.timeline.iter().any(|line| line.text.contains("n15 gives no image")));
     assert_eq!(closed.choice().map(|choice| choice.seed), closed.member_of("n15"));
     assert!(matches!(closed.chosen.as_ref().unwrap().loss, Loss::AtMost { .. }));
-    assert!(matches!(closed.words[&closed.member_of("n17").unwrap()], Word::Silent { .. }));
+    assert!(matches!(closed.words[&closed.member_of("n17").unwrap()], VoterReport::Silent { .. }));
     assert_eq!(closed.built.keys().collect::<Vec<_>>(), ["n15", "n16"]);
     assert_eq!(state.lineage.unwrap().lineage.epoch.get(), 3);
     assert_eq!(state.replaced.iter().map(|member| &member.node).collect::<Vec<_>>(), ["n16"]);

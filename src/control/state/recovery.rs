@@ -6,12 +6,12 @@ mod tests;
 use std::collections::BTreeMap;
 
 use base::{Epoch, MemberId};
-use lineage::{Attempt, Word};
+use lineage::{Attempt, VoterReport};
 use spec::{ApplyOptions, Goal, Lineage};
 
 use crate::{
     entry::Envelope,
-    recovery::{Built, Chosen, Phase, Question, Recovery, RecoveryEntry, Told},
+    recovery::{Built, Chosen, Phase, Recovery, RecoveryEntry, RecoveryRequest, Told},
     state::{BootstrapPhase, ControlState, LineageRecord, NodeRecord, Rejected},
 };
 
@@ -96,7 +96,7 @@ impl ControlState {
         &mut self,
         at_ms: u64,
         attempt: Attempt,
-        question: &Question,
+        question: &RecoveryRequest,
     ) -> Result<(), Rejected> {
         if let Some(open) = &self.recovery {
             return Err(Rejected::NotNow(format!("recovery {} is under way", open.id)));
@@ -116,7 +116,7 @@ impl ControlState {
         let words = question
             .confirmed
             .iter()
-            .map(|member| (*member, Word::Confirmed { by: by.clone(), attempt }));
+            .map(|member| (*member, VoterReport::Confirmed { by: by.clone(), attempt }));
         let asked = if question.by_hand { "asked for by a person" } else { "begun by itself" };
         self.recovery = Some(Recovery {
             id: self.recovery_number,
@@ -200,11 +200,11 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
     match entry {
         RecoveryEntry::Begin { .. } | RecoveryEntry::Told { .. } => {}
         RecoveryEntry::Attested { member, attestation, .. } => {
-            recovery.words.insert(*member, Word::Attested(attestation.clone()));
+            recovery.words.insert(*member, VoterReport::Attested(attestation.clone()));
         }
         RecoveryEntry::Silent { member, reason, .. } => {
             if !recovery.has_heard(*member) {
-                recovery.words.insert(*member, Word::Silent { reason: reason.clone() });
+                recovery.words.insert(*member, VoterReport::Silent { reason: reason.clone() });
             }
         }
         RecoveryEntry::Chosen { choice, loss, is_adopted, .. } => {
@@ -247,7 +247,7 @@ fn told(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
         RecoveryEntry::Begin { .. } | RecoveryEntry::Flushed { .. } => return None,
         RecoveryEntry::Attested { member, attestation, .. } => {
             let mut words = recovery.words.clone();
-            words.insert(*member, Word::Attested(attestation.clone()));
+            words.insert(*member, VoterReport::Attested(attestation.clone()));
             let after = Recovery { words, ..recovery.clone() }.evidence();
             format!("{} is held: {}", name(member), after.class(*member))
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{Epoch, Index, MemberId, Revision, Term};
 use lineage::{
     Attempt, Attestation, Configuration, EntryId, Evidence, HighWater, Hold, LogPosition, LogState,
-    RecordState, Reservation, Word,
+    RecordState, Reservation, VoterReport,
 };
 
 use crate::world::{CLUSTER, Host, Hosts, Kind, OLD, Reach, Recorded, each, length};
@@ -111,7 +111,9 @@ pub(crate) fn evidence(
             Seen::Nothing if setting.broken == Broken::SilenceIsDeath => confirmed(attempt),
             Seen::Nothing => continue,
             Seen::Confirmed(said_for) => confirmed(*said_for),
-            Seen::Attested(host_seen) => Word::Attested(Box::new(attested(setting, host_seen))),
+            Seen::Attested(host_seen) => {
+                VoterReport::Attested(Box::new(attested(setting, host_seen)))
+            }
         };
         words.insert(member(host), word);
     }
@@ -121,8 +123,8 @@ pub(crate) fn evidence(
     Evidence { cluster: CLUSTER, replaces: OLD, attempt, words, listed, restart_failed: true }
 }
 
-fn confirmed(attempt: Attempt) -> Word {
-    Word::Confirmed { by: String::new(), attempt }
+fn confirmed(attempt: Attempt) -> VoterReport {
+    VoterReport::Confirmed { by: String::new(), attempt }
 }
 
 fn attested(setting: &Setting, host: &Host) -> Attestation {

@@ -7,8 +7,8 @@ use super::{
     mark, member,
 };
 use crate::{
-    Attestation, Candidates, Choice, LogState, Loss, Missing, RecordState, Step, Verdict, Word,
-    decide, lacks_only_a_log, may_restore, unblocked_by,
+    Attestation, Candidates, Choice, LogState, Loss, Missing, RecordState, Step, Verdict,
+    VoterReport, decide, lacks_only_a_log, may_restore, unblocked_by,
 };
 
 #[test]
@@ -97,7 +97,7 @@ fn the_seed_has_the_greatest_last_term_then_index_and_passed_its_check() {
     ]);
     assert!(matches!(decide(&seen), Verdict::Choose { seed, .. } if seed == member(2)), "R7");
     let mut marked = seen;
-    if let Some(Word::Attested(word)) = marked.words.get_mut(&member(2)) {
+    if let Some(VoterReport::Attested(word)) = marked.words.get_mut(&member(2)) {
         word.mark = Some(mark(3, 21, 1));
     }
     assert!(matches!(decide(&marked), Verdict::Choose { seed, .. } if seed == member(1)), "R17");
@@ -176,7 +176,7 @@ fn a_confirmation_for_another_attempt_counts_nothing() {
     seen.words.remove(&member(2));
     for id in [2, 3] {
         let earlier = crate::Attempt { epoch: 9.into(), ..ATTEMPT };
-        let word = Word::Confirmed { by: "a person".to_owned(), attempt: earlier };
+        let word = VoterReport::Confirmed { by: "a person".to_owned(), attempt: earlier };
         seen.words.insert(member(id), word);
     }
     seen.listed = Some(three[0].clone());
@@ -189,7 +189,7 @@ fn a_backup_takes_the_place_of_a_log_only_where_each_is_known_to_be_lost() {
     let lost = || lost(&three);
     let mut seen = evidence([(1, lost()), (2, lost()), (3, lost())]);
     assert!(lacks_only_a_log(&seen));
-    seen.words.insert(member(3), Word::Silent { reason: "it is off".to_owned() });
+    seen.words.insert(member(3), VoterReport::Silent { reason: "it is off".to_owned() });
     assert!(!lacks_only_a_log(&seen), "its log may be whole");
     seen.words.insert(member(3), confirmed());
     seen.listed = Some(three[0].clone());

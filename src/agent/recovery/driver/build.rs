@@ -9,7 +9,7 @@ use control::{
 };
 use futures::future::join_all;
 use host::ImageFacts;
-use lineage::{Candidates, Word, may_open};
+use lineage::{Candidates, VoterReport, may_open};
 use spec::{ClusterSpec, INCARNATION_FIRST, InitialState, Lineage};
 use tokio::time::Duration;
 
@@ -31,8 +31,9 @@ impl RecoveryDriver {
         spec: &ClusterSpec,
     ) -> Result<Next, ControlError> {
         let answering = self.answering(spec).await;
-        let attested =
-            |member: MemberId| matches!(recovery.words.get(&member), Some(Word::Attested(_)));
+        let attested = |member: MemberId| {
+            matches!(recovery.words.get(&member), Some(VoterReport::Attested(_)))
+        };
         let here = Self::reachable(recovery, &answering, attested);
         let open: Vec<_> =
             here.iter().filter(|(member, _)| !recovery.accepted.contains(member)).collect();

@@ -6,7 +6,7 @@ use control::{
     recovery::{Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use lineage::{Choice, EntryId, FenceOrder, Identity, Loss, Verdict, Word, decide};
+use lineage::{Choice, EntryId, FenceOrder, Identity, Loss, Verdict, VoterReport, decide};
 use spec::ClusterSpec;
 use tokio::time::Duration;
 
@@ -106,7 +106,7 @@ impl RecoveryDriver {
             silent.push((*member, format!("the agent of {}: {away}", asked.host)));
         }
         for (member, reason) in silent.into_iter().filter(|(member, _)| is_open(*member)) {
-            let is_told = matches!(recovery.words.get(&member), Some(Word::Silent { reason: told }) if *told == reason);
+            let is_told = matches!(recovery.words.get(&member), Some(VoterReport::Silent { reason: told }) if *told == reason);
             if !is_told {
                 self.commit_recovery(RecoveryEntry::Silent { attempt, member, reason }).await?;
             }

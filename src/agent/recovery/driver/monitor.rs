@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::{
     ControlError, ControlState, Entry,
-    recovery::{Phase, Question, RecoveryEntry},
+    recovery::{Phase, RecoveryEntry, RecoveryRequest},
 };
 use lineage::Attempt;
 use plan::Observation;
@@ -196,7 +196,7 @@ impl RecoveryDriver {
                 .complain(format!("{grounds}; {seed} cannot be begun with: {reasons}"))
                 .await;
         }
-        let question = Question {
+        let question = RecoveryRequest {
             why: grounds.to_string(),
             by_hand: false,
             loss_max: Some(spec.recovery.loss_max),
@@ -254,7 +254,7 @@ pub(crate) fn is_undisturbed(state: &ControlState) -> bool {
 /// As `Control::commit`.
 pub(crate) async fn begin(
     cluster: &Cluster,
-    question: Question,
+    question: RecoveryRequest,
     preview: &Preview,
 ) -> Result<(), ControlError> {
     let epoch = preview.next_epoch.max(cluster.control.state().next_epoch());

@@ -7,7 +7,7 @@ use base::ErrorChain;
 use control::Entry;
 use futures::future::join_all;
 use host::HOOK_PATH;
-use lineage::Word;
+use lineage::VoterReport;
 use spec::{ClusterSpec, HookSpec};
 use supervise::hook::{self, Hook};
 use tokio::time::{Duration, Instant};
@@ -38,7 +38,7 @@ impl RecoveryDriver {
     ) -> Result<Preview, String> {
         let silent =
             preview.question.voters.iter().filter(|(_, it)| grounds.silent.contains(&it.node));
-        let answers = |member| matches!(preview.words.get(member), Some(Word::Attested(_)));
+        let answers = |member| matches!(preview.words.get(member), Some(VoterReport::Attested(_)));
         if let Some((_, asked)) = silent.clone().find(|(member, _)| answers(*member)) {
             return Err(format!("{} answers again", asked.host));
         }

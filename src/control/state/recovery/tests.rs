@@ -60,13 +60,13 @@ fn formed() -> ControlState {
     state
 }
 
-fn question(state: &ControlState) -> Question {
+fn question(state: &ControlState) -> RecoveryRequest {
     let voters = ["n1", "n2", "n3"].into_iter().map(|node| {
         let (_, member) = state.lineage().unwrap().member(node).unwrap();
         let peer_urls = vec![format!("http://{node}:2380")];
         (member, Asked { node: node.into(), host: node.into(), peer_urls })
     });
-    Question {
+    RecoveryRequest {
         cluster: CLUSTER,
         replaces: state.lineage().unwrap().epoch,
         why: "two disks are lost".into(),
