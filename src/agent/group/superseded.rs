@@ -35,47 +35,47 @@ pub(crate) struct Superseded {
     disk: Arc<dyn Disk>,
     /// Of the findings.
     file: PathBuf,
-    told: Told,
-    heard: LastHeard,
+    pub(crate) told: Told,
+    pub(crate) heard: LastHeard,
     findings: Mutex<Findings>,
     /// Whether nodes ran here before a successor was known.
-    runs_on: AtomicBool,
-    has_asked: watch::Sender<bool>,
+    pub(crate) runs_on: AtomicBool,
+    pub(crate) has_asked: watch::Sender<bool>,
 }
 
 /// What each host said last.
 #[derive(Debug, Default)]
-struct Told(Mutex<BTreeMap<String, GreetResponse>>);
+pub(crate) struct Told(Mutex<BTreeMap<String, GreetResponse>>);
 
 /// When each host was last heard in this agent's group, or first missed, and how much of the group's log it had.
 #[derive(Debug, Default)]
-struct LastHeard(Mutex<BTreeMap<String, Heard>>);
+pub(crate) struct LastHeard(Mutex<BTreeMap<String, Heard>>);
 
 #[derive(Debug, Clone, Copy)]
-struct Heard {
-    at: Instant,
+pub(crate) struct Heard {
+    pub(crate) at: Instant,
     /// Index of its last entry.
-    log: u64,
+    pub(crate) log: u64,
 }
 
 /// What outlives the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Findings {
+pub(crate) struct Findings {
     version: u32,
     /// The highest epoch that this cluster has reached elsewhere: no recovery here uses it again.
-    epoch: u64,
+    pub(crate) epoch: u64,
     /// Hosts that were silent while nodes here went on serving: what they have may lack what was written here.
-    served_without: BTreeSet<String>,
+    pub(crate) served_without: BTreeSet<String>,
     /// Hosts that were silent while the agents here went on deciding.
     #[serde(default)]
-    decided_without: BTreeSet<String>,
+    pub(crate) decided_without: BTreeSet<String>,
     /// One of them has a successor: a person says which side ends.
-    must_choose: bool,
+    pub(crate) must_choose: bool,
 }
 
 /// What another agent has, beside what this one has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Successor {
+pub(crate) enum Successor {
     /// The same nodes, with a group of agents that took the place of this one.
     Agents,
     /// A later lineage, of which this agent will read in the log of its own group.
@@ -97,13 +97,13 @@ impl Default for Findings {
 }
 
 impl LastHeard {
-    fn note(&self, host: &str, heard: Heard) {
+    pub(crate) fn note(&self, host: &str, heard: Heard) {
         self.0.lock().insert(host.to_owned(), heard);
     }
 
     /// Whether this side has answered a read since a silent host was heard, and whether it has applied what that host may lack. A host that was
     /// never heard counts as heard at `first`.
-    fn went_on_without(
+    pub(crate) fn went_on_without(
         &self,
         host: &str,
         first: Heard,
@@ -117,7 +117,7 @@ impl LastHeard {
 
 impl Told {
     /// Takes in what an agent says. One that has just started may not have read all of its log again.
-    fn hear(&self, told: GreetResponse) {
+    pub(crate) fn hear(&self, told: GreetResponse) {
         let mut known = self.0.lock();
         match known.get_mut(&told.host) {
             Some(before) if before.group == told.group && before.lineage > told.lineage => {
@@ -128,7 +128,7 @@ impl Told {
     }
 
     /// Who is silent may not serve any more.
-    fn miss(&self, silent: &BTreeSet<String>) {
+    pub(crate) fn miss(&self, silent: &BTreeSet<String>) {
         let mut known = self.0.lock();
         known.iter_mut().filter(|(host, _)| silent.contains(*host)).for_each(|(_, it)| {
             it.serves = false;
@@ -176,7 +176,7 @@ fn decisive(successors: Vec<(Successor, GreetResponse)>) -> Option<(Successor, G
 impl Findings {
     /// Whether a host that went on lacks something that this side has. Where only the agents went on the nodes are the same ones, whoever
     /// they served.
-    fn has_more_than(&self, hosts: &BTreeSet<String>, successor: Successor) -> bool {
+    pub(crate) fn has_more_than(&self, hosts: &BTreeSet<String>, successor: Successor) -> bool {
         match successor {
             Successor::Agents => !self.decided_without.is_disjoint(hosts),
             Successor::Lineage => !self.served_without.is_disjoint(hosts),
@@ -235,13 +235,13 @@ impl Superseded {
     }
 
     /// The one by which this side goes, and the host that has it.
-    fn successor(&self) -> Option<(Successor, GreetResponse)> {
+    pub(crate) fn successor(&self) -> Option<(Successor, GreetResponse)> {
         decisive(self.successors())
     }
 
     /// The hosts that went on without this one; not those that joined them since, if that can be told: whoever begins a group keeps its
     /// number.
-    fn went_on(&self) -> BTreeSet<String> {
+    pub(crate) fn went_on(&self) -> BTreeSet<String> {
         let (state, all) = (self.control.state(), self.successors());
         let began = |told: &GreetResponse| state.group.agents.contains_key(&told.member);
         let is_known = all.iter().any(|(_, told)| began(told));
@@ -340,7 +340,7 @@ impl Superseded {
     }
 
     /// Durable before anything follows from it, if the disk takes it.
-    fn keep(&self, change: impl FnOnce(&mut Findings)) {
+    pub(crate) fn keep(&self, change: impl FnOnce(&mut Findings)) {
         let mut findings = self.findings.lock();
         let before = findings.clone();
         change(&mut findings);
