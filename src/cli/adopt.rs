@@ -97,7 +97,7 @@ pub(crate) async fn adopt(
         screen.line(&announcement);
         let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
         let (mut agent, mut outcome) =
-            take_over((arguments, has_starters), &draft, environment, screen).await?;
+            take_over(arguments, has_starters, &draft, environment, screen).await?;
         if outcome.code() == 0 && draft::was_managed(&members) {
             outcome = confirm_spec(arguments, &draft, &mut agent, screen).await?;
         }
@@ -122,7 +122,7 @@ async fn adopt_stopped(
         connect::require_agent(&draft.loaded.spec, &arguments.reach).await?;
         return look(arguments, &draft, screen).await;
     }
-    let (mut agent, outcome) = take_over((arguments, false), &draft, environment, screen).await?;
+    let (mut agent, outcome) = take_over(arguments, false, &draft, environment, screen).await?;
     if outcome.code() != 0 {
         return Ok(outcome);
     }
@@ -189,7 +189,8 @@ async fn look(arguments: &Adopt, draft: &Draft, screen: &mut Screen) -> Result<O
 
 /// Has the agents adopt the members; a new spec is written once nothing is in the way.
 async fn take_over(
-    (arguments, has_starters): (&Adopt, bool),
+    arguments: &Adopt,
+    has_starters: bool,
     draft: &Draft,
     environment: &Environment,
     screen: &mut Screen,

@@ -190,7 +190,7 @@ async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Cha
         // A listener that does not let somebody in need not say why.
         Ok(Err(status)) if tls.is_some() && is_cut_off(&status) => {
             let reason = connection::reason(&status);
-            let unknown = if reason.contains("x509: certificate has expired") {
+            let unknown = if is_expired_certificate(&reason) {
                 "that is the agent's own, or one of your clocks is wrong (docs/operations/certificates.md)"
             } else {
                 "it may not know the authority of your certificate, or have it revoked"
@@ -201,6 +201,11 @@ async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Cha
         Ok(Err(status)) => Err(connection::reason(&status)),
         Err(_elapsed) => Err(format!("no answer within {HELLO_MAX:?}")),
     }
+}
+
+/// Recognises Go's x509 error text, which the `tls` crate reproduces for compatibility with etcd.
+fn is_expired_certificate(reason: &str) -> bool {
+    reason.contains("x509: certificate has expired")
 }
 
 /// Whether something took the connection and ended it: a listener with TLS does so with plain text.

@@ -107,7 +107,7 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
         return Ok(Outcome::Done);
     }
     screen.error(&format!("the agent of {} begins group {group:x}", found.successor_host));
-    follow(arguments, (&spec, &reach), group, screen).await
+    follow(arguments, &spec, &reach, group, screen).await
 }
 
 fn request(arguments: &Recover, spec: &ClusterSpec) -> MajorityRequest {
@@ -177,14 +177,15 @@ fn announce(arguments: &Recover, screen: &mut Screen) {
 /// Returns once the new group has a leader and all agents of the spec's hosts, but for the lost ones.
 async fn follow(
     arguments: &Recover,
-    (spec, reach): (&ClusterSpec, &AgentOption),
+    spec: &ClusterSpec,
+    reach: &AgentOption,
     group: u64,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let mut awaited = None;
     let all_there = async {
         loop {
-            if let Some(missing) = missing(arguments, (spec, reach), group).await {
+            if let Some(missing) = missing(arguments, spec, reach, group).await {
                 let is_over = missing.is_empty();
                 awaited = Some(missing);
                 if is_over {
@@ -216,7 +217,8 @@ async fn follow(
 /// The hosts whose agents are not in the group yet; nothing before it has a leader.
 async fn missing(
     arguments: &Recover,
-    (spec, reach): (&ClusterSpec, &AgentOption),
+    spec: &ClusterSpec,
+    reach: &AgentOption,
     group: u64,
 ) -> Option<Vec<String>> {
     let found = ask(spec, reach, &MajorityRequest::default()).await.ok()?;

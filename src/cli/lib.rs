@@ -1,4 +1,15 @@
-//! The command line: parses, asks an agent, prints; `pki` works on files alone. It decides nothing.
+//! The `etcd-manager` command line. [`run`] parses the arguments, runs one command and returns its
+//! exit status. [`command`] and [`exit_codes`] supply the man pages and shell completions. Each
+//! command keeps its options in the module that implements it, and `arguments` lists them all.
+//!
+//! Most commands find an agent (`connect`), send it one gRPC request and print the progress that it
+//! streams back (`screen`). The agent makes every decision about the cluster. `pki`, `archives`,
+//! `backup` and `restore` also read or write files directly, and `restore --prefix` writes to etcd
+//! as a client. `agent` and the internal `shim` command run the long-lived processes.
+//!
+//! A command runs on a single-threaded Tokio runtime and uses no channels of its own. Commands that
+//! read backups from other hosts start a second runtime to drive that connection while the main
+//! thread blocks on file reads.
 
 mod adopt;
 mod archives;

@@ -198,7 +198,7 @@ pub(crate) async fn member(
     let text = after.text.clone();
     let ended = requests::apply_loaded(after, how, environment, screen).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
-    if is_edited && code == REFUSED && is_overtaken(&own, &text, (revision, reach)).await {
+    if is_edited && code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;
         screen.error(&format!("{} is as it was: give the command again", file.display()));
     } else if is_edited && code != OK {
@@ -256,7 +256,8 @@ async fn newest(
 async fn is_overtaken(
     own: &Loaded,
     text: &str,
-    (revision, reach): (Option<u64>, &AgentOption),
+    revision: Option<u64>,
+    reach: &AgentOption,
 ) -> bool {
     let Some(mut agent) = connect::find_agent(&own.spec, reach).await else { return false };
     let newest = connect::in_force(&mut agent, "").await.ok().flatten();

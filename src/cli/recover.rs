@@ -127,7 +127,7 @@ pub(crate) async fn recover(
             return judge(&evidence).map(|()| Outcome::Done);
         }
         let agreed =
-            judge(&evidence).and_then(|()| consent(arguments, (&spec.name, &evidence), screen));
+            judge(&evidence).and_then(|()| consent(arguments, &spec.name, &evidence, screen));
         if agreed.is_err() && arguments.output == Output::Json {
             screen.line(&evidence.json);
         }
@@ -256,7 +256,8 @@ fn judge(evidence: &EvidenceResponse) -> Result<(), Failure> {
 /// The most log entries that may be lost, as the operator agrees to it; none is: whatever it is.
 fn consent(
     arguments: &Recover,
-    (cluster, evidence): (&str, &EvidenceResponse),
+    cluster: &str,
+    evidence: &EvidenceResponse,
     screen: &mut Screen,
 ) -> Result<Option<u64>, Failure> {
     /// What is needed of the evidence here.

@@ -240,7 +240,8 @@ pub(crate) async fn apply_loaded(
 }
 
 pub(crate) async fn plan(
-    (file, reach): (&Path, &AgentOption),
+    file: &Path,
+    reach: &AgentOption,
     output: Output,
     environment: &Environment,
     screen: &mut Screen,
@@ -334,7 +335,7 @@ pub(crate) async fn restart(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let asking = &restart.request;
-    let mut agent = agent_to_ask((&asking.spec.file, &asking.reach), environment, screen).await?;
+    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
     let request = RestartRequest {
         node: restart.node.clone(),
         timeout_ms: base::millis(restart.request.timeout),
@@ -349,7 +350,7 @@ pub(crate) async fn start(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let asking = &start.request;
-    let mut agent = agent_to_ask((&asking.spec.file, &asking.reach), environment, screen).await?;
+    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
     let request = StartRequest {
         nodes: start.nodes.clone(),
         timeout_ms: base::millis(start.request.timeout),
@@ -365,7 +366,7 @@ pub(crate) async fn pause(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let mut agent = agent_to_ask((&asking.spec.file, &asking.reach), environment, screen).await?;
+    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
     let request = PauseRequest { timeout_ms: base::millis(asking.timeout), ..request };
     let lines = agent.pause(request).await?.into_inner();
     screen::follow(lines, asking.output, screen).await
@@ -373,7 +374,8 @@ pub(crate) async fn pause(
 
 /// The agent that is known without the spec file, if that is missing; else the one of the file's cluster.
 async fn agent_to_ask(
-    (file, reach): (&Path, &AgentOption),
+    file: &Path,
+    reach: &AgentOption,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<AgentClient<Channel>, Failure> {

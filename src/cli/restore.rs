@@ -25,7 +25,7 @@ use wire::agentpb::{
 };
 
 use self::{
-    announce::announcement,
+    announce::{Target, announcement},
     source::{Readable, Source, check_room},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
@@ -107,17 +107,17 @@ async fn restore_cluster(
 ) -> Result<Outcome, Failure> {
     let loaded = spec::load(&arguments.place.spec.file)?;
     let (spec, reach) = (loaded.spec.clone(), &arguments.place.reach);
-    let is_new = form::is_new_and_formable((&loaded, reach), arguments, environment).await?;
-    let known = backups(arguments, is_new, (environment, screen)).await?;
+    let is_new = form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
+    let known = backups(arguments, is_new, environment, screen).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
     let source = match &arguments.from_snapshot {
         Some(file) => Source::saved(file, arguments.skip_hash_check, &spec, environment)?,
         None => Source::Backup(choose(&known, job.request())?),
     };
-    let Some(mut agent) = form::find_agent((&spec, reach), arguments.dry_run, environment).await?
+    let Some(mut agent) = form::find_agent(&spec, reach, arguments.dry_run, environment).await?
     else {
         let (source, _) = job.read(source, screen)?;
-        let lines = announcement(&source, (&spec, true, true), environment);
+        let lines = announcement(&source, &spec, Target::NewCluster, environment);
         let auth = weaker_auth(&source, None, &known);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
@@ -137,15 +137,14 @@ async fn restore_cluster(
     // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
     let mut interrupts = signal(SignalKind::interrupt())?;
     if is_new {
-        let formed =
-            form::form((&mut agent, reach), (loaded, arguments), (environment, screen)).await?;
+        let formed = form::form(&mut agent, reach, loaded, arguments, environment, screen).await?;
         if formed != Outcome::Verdict(Verdict::Converged) {
             return Ok(formed);
         }
     }
     let staged = async {
         let found =
-            last_check(&mut agent, (&file.file, source.bytes()), arguments, environment).await?;
+            last_check(&mut agent, &file.file, source.bytes(), arguments, environment).await?;
         let mut path = file.file.display().to_string();
         if is_remote {
             screen.error(&format!("sending the snapshot to {host}"));
@@ -227,7 +226,7 @@ impl<'a> Job<'a> {
             check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
             screen.error(&text);
         }
-        for line in announcement(&source, (spec, is_new, arguments.no_backup), environment) {
+        for line in announcement(&source, spec, Target::new(is_new, arguments), environment) {
             screen.error(&line);
         }
         let auth_warning = match found? {
@@ -252,9 +251,7 @@ impl<'a> Job<'a> {
         let Self { arguments, spec, known, environment, .. } = *self;
         let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
             if !arguments.dry_run {
-                return Source::Backup(chosen.clone())
-                    .as_file(known, (spec, environment))
-                    .map(Some);
+                return Source::Backup(chosen.clone()).as_file(known, spec, environment).map(Some);
             }
             check_room(spec, chosen, &*environment.disk)?;
             Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
@@ -267,7 +264,7 @@ impl<'a> Job<'a> {
 
     /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
     fn write(&self, source: &Source<'_>, screen: &mut Screen) -> Result<Readable, Failure> {
-        let file = source.as_file(self.known, (self.spec, self.environment))?;
+        let file = source.as_file(self.known, self.spec, self.environment)?;
         report_unknown_ttls(&*self.environment.disk, &file.file, screen);
         Ok(file)
     }
@@ -277,7 +274,8 @@ impl<'a> Job<'a> {
 async fn backups(
     arguments: &Restore,
     is_new: bool,
-    (environment, screen): (&Environment, &mut Screen),
+    environment: &Environment,
+    screen: &mut Screen,
 ) -> Result<Known, Failure> {
     if arguments.from_snapshot.is_some() {
         Listing::default().only_cluster()
@@ -291,7 +289,8 @@ async fn backups(
 /// Whether anything is in the way, now that the snapshot is a file.
 async fn last_check(
     agent: &mut AgentClient<Channel>,
-    (file, bytes): (&Path, u64),
+    file: &Path,
+    bytes: u64,
     arguments: &Restore,
     environment: &Environment,
 ) -> Result<EvidenceResponse, Failure> {

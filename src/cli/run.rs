@@ -75,14 +75,13 @@ async fn dispatch(
 ) -> Result<Outcome, Failure> {
     match command {
         Command::Apply(apply) if apply.dry_run => {
-            let place = (&*apply.spec.file(), &apply.reach);
-            requests::plan(place, apply.output, environment, screen).await
+            requests::plan(&apply.spec.file(), &apply.reach, apply.output, environment, screen)
+                .await
         }
         Command::Apply(apply) => requests::apply(&apply, environment, screen).await,
         Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
         Command::Plan(plan) => {
-            let place = (&*plan.spec.file(), &plan.reach);
-            requests::plan(place, plan.output, environment, screen).await
+            requests::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
         }
         Command::Check(check) => requests::check(&check.spec.file(), screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,

@@ -73,7 +73,7 @@ pub(crate) async fn environment(
 ) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_in_force(&env.spec.file, &env.reach).await?;
     let node = node(&spec, &env.node)?;
-    let lineage = lineage(&spec, (agent, &env.reach), environment).await?;
+    let lineage = lineage(&spec, agent, &env.reach, environment).await?;
     let variables = spec::environment(&spec, node, &lineage);
     screen.print(&match env.format {
         Form::Shell => shell(&variables),
@@ -90,7 +90,7 @@ pub(crate) async fn flags(
 ) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_in_force(&flags.spec.file, &flags.reach).await?;
     let node = node(&spec, &flags.node)?;
-    let lineage = lineage(&spec, (agent, &flags.reach), environment).await?;
+    let lineage = lineage(&spec, agent, &flags.reach, environment).await?;
     let words = spec::command_line(&spec, node, &lineage, &environment.manager);
     screen.print(&command(&words));
     Ok(Outcome::Done)
@@ -106,7 +106,8 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
 /// The recorded lineage; where none was prepared, the one that a first apply would prepare.
 async fn lineage(
     spec: &ClusterSpec,
-    (agent, reach): (Option<AgentClient<Channel>>, &AgentOption),
+    agent: Option<AgentClient<Channel>>,
+    reach: &AgentOption,
     environment: &Environment,
 ) -> Result<Lineage, Failure> {
     let agent = match agent {

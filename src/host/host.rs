@@ -387,8 +387,7 @@ impl Host {
             return Err(why);
         }
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        let place = (&order.place(), order.log.path.as_path());
-        allow.permits_start(&order.launch, place, &in_tree, name)
+        allow.permits_start(&order.launch, &order.place(), &order.log.path, &in_tree, name)
     }
 
     /// Whether `agent.toml` lets this agent start a node as somebody else has started it.
@@ -398,7 +397,7 @@ impl Host {
         let place = DataPlace { data_dir, wal_dir };
         let launch = Launch { binary, user, environment };
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        allow.permits_start(&launch, (&place, &place.data_dir), &in_tree, name)
+        allow.permits_start(&launch, &place, &place.data_dir, &in_tree, name)
     }
 }
 

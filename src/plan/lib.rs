@@ -1,5 +1,13 @@
-//! The decision what to do next, as a pure function: facts and a goal in, a [`Plan`] out that the safety rules have judged. No
-//! clock, no IO, no chance.
+//! Decides the next steps for a cluster. [`plan()`] takes a goal, the spec, an [`Observation`] of
+//! the nodes and the recorded [`History`], and returns a [`Plan`]: ordered steps, and notes on
+//! anything that is refused, blocked or waiting. The agent executes the first step, observes the
+//! cluster again and asks for a new plan. [`render`] formats plans, and [`Verdict`] compares the
+//! members' data hashes.
+//!
+//! Planning has four stages. `condition` reduces the facts about each node to a few states, `table`
+//! maps those states to a decision, `goals` orders the decisions into steps, and `check`
+//! independently tests the result against the safety rules in docs/invariants.md. The crate is
+//! pure: it has no I/O, clock, randomness, tasks or channels.
 
 mod action;
 mod assessment;

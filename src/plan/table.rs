@@ -108,9 +108,11 @@ impl Row {
 }
 
 const fn row(
-    (record, run): (&'static [LineageState], &'static [ProcessState]),
+    record: &'static [LineageState],
+    run: &'static [ProcessState],
     dir: &'static [DirState],
-    (listed, health_state): (&'static [Listed], &'static [HealthState]),
+    listed: &'static [Listed],
+    health_state: &'static [HealthState],
     decision: NodeDecision,
 ) -> Row {
     Row { record, run, dir, listed, health_state, decision }
@@ -177,35 +179,35 @@ const NOT_HEALTHY: &[HealthState] = &[HealthState::Unknown, HealthState::Unhealt
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Row] = &[
     // Whatever else is so.
-    row((ANY_RECORD, &[ProcessState::Unknown]), ANY_DIR, (ANY_LISTED, ANY_HEALTH), wait(WaitReason::ProcessUnknown)),
-    row((ANY_RECORD, &[ProcessState::Foreign]), ANY_DIR, (ANY_LISTED, ANY_HEALTH), block(BlockReason::HeldByOther)),
-    row((UNFORMED, REMOVED), ANY_DIR, (ANY_LISTED, ANY_HEALTH), block(BlockReason::Removed)),
-    row((FORMED, REMOVED), ANY_DIR, (NOT_OUT, ANY_HEALTH), block(BlockReason::Removed)),
-    row((FORMED, REMOVED), ALIEN, (OUT, ANY_HEALTH), block(BlockReason::Removed)),
-    row((FORMED, REMOVED), LEFTOVER, (OUT, ANY_HEALTH), NodeDecision::Rejoin),
+    row(ANY_RECORD, &[ProcessState::Unknown], ANY_DIR, ANY_LISTED, ANY_HEALTH, wait(WaitReason::ProcessUnknown)),
+    row(ANY_RECORD, &[ProcessState::Foreign], ANY_DIR, ANY_LISTED, ANY_HEALTH, block(BlockReason::HeldByOther)),
+    row(UNFORMED, REMOVED, ANY_DIR, ANY_LISTED, ANY_HEALTH, block(BlockReason::Removed)),
+    row(FORMED, REMOVED, ANY_DIR, NOT_OUT, ANY_HEALTH, block(BlockReason::Removed)),
+    row(FORMED, REMOVED, ALIEN, OUT, ANY_HEALTH, block(BlockReason::Removed)),
+    row(FORMED, REMOVED, LEFTOVER, OUT, ANY_HEALTH, NodeDecision::Rejoin),
 
     // It runs.
-    row((ANY_RECORD, ALIVE), OTHER, (ANY_LISTED, ANY_HEALTH), block(BlockReason::OtherDir)), // R3
-    row((ANY_RECORD, ALIVE), FOREIGN, (ANY_LISTED, ANY_HEALTH), block(BlockReason::ForeignDir)),
-    row((NO_RECORD, ALIVE), NOT_ALIEN, (ANY_LISTED, ANY_HEALTH), block(BlockReason::NoRecord)),
-    row((NOT_ABSENT, ALIVE), NOT_ALIEN, (OUT, ANY_HEALTH), block(BlockReason::NotAMember)),
-    row((NOT_ABSENT, STARTING), NOT_ALIEN, (NOT_OUT, ANY_HEALTH), wait(WaitReason::Starting)),
+    row(ANY_RECORD, ALIVE, OTHER, ANY_LISTED, ANY_HEALTH, block(BlockReason::OtherDir)), // R3
+    row(ANY_RECORD, ALIVE, FOREIGN, ANY_LISTED, ANY_HEALTH, block(BlockReason::ForeignDir)),
+    row(NO_RECORD, ALIVE, NOT_ALIEN, ANY_LISTED, ANY_HEALTH, block(BlockReason::NoRecord)),
+    row(NOT_ABSENT, ALIVE, NOT_ALIEN, OUT, ANY_HEALTH, block(BlockReason::NotAMember)),
+    row(NOT_ABSENT, STARTING, NOT_ALIEN, NOT_OUT, ANY_HEALTH, wait(WaitReason::Starting)),
     // R14: an unreadable record or dir is no reason to touch what serves.
-    row((NOT_ABSENT, CURRENT), SERVING, (NOT_OUT, HEALTHY), NodeDecision::Keep),
-    row((NOT_ABSENT, CURRENT), LOST, (NOT_OUT, ANY_HEALTH), block(BlockReason::DirGone)), // R17
-    row((NOT_ABSENT, CURRENT), EMPTY, (NOT_OUT, HEALTHY), block(BlockReason::DirGone)),
-    row((NOT_ABSENT, CURRENT), IN_PLACE, (NOT_OUT, UNHEALTHY), wait(WaitReason::NotHealthy)),
-    row((NOT_ABSENT, CURRENT), IN_PLACE, (NOT_OUT, UNASKED), wait(WaitReason::HealthUnknown)),
-    row((&[LineageState::Unknown], CHANGED), NOT_ALIEN, (NOT_OUT, ANY_HEALTH), wait(WaitReason::RecordUnknown)), // R13
-    row((PRESENT, CHANGED), OWN, (NOT_OUT, ANY_HEALTH), NodeDecision::Restart),
-    row((PRESENT, CHANGED), UNREAD, (NOT_OUT, ANY_HEALTH), wait(WaitReason::DirUnknown)),
-    row((PRESENT, CHANGED), DAMAGED, (NOT_OUT, ANY_HEALTH), block(BlockReason::Damaged)),
-    row((PRESENT, CHANGED), &[DirState::Stale], (NOT_OUT, ANY_HEALTH), block(BlockReason::Stale)), // R17
-    row((PRESENT, CHANGED), &[DirState::Fenced], (NOT_OUT, ANY_HEALTH), wait(WaitReason::Fenced)), // R3
-    row((PRESENT, CHANGED), LOST, (NOT_OUT, ANY_HEALTH), block(BlockReason::DirGone)), // R17
-    row((PRESENT, CHANGED), EMPTY, (NOT_OUT, HEALTHY), block(BlockReason::DirGone)),
-    row((PREPARED, CHANGED), EMPTY, (NOT_OUT, NOT_HEALTHY), NodeDecision::Restart),
-    row((FORMED, CHANGED), EMPTY, (NOT_OUT, NOT_HEALTHY), block(BlockReason::DirGone)),
+    row(NOT_ABSENT, CURRENT, SERVING, NOT_OUT, HEALTHY, NodeDecision::Keep),
+    row(NOT_ABSENT, CURRENT, LOST, NOT_OUT, ANY_HEALTH, block(BlockReason::DirGone)), // R17
+    row(NOT_ABSENT, CURRENT, EMPTY, NOT_OUT, HEALTHY, block(BlockReason::DirGone)),
+    row(NOT_ABSENT, CURRENT, IN_PLACE, NOT_OUT, UNHEALTHY, wait(WaitReason::NotHealthy)),
+    row(NOT_ABSENT, CURRENT, IN_PLACE, NOT_OUT, UNASKED, wait(WaitReason::HealthUnknown)),
+    row(&[LineageState::Unknown], CHANGED, NOT_ALIEN, NOT_OUT, ANY_HEALTH, wait(WaitReason::RecordUnknown)), // R13
+    row(PRESENT, CHANGED, OWN, NOT_OUT, ANY_HEALTH, NodeDecision::Restart),
+    row(PRESENT, CHANGED, UNREAD, NOT_OUT, ANY_HEALTH, wait(WaitReason::DirUnknown)),
+    row(PRESENT, CHANGED, DAMAGED, NOT_OUT, ANY_HEALTH, block(BlockReason::Damaged)),
+    row(PRESENT, CHANGED, &[DirState::Stale], NOT_OUT, ANY_HEALTH, block(BlockReason::Stale)), // R17
+    row(PRESENT, CHANGED, &[DirState::Fenced], NOT_OUT, ANY_HEALTH, wait(WaitReason::Fenced)), // R3
+    row(PRESENT, CHANGED, LOST, NOT_OUT, ANY_HEALTH, block(BlockReason::DirGone)), // R17
+    row(PRESENT, CHANGED, EMPTY, NOT_OUT, HEALTHY, block(BlockReason::DirGone)),
+    row(PREPARED, CHANGED, EMPTY, NOT_OUT, NOT_HEALTHY, NodeDecision::Restart),
+    row(FORMED, CHANGED, EMPTY, NOT_OUT, NOT_HEALTHY, block(BlockReason::DirGone)),
 ];
 
 /// States of a process that is ours to end, or of none.
@@ -223,8 +225,8 @@ const OURS: &[ProcessState] = &[
 /// and never for a dir that is not its own.
 #[rustfmt::skip]
 pub(crate) const RENEWED: &[Row] = &[
-    row((FORMED, OURS), LEFTOVER, (LISTED, ANY_HEALTH), NodeDecision::Replace),
-    row((FORMED, OURS), LEFTOVER, (OUT, ANY_HEALTH), NodeDecision::Rejoin),
+    row(FORMED, OURS, LEFTOVER, LISTED, ANY_HEALTH, NodeDecision::Replace),
+    row(FORMED, OURS, LEFTOVER, OUT, ANY_HEALTH, NodeDecision::Rejoin),
 ];
 
 /// The decision; nothing for a node that runs, or may.

@@ -113,18 +113,14 @@ pub(crate) fn parse(
 ) -> Result<(AgentFile, Vec<Diagnostic>), SpecErrors> {
     let mut report = Report::new(shown, text);
     let raw = raw::read_tables(text, &Table::OF_AGENT, &mut report);
-    let built = build(&raw, (source, text), &mut report);
+    let built = build(&raw, source, text, &mut report);
     match built {
         Some(file) if !report.has_errors() => Ok((file, report.finish())),
         _ => Err(SpecErrors { diagnostics: report.finish() }),
     }
 }
 
-fn build(
-    raw: &RawSpec,
-    (source, text): (&Path, &str),
-    report: &mut Report<'_>,
-) -> Option<AgentFile> {
+fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> Option<AgentFile> {
     let base = source.parent().unwrap_or_else(|| Path::new("."));
     let agent = raw.section(Table::HostAgent);
     let insecure = agent.switch("insecure").is_some_and(|on| *on.value);

@@ -67,11 +67,12 @@ impl Allow {
     pub fn permits_start(
         &self,
         launch: &Launch,
-        (place, log): (&DataPlace, &Path),
+        place: &DataPlace,
+        log: &Path,
         in_tree: &Path,
         host: &str,
     ) -> Result<(), String> {
-        self.judge(&Asked::of_start(launch, (place, log), in_tree), host)
+        self.judge(&Asked::of_start(launch, place, log, in_tree), host)
     }
 
     /// Whether this host's agent puts such a dir away: looked at again, for links may have changed since its start.

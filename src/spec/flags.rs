@@ -118,7 +118,7 @@ pub(crate) fn resolve(
     let mut flags: BTreeMap<String, String> = product.collect();
     flags.extend(pairs(defaults, "flags"));
     flags.extend(pairs(node, "flags"));
-    check_together(&flags, (node, defaults), report);
+    check_together(&flags, node, defaults, report);
     flags
 }
 
@@ -182,7 +182,8 @@ fn unknown_flag(name: &Spot<String>, report: &mut Report<'_>) {
 /// Flags that only make sense with each other.
 fn check_together(
     flags: &BTreeMap<String, String>,
-    sections: (&Section, &Section),
+    node: &Section,
+    defaults: &Section,
     report: &mut Report<'_>,
 ) {
     let number = |flag: &str| flags.get(flag).and_then(|value| value.parse::<u64>().ok());
@@ -193,7 +194,7 @@ fn check_together(
         let remedy = format!(
             "let `election-timeout` be at least 5 times `heartbeat-interval` and at most {ELECTION_MS_MAX}"
         );
-        let place = given(sections, &["election-timeout", "heartbeat-interval"]);
+        let place = given(node, defaults, &["election-timeout", "heartbeat-interval"]);
         report.error(Code::FlagValue, &place, reason, remedy);
     }
     let by_revision = flags.get("auto-compaction-mode").is_some_and(|mode| mode == "revision");
@@ -201,13 +202,13 @@ fn check_together(
     if by_revision && !matches!(kept, Some(Ok(Ok(_)))) {
         let reason = "`auto-compaction-mode = revision` without a number of revisions to keep";
         let remedy = "set `auto-compaction-retention` to that number, such as 10000";
-        let place = given(sections, &["auto-compaction-retention", "auto-compaction-mode"]);
+        let place = given(node, defaults, &["auto-compaction-retention", "auto-compaction-mode"]);
         report.error(Code::FlagValue, &place, reason, remedy);
     }
 }
 
 /// Where the first given one of these flags stands: with the node if it is there.
-fn given((node, defaults): (&Section, &Section), flags: &[&str]) -> Range<usize> {
+fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range<usize> {
     let place = |section: &Section, flag: &str| {
         let pairs = section.pairs("flags")?;
         pairs.value.iter().find(|(name, _)| name.value == flag).map(|(name, _)| name.span.clone())

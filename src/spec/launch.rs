@@ -78,32 +78,32 @@ impl Launch {
     #[must_use]
     pub fn changes(&self, wanted: &Self) -> Vec<LaunchChange> {
         let mut changes = Vec::new();
-        let mut differ = |what: &str, from: Option<String>, to: Option<String>| {
+        let mut differ = |kind, what: &str, from: Option<String>, to: Option<String>| {
             if from != to {
-                changes.push(LaunchChange { what: what.to_owned(), from, to });
+                changes.push(LaunchChange { kind, what: what.to_owned(), from, to });
             }
         };
         let path = |launch: &Self| Some(launch.binary.display().to_string());
-        differ("binary", path(self), path(wanted));
-        differ("user", self.user.clone(), wanted.user.clone());
+        differ(ChangeKind::Program, "binary", path(self), path(wanted));
+        differ(ChangeKind::Configuration, "user", self.user.clone(), wanted.user.clone());
         let mut names: Vec<&String> =
             self.environment.keys().chain(wanted.environment.keys()).collect();
         names.sort();
         names.dedup();
         for name in names.into_iter().filter(|name| restarts(name)) {
             let value = |launch: &Self| launch.environment.get(name).cloned();
-            differ(&spelled(name), value(self), value(wanted));
+            differ(ChangeKind::Configuration, &spelled(name), value(self), value(wanted));
         }
         changes
     }
 }
 
-const REPLACED: &str = "the binary at ";
-
 /// One difference between what runs and what is wanted. Shown as `snapshot-count 100000 -> 50000`, or, of a change
 /// that has no values, as `what` alone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LaunchChange {
+    #[serde(skip)]
+    kind: ChangeKind,
     /// A flag's name, `binary`, `user`, a variable's name; or a sentence, if both values are absent.
     pub what: String,
     /// What runs; absent if it was not set.
@@ -112,25 +112,33 @@ pub struct LaunchChange {
     pub to: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ChangeKind {
+    /// The executable has another path, or its file was replaced.
+    Program,
+    /// A flag, a variable, the user or the CA bundle.
+    Configuration,
+}
+
 impl LaunchChange {
     /// Whether it is another program, and not only how it runs.
     #[must_use]
     pub fn is_of_program(&self) -> bool {
-        self.what == "binary" || self.what.starts_with(REPLACED)
+        self.kind == ChangeKind::Program
     }
 
     /// Another file lies where the process's program was.
     #[must_use]
     pub fn replaced(binary: &Path) -> Self {
-        let what = format!("{REPLACED}{} was replaced", binary.display());
-        Self { what, from: None, to: None }
+        let what = format!("the binary at {} was replaced", binary.display());
+        Self { kind: ChangeKind::Program, what, from: None, to: None }
     }
 
     /// The bundles of authorities hold something else, and the program reads them only when it starts.
     #[must_use]
     pub fn new_authorities() -> Self {
         let what = "the authorities in its ca.pem changed, which etcd reads only when it starts";
-        Self { what: what.to_owned(), from: None, to: None }
+        Self { kind: ChangeKind::Configuration, what: what.to_owned(), from: None, to: None }
     }
 }
 

@@ -1,5 +1,12 @@
-//! What is wanted: `cluster.toml` and `agent.toml` as types, with all mistakes at once, goals, the lineage record, and what a
-//! node is started with. Reads files, and writes none.
+//! Parses and validates `cluster.toml` (the spec) and `agent.toml`. [`load`] and [`parse`] return a
+//! [`ClusterSpec`] with all defaults filled in, or every error in the file with its position and
+//! code. [`agent_file::load`] does the same for `agent.toml`. Both are driven by the key table in
+//! `keys`, which also generates the reference pages. [`edit`] changes the text of a spec and
+//! preserves its comments.
+//!
+//! The crate also defines the values that the planner and the agents derive from a spec: the
+//! [`Goal`] of a request, the [`Lineage`] record of a cluster generation, and the [`Launch`] that a
+//! node process starts with. It is synchronous, starts no tasks and never writes files.
 
 mod address;
 pub mod agent_file;

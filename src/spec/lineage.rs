@@ -101,7 +101,8 @@ impl Lineage {
     #[must_use]
     pub fn adopted(
         spec: &ClusterSpec,
-        (uuid, before): (Uuid, Epoch),
+        uuid: Uuid,
+        before: Epoch,
         cluster: ClusterId,
         members: &[(String, MemberId, Vec<String>, bool)],
     ) -> Self {

@@ -115,8 +115,7 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
     for error in errors {
         let (message, span) = (error.message(), error.span().unwrap_or(0..0));
         // The parser takes all that follows for values of the array: one error is enough.
-        if message.contains("array")
-            && !message.contains("array table")
+        if is_array_error(message)
             && let Some(array) = array_before(text, span.start)
         {
             let reason = "this array does not end, or lacks a comma between two values";
@@ -142,6 +141,11 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
         }
     }
     spec
+}
+
+/// Whether the TOML parser's message is about an array value. The parser has no error kinds.
+fn is_array_error(message: &str) -> bool {
+    message.contains("array") && !message.contains("array table")
 }
 
 /// The bracket that opens the last array before this place.
@@ -257,10 +261,8 @@ fn read_value(
             let text = printable(key.name, text, &span, report)?;
             Some(Value::Text(text))
         }
-        (Kind::Port, DeValue::Integer(_)) => whole(key, value, (1, 65_535), report),
-        (Kind::Whole { min, max, .. }, DeValue::Integer(_)) => {
-            whole(key, value, (min, max), report)
-        }
+        (Kind::Port, DeValue::Integer(_)) => whole(key, value, 1, 65_535, report),
+        (Kind::Whole { min, max, .. }, DeValue::Integer(_)) => whole(key, value, min, max, report),
         (Kind::Switch, DeValue::Boolean(on)) => Some(Value::Switch(*on)),
         (Kind::Duration, DeValue::String(text)) => read_duration(key, text, &span, report),
         (Kind::Urls | Kind::Paths | Kind::Words | Kind::Windows, DeValue::String(text)) => {
@@ -297,7 +299,8 @@ fn wrong_type(
 fn whole(
     key: &Key,
     value: &Spanned<DeValue<'_>>,
-    (min, max): (i64, i64),
+    min: i64,
+    max: i64,
     report: &mut Report<'_>,
 ) -> Option<Value> {
     let number = value

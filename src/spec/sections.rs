@@ -68,8 +68,8 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .take(NODES_MAX)
         .map(|section| nodes::draft(section, &context, raw.broken, report))
         .collect();
-    let own = (name.as_deref().unwrap_or_default(), base, &*dir.value);
-    let backup = backup::read(raw.section(Table::Backup), own, report);
+    let cluster_name = name.as_deref().unwrap_or_default();
+    let backup = backup::read(raw.section(Table::Backup), cluster_name, base, &dir.value, report);
     let folders = backup.as_ref().map_or(&[][..], |(_, folders)| folders);
     collisions::check(&drafts, &agent.1, &log, folders, report);
     collisions::check_equal(&drafts, report);

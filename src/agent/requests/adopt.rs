@@ -63,7 +63,7 @@ pub(crate) async fn record(
         .map(|member| (member.name, member.id, member.peer_urls, !member.learner))
         .collect();
     let before = epoch_before(&state);
-    let mut lineage = Lineage::adopted(spec, (Uuid::new_v4(), before), held.id, &members);
+    let mut lineage = Lineage::adopted(spec, Uuid::new_v4(), before, held.id, &members);
     if let Some(identity) = identity::common(&answers, before).map_err(|it| it.to_string())? {
         lineage = lineage.with_identity(identity);
     }

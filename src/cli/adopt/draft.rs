@@ -146,7 +146,7 @@ impl Draft {
         let changes = differences(&nodes, spec, &environment.manager);
         let listed = changes.iter().map(|(node, change)| format!("{node}: {change}"));
         let listed = listed.collect::<Vec<_>>().join(", ");
-        if changes.iter().any(|(_, change)| change.what == "binary") {
+        if changes.iter().any(|(_, change)| change.is_of_program()) {
             return refused(format!(
                 "{file} has another program than runs: {listed}; write the one that runs as `binary`, and change it by an apply afterwards"
             ));

@@ -95,7 +95,7 @@ async fn members(
             );
             return Err(Failure::new(REFUSED, text));
         }
-        match host_of(member, first.ids.0, &mut hosts, (arguments, environment)).await {
+        match host_of(member, first.ids.0, &mut hosts, arguments, environment).await {
             Ok(adoptee) => adoptees.push(adoptee),
             Err(reason) => missing.push(format!("{}: {reason}", member.name)),
         }
@@ -115,7 +115,8 @@ async fn host_of(
     member: &Member,
     cluster: u64,
     hosts: &mut BTreeMap<String, HostFound>,
-    (arguments, environment): (&Adopt, &Environment),
+    arguments: &Adopt,
+    environment: &Environment,
 ) -> Result<Adoptee, String> {
     let urls = member.peer_urls.iter().chain(&member.client_urls);
     let places: BTreeSet<&str> =

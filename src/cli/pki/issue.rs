@@ -66,7 +66,7 @@ impl Store {
         made.map_err(|source| PkiError::Disk { path: path.clone(), source })?;
         let mut done = Vec::new();
         for (stem, request) in wanted {
-            done.push(self.issue_one(&authority, (&folder, stem), request, asked.renew)?);
+            done.push(self.issue_one(&authority, &folder, stem, request, asked.renew)?);
         }
         self.put_if_other(&path.join(spec::tls::BUNDLE_FILE), &self.trusted()?)?;
         Ok(done)
@@ -104,7 +104,8 @@ impl Store {
     fn issue_one(
         &self,
         authority: &Authority,
-        (folder, stem): (&str, &str),
+        folder: &str,
+        stem: &str,
         mut request: Request,
         renew: bool,
     ) -> Result<IssuedFile, PkiError> {

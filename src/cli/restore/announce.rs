@@ -11,10 +11,28 @@ use spec::ClusterSpec;
 use super::source::Source;
 use crate::{chosen::Chosen, options::Environment};
 
+/// The cluster that receives the restored state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    NewCluster,
+    Existing { backs_up_first: bool },
+}
+
+impl Target {
+    pub(super) const fn new(is_new: bool, arguments: &super::Restore) -> Self {
+        if is_new {
+            Self::NewCluster
+        } else {
+            Self::Existing { backs_up_first: !arguments.no_backup }
+        }
+    }
+}
+
 /// What is restored, and what that costs.
 pub(super) fn announcement(
     source: &Source<'_>,
-    (spec, is_new, no_backup): (&ClusterSpec, bool, bool),
+    spec: &ClusterSpec,
+    target: Target,
     environment: &Environment,
 ) -> Vec<String> {
     let (mut lines, since) = match source {
@@ -31,7 +49,7 @@ pub(super) fn announcement(
         }
         Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
     };
-    if is_new {
+    if target == Target::NewCluster {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let (name, nodes) = (&spec.name, nodes.join(", "));
         lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, with a UUID and a cluster ID of its own, and serves clients once the keys are there."));
@@ -41,7 +59,7 @@ pub(super) fn announcement(
         "The cluster keeps its name and UUID, and gets a new epoch, cluster ID and member IDs."
             .to_owned(),
     );
-    let before = if spec.backup.is_some() && !no_backup {
+    let before = if spec.backup.is_some() && target == (Target::Existing { backs_up_first: true }) {
         "; if the cluster serves, a backup of now is taken first"
     } else {
         ""

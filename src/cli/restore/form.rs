@@ -21,7 +21,8 @@ const HALF_FORMED: &str = "nothing was touched: an apply has begun to form a clu
 
 /// Whether no cluster has served clients yet: as an agent says, else by the records of this machine.
 pub(super) async fn is_new(
-    (spec, reach): (&ClusterSpec, &AgentOption),
+    spec: &ClusterSpec,
+    reach: &AgentOption,
     environment: &Environment,
 ) -> Result<bool, Failure> {
     let (awaits_restore, bootstrap) = if let Ok(mut agent) = running_agent(spec, reach).await {
@@ -40,11 +41,12 @@ pub(super) async fn is_new(
 
 /// As [`is_new`], but refuses a new cluster that cannot be formed.
 pub(super) async fn is_new_and_formable(
-    (loaded, reach): (&Loaded, &AgentOption),
+    loaded: &Loaded,
+    reach: &AgentOption,
     arguments: &Restore,
     environment: &Environment,
 ) -> Result<bool, Failure> {
-    let is_new = is_new((&loaded.spec, reach), environment).await?;
+    let is_new = is_new(&loaded.spec, reach, environment).await?;
     if is_new {
         Box::pin(check_plan(loaded, reach, arguments.dry_run, environment)).await?;
     }
@@ -104,7 +106,8 @@ fn is_remote(spec: &ClusterSpec, reach: &AgentOption) -> bool {
 
 /// The agent that restores. `is_dry_run`: none is started, and none is needed where there is no cluster that one would find.
 pub(super) async fn find_agent(
-    (spec, reach): (&ClusterSpec, &AgentOption),
+    spec: &ClusterSpec,
+    reach: &AgentOption,
     is_dry_run: bool,
     environment: &Environment,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
@@ -140,9 +143,12 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
 
 /// Has the agents form the cluster, and follows them.
 pub(super) async fn form(
-    (agent, reach): (&mut AgentClient<Channel>, &AgentOption),
-    (loaded, arguments): (Loaded, &Restore),
-    (environment, screen): (&Environment, &mut Screen),
+    agent: &mut AgentClient<Channel>,
+    reach: &AgentOption,
+    loaded: Loaded,
+    arguments: &Restore,
+    environment: &Environment,
+    screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let request = ApplyRequest {
         source: loaded.spec.source.to_string_lossy().into_owned(),
@@ -162,7 +168,7 @@ pub(super) async fn form(
     let formed = screen::follow_saying("interrupted", lines, arguments.output, screen).await;
     // It also fails where the agents have finished an earlier restore meanwhile.
     if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
-        && is_new((&loaded.spec, reach), environment).await.unwrap_or(false)
+        && is_new(&loaded.spec, reach, environment).await.unwrap_or(false)
     {
         screen.error("the backup is not restored yet: the same command goes on");
     }

@@ -57,7 +57,7 @@ impl Source<'_> {
         let packing = Packing::of(disk, &path).map_err(told)?;
         let (facts, bytes) = if let Some(packing) = packing {
             // Unpacked again after the confirmation, so that no refusal leaves the keys lying about.
-            let plain = in_scratch((spec, 0), environment, |to| extract(disk, packing, &path, to))?;
+            let plain = in_scratch(spec, 0, environment, |to| extract(disk, packing, &path, to))?;
             let found = read(&plain);
             disk.remove_file(&plain)?;
             found.map_err(told)?
@@ -71,13 +71,14 @@ impl Source<'_> {
     pub(super) fn as_file(
         &self,
         known: &Known,
-        (spec, environment): (&ClusterSpec, &Environment),
+        spec: &ClusterSpec,
+        environment: &Environment,
     ) -> Result<Readable, Failure> {
         let made = match self {
             Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. } => {
                 return Ok(Readable { file: file.clone(), owner: None });
             }
-            Self::File { file, bytes, form, .. } => in_scratch((spec, *bytes), environment, |to| {
+            Self::File { file, bytes, form, .. } => in_scratch(spec, *bytes, environment, |to| {
                 let disk = &*environment.disk;
                 match form.packing {
                     Some(packing) => extract(disk, packing, file, to)?,
@@ -86,7 +87,7 @@ impl Source<'_> {
                 if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
             }),
             Self::Folder { folder, saved, bytes } => {
-                in_scratch((spec, 3 * bytes), environment, |file| {
+                in_scratch(spec, 3 * bytes, environment, |file| {
                     if saved.has_log {
                         return image(folder, file, environment);
                     }
@@ -96,7 +97,7 @@ impl Source<'_> {
             Self::Backup(chosen) => {
                 // All of its history is compacted afterwards.
                 let target = (chosen.state.revision, History::Dropped);
-                in_scratch((spec, 2 * chosen.bytes), environment, |file| {
+                in_scratch(spec, 2 * chosen.bytes, environment, |file| {
                     Ok(known.catalog.unpack_at(
                         &*environment.disk,
                         chosen.manifest,
@@ -183,7 +184,8 @@ fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
 
 /// Makes a file of so many bytes in the first folder that has room.
 fn in_scratch(
-    (spec, bytes): (&ClusterSpec, u64),
+    spec: &ClusterSpec,
+    bytes: u64,
     environment: &Environment,
     make: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<PathBuf, Failure> {

@@ -115,7 +115,7 @@ fn model_of(life: &Life) -> Model {
     }
     for (at, mishap) in life.mishaps.iter().enumerate() {
         let name = format!("n{}", at + 1);
-        befall(&mut scene, &mut natures, &name, (*mishap, at < life.members));
+        befall(&mut scene, &mut natures, &name, *mishap, at < life.members);
     }
     scene.spec = wanted(life);
     // What no node of the spec is and no member ever was is not looked at.
@@ -156,7 +156,8 @@ fn befall(
     scene: &mut Scene,
     natures: &mut BTreeMap<String, Nature>,
     name: &str,
-    (mishap, is_member): (Mishap, bool),
+    mishap: Mishap,
+    is_member: bool,
 ) {
     match mishap {
         Mishap::None => return,

@@ -77,11 +77,7 @@ impl Asked {
         asked
     }
 
-    pub(crate) fn of_start(
-        launch: &Launch,
-        (place, log): (&DataPlace, &Path),
-        in_tree: &Path,
-    ) -> Self {
+    pub(crate) fn of_start(launch: &Launch, place: &DataPlace, log: &Path, in_tree: &Path) -> Self {
         let binary = Some(launch.binary.clone()).filter(|binary| binary != in_tree);
         let mut asked = Self { binary, user: launch.user.clone(), ..Self::default() };
         asked.dirs.push(place.data_dir.clone());

@@ -61,9 +61,9 @@ impl Host {
         let manager = Path::new("/usr/bin/etcd-manager");
         let lineage = Lineage::first(&spec, uuid::Uuid::nil());
         let started = launch(&spec, &node, &lineage, manager);
-        let place = (&DataPlace::of(&node), &*spec.log.dir.join("n1.log"));
+        let (place, log) = (DataPlace::of(&node), spec.log.dir.join("n1.log"));
         let in_tree = Binary::InTree.resolve(manager);
-        let by_order = self.allow.permits_start(&started, place, &in_tree, &node.host);
+        let by_order = self.allow.permits_start(&started, &place, &log, &in_tree, &node.host);
         assert_eq!(by_spec.is_ok(), by_order.is_ok(), "{by_spec:?} {by_order:?}");
         by_order
     }

@@ -26,7 +26,9 @@ const KEEP_DELTAS: Duration = Duration::from_secs(24 * 60 * 60);
 /// Reads the table, and tells the folders that must be no node's; none if the file has none.
 pub(crate) fn read(
     section: &Section,
-    (cluster, base, dir): (&str, &Path, &Path),
+    cluster: &str,
+    base: &Path,
+    dir: &Path,
     report: &mut Report<'_>,
 ) -> Option<(BackupSpec, Vec<Spot<PathBuf>>)> {
     let (mut folders, stores) = destinations(section, base, report);
