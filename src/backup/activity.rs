@@ -16,7 +16,6 @@ use crate::{
 /// The revisions and keys to summarise.
 #[derive(Debug, Clone, Copy)]
 pub struct Window<'a> {
-    /// Epoch of the cluster.
     pub epoch: u64,
     /// The revision before the first one.
     pub after: i64,
@@ -45,7 +44,6 @@ pub enum Activity {
 /// The changes of one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RevisionActivity {
-    /// The revision.
     pub revision: i64,
     /// It was not written before this Unix time.
     pub since_ms: u64,
@@ -60,7 +58,6 @@ pub struct RevisionActivity {
 /// A number of keys and their longest common prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyGroup {
-    /// The number of keys.
     pub count: u64,
     /// The key itself if there is only one.
     pub prefix: Vec<u8>,

@@ -1,8 +1,10 @@
-//! Decides which states can be restored, from the backups and deltas of one cluster in all known places.
+//! Decides which states can be restored, from the backups and deltas of one cluster in all known
+//! locations.
 //!
-//! A state is restorable if an intact backup precedes it and intact deltas cover every revision in between. Each of those files may come
-//! from a different place. The catalog starts from listings. Whenever it reads a file that turns out to be unusable, it remembers that,
-//! tries the other copies, and no longer offers states that depend on the file.
+//! A state is restorable if an intact backup precedes it and intact deltas cover every revision in
+//! between. Each of those files may come from a different location. The catalog starts from
+//! listings. When a file turns out to be unusable, the catalog records that, tries the other
+//! copies, and stops offering states that depend on the file.
 
 mod check;
 mod reading;
@@ -39,13 +41,13 @@ pub struct Catalog {
     findings: Mutex<Findings>,
 }
 
-/// What reading has shown. Sources are identified by their index.
+/// The results of reading files. Sources are identified by their index.
 #[derive(Debug, Default)]
 struct Findings {
     /// The current deltas of each source. Merging replaces them while they are being read.
     deltas: Vec<BTreeMap<DeltaId, u64>>,
     unusable: BTreeSet<(usize, FileId)>,
-    /// Sources that have stopped answering.
+    /// Sources that have become unreachable.
     offline: BTreeSet<usize>,
     /// Intact deltas that do not continue from this position, because they record a different history.
     foreign: BTreeSet<(usize, DeltaId, Position)>,
@@ -59,7 +61,6 @@ struct Findings {
 pub struct Fault {
     /// The directory or URL.
     pub location: PathBuf,
-    /// The file.
     pub file: FileId,
     /// Whether the content is wrong. Otherwise the file could not be read or decrypted, and may be intact.
     pub is_damage: bool,
@@ -72,7 +73,7 @@ pub struct Fault {
 /// Consecutive revisions of one epoch, all of which can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateRange {
-    /// The backup that it starts with.
+    /// The backup at the start of the range.
     pub first: BackupId,
     /// The last state, with the time by which it was written.
     pub last: BackupId,
@@ -81,7 +82,6 @@ pub struct StateRange {
 /// A state, and the backup from which it is restored.
 #[derive(Debug, Clone, Copy)]
 pub struct Route<'a> {
-    /// The backup.
     pub manifest: &'a Manifest,
     /// Whether any copy of the backup has been verified.
     pub is_verified: bool,
@@ -98,7 +98,7 @@ impl Catalog {
         Self { sources, findings: Mutex::new(findings) }
     }
 
-    /// The places and their original listings.
+    /// The sources, with their original listings.
     #[must_use]
     pub fn sources(&self) -> &[Source] {
         &self.sources
@@ -110,7 +110,8 @@ impl Catalog {
         self.findings.lock().faults.clone()
     }
 
-    /// A number that grows whenever reading has ruled out a file or a chain. Repeating a failed selection is useful only then.
+    /// A counter that grows whenever a read rules out a file or a chain. Retrying a failed
+    /// selection is useful only if it has grown.
     #[must_use]
     pub fn findings_count(&self) -> usize {
         let findings = self.findings.lock();
@@ -131,7 +132,7 @@ impl Catalog {
         ranges
     }
 
-    /// Each usable backup with the last state that it leads to, the latest backup first.
+    /// Each usable backup with the last state reachable from it, the latest backup first.
     #[must_use]
     pub fn routes(&self) -> Vec<Route<'_>> {
         let ids: BTreeSet<BackupId> = self.listed_backups().map(|backup| backup.id).collect();
@@ -194,7 +195,7 @@ impl Catalog {
         backups.chain(self.listed_deltas().map(|id| id.end)).chain(claims)
     }
 
-    /// The last state to which deltas lead from a revision, judging by their names.
+    /// The last state reachable from `start`, based on the names of the deltas.
     #[must_use]
     pub fn reach_from(&self, start: BackupId) -> BackupId {
         reach(start, &self.usable_deltas())
@@ -221,7 +222,7 @@ impl Catalog {
     }
 
     fn reach(&self, manifest: &Manifest, deltas: &[DeltaId]) -> BackupId {
-        // Backups of builds without deltas lack the checksum that deltas continue from.
+        // Backups from builds without deltas lack the checksum that deltas continue from.
         if manifest.facts.puts.is_none() {
             return manifest.id;
         }

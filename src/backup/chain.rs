@@ -1,17 +1,20 @@
-//! Which deltas follow one another, which lead from a backup to a later revision, and which of them may become one file. Pure.
+//! Pure functions on delta names: finding chains from a backup, finding gaps, and selecting deltas
+//! to merge.
 
 use std::collections::BTreeSet;
 
 use crate::{delta::DeltaId, id::BackupId};
 
-/// So many small deltas become one: one each ten seconds would be thousands a day.
+/// The number of small deltas that are merged into one. Without merging, a delta every ten seconds
+/// would create thousands of files a day.
 const MERGED: usize = 60;
-/// What is larger stays as it is.
+/// Deltas of this size or more are not merged.
 const SMALL_BYTES: u64 = 1 << 20;
-/// Compression makes about so much less of them.
+/// The assumed compression ratio of a delta.
 const PACKED: u64 = 8;
 
-/// The deltas that lead from a revision on, each as far as any does, up to where one is missing or `until` is reached.
+/// Returns the chain of deltas that continues from `from`, up to `until` or the first gap. Each
+/// step uses the delta that reaches furthest.
 #[must_use]
 pub(crate) fn chain(from: BackupId, deltas: &[DeltaId], until: i64) -> Vec<DeltaId> {
     let (mut chain, mut reached) = (Vec::new(), from.revision);
@@ -26,7 +29,8 @@ pub(crate) fn chain(from: BackupId, deltas: &[DeltaId], until: i64) -> Vec<Delta
     chain
 }
 
-/// About how many bytes the deltas of a chain add to the snapshot that it begins with; `deltas` with what each takes.
+/// Estimates how many bytes a chain adds to its base snapshot. `deltas` holds names and stored
+/// sizes.
 #[must_use]
 pub fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64 {
     let names: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
@@ -35,7 +39,7 @@ pub fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64
     PACKED * packed.sum::<u64>()
 }
 
-/// The state that a chain from here reaches.
+/// Returns the last state reachable from `from` without a gap.
 #[must_use]
 pub(crate) fn reach(from: BackupId, deltas: &[DeltaId]) -> BackupId {
     let mut sorted: Vec<&DeltaId> = deltas.iter().filter(|it| it.end.epoch == from.epoch).collect();
@@ -46,9 +50,10 @@ pub(crate) fn reach(from: BackupId, deltas: &[DeltaId]) -> BackupId {
     })
 }
 
-/// Those of `local` that have revisions which `remote` lacks, each with the revision after which the first of them comes; both in order.
+/// Returns the local deltas that contain revisions missing from `remote`, each with the revision
+/// before the first missing one. Both inputs must be sorted.
 pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i64)> {
-    // Runs without a gap.
+    // Merge the remote deltas into contiguous runs.
     let mut runs: Vec<DeltaId> = Vec::new();
     for mut delta in remote.iter().copied() {
         while let Some(run) =
@@ -90,9 +95,10 @@ pub(crate) fn holes(backups: &[BackupId], deltas: &[DeltaId], ends: &[BackupId])
     holes
 }
 
-/// The first small deltas that follow one another and are enough to be made one; `deltas` in order, with what each takes.
+/// Returns the first run of `MERGED` small, consecutive deltas, or an empty slice. `deltas` holds
+/// sorted names and stored sizes.
 pub(crate) fn to_merge(deltas: &[(DeltaId, u64)]) -> &[(DeltaId, u64)] {
-    // Two writers of a shared folder may have written some of it twice.
+    // Deltas can overlap if two hosts write to a shared directory.
     let follows = |pair: &[(DeltaId, u64)]| {
         let [(first, one), (second, other)] = pair else { return false };
         let is_next = first.end.epoch == second.end.epoch && second.after <= first.end.revision;

@@ -1,5 +1,5 @@
-//! The snapshot of a later revision: that of a backup, and what the deltas after it say was written since. It is a file as `etcdctl
-//! snapshot save` makes it, with the very rows that the cluster had.
+//! Builds the snapshot of a later revision from a backup and its deltas. The result has the format
+//! of `etcdctl snapshot save` and the same rows as the cluster had.
 
 use std::{
     collections::BTreeMap,
@@ -27,20 +27,18 @@ use crate::{
     store::{Backup, Store, if_found},
 };
 
-/// What becomes of earlier versions of keys.
+/// Whether a composed snapshot keeps earlier versions of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum History {
-    /// They are there, as in the cluster.
+    /// Keep all versions, as in the cluster.
     Kept,
-    /// A key that was changed since the backup has its last version only, as after a compaction, and the snapshot stays small.
+    /// Keep only the last version of each key changed since the backup, as after a compaction. The
+    /// snapshot stays small.
     Dropped,
 }
 
 impl Store {
-    /// As [`Catalog::unpack_at`], with the files of this store alone.
-    ///
-    /// # Errors
-    /// The same.
+    /// Like [`Catalog::unpack_at`], but uses only the files of this store.
     pub fn unpack_at(
         &self,
         manifest: &Manifest,
@@ -57,20 +55,19 @@ impl Store {
 /// A snapshot file that deltas are added to.
 #[derive(Debug, Clone, Copy)]
 pub struct Base<'a> {
-    /// The file.
     pub file: &'a Path,
     /// The epoch of the deltas.
     pub epoch: u64,
-    /// Its last revision.
+    /// The last revision in the file.
     pub position: Position,
 }
 
 impl Catalog {
-    /// Writes the snapshot that a backup and the deltas after it lead to at a revision, to a new file.
+    /// Writes the snapshot at `revision` to a new file, from a backup and the deltas after it.
     ///
     /// # Errors
-    /// `AlreadyExists`; `InvalidData` if something is damaged, or the deltas do not lead there; else the system's. Then no such file
-    /// is left.
+    /// `AlreadyExists` if `to` exists. `InvalidData` if a file is damaged or the deltas do not
+    /// reach the revision. A partial output file is removed.
     pub fn unpack_at(
         &self,
         disk: &dyn Disk,
@@ -105,10 +102,10 @@ impl Catalog {
         written
     }
 
-    /// Writes a snapshot with the deltas up to a revision added. It replaces the content of `to`.
+    /// Writes `base` plus the deltas up to `until` to `to`, replacing its content.
     ///
     /// # Errors
-    /// `InvalidData` if the deltas do not lead there; else the system's.
+    /// `InvalidData` if the deltas do not reach `until`.
     pub fn advance(
         &self,
         disk: &dyn Disk,
@@ -189,7 +186,7 @@ impl Catalog {
                 match bucket.as_slice() {
                     b"key" if !changes.keeps(value) => ControlFlow::Continue(()),
                     b"meta" => put(key, new.as_deref().unwrap_or(value)),
-                    // A lease that is there already says how much of its time is left.
+                    // Keep an existing lease, because its row has the remaining TTL.
                     _ => put(key, value),
                 }
             });
@@ -217,25 +214,25 @@ struct ChainEnd {
     cause: io::Error,
 }
 
-/// Where the backup itself is for a while.
+/// The temporary path of the unpacked base snapshot.
 fn beside(to: &Path) -> PathBuf {
     let mut name = OsString::from(to);
     name.push(".base");
     name.into()
 }
 
-/// What deltas add to a snapshot.
+/// The changes that deltas apply to a snapshot.
 struct Changes {
     until: i64,
     position: Position,
-    /// The leases of keys that were put since, by key.
+    /// The leases of the keys put since the backup, by key.
     leased: BTreeMap<Bytes, Lease>,
-    /// The last revision of each key that was changed since, if no other version of it is wanted.
+    /// With [`History::Dropped`], the last revision of each key changed since the backup.
     newest: Option<BTreeMap<Bytes, i64>>,
 }
 
 impl Changes {
-    /// Adds the rows of a delta, which must follow what is there.
+    /// Appends the rows of a delta, which must continue from the current position.
     fn append(&mut self, delta: &Delta, writer: &mut bolt::Writer) -> io::Result<()> {
         let from = self.position;
         let mut sub = 0_i64;
@@ -268,13 +265,13 @@ impl Changes {
         Ok(())
     }
 
-    /// Whether a row of the backup is wanted.
+    /// Whether a row of the base snapshot is kept.
     fn keeps(&self, value: &[u8]) -> bool {
         let Some(newest) = &self.newest else { return true };
         KeyValue::decode(value).is_ok_and(|kv| !newest.contains_key(&kv.key))
     }
 
-    /// The rows that a bucket must have besides, or in the place of those that are there.
+    /// The rows to add to a bucket or to replace in it.
     fn rows(&self, bucket: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match bucket {
             b"lease" => {
@@ -327,7 +324,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// To the byte, but for leases: those of the backup stay until they expire.
+        /// The rows are identical, except that leases of the backup remain until they expire.
         #[test]
         fn a_backup_and_its_deltas_are_the_snapshot_of_each_later_revision(
             transactions in prop::collection::vec(prop::collection::vec((0_u8..6, any::<u8>(), prop::bool::weighted(0.3)), 1..5), 2..40),
@@ -336,7 +333,7 @@ mod tests {
             let (disk, history) = (SimDisk::new(), history(&transactions));
             let last = i64::try_from(history.len()).unwrap() + 1;
             let (store, first) = recorded(&disk, &history, base.min(last), size);
-            // One that was taken since is in the middle of a delta.
+            // A later backup falls in the middle of a delta.
             let second = backup(&disk, &store, &history, (base + later).min(last));
             let ways = [&first, &second].into_iter();
             let ways = ways.flat_map(|from| (from.id.revision..=last).map(move |revision| (from, revision)));
@@ -358,7 +355,7 @@ mod tests {
                 prop_assert_eq!(&composed, &sent);
                 prop_assert_eq!(read_snapshot(&disk, ours).unwrap().0.revision, revision);
                 disk.remove_file(ours).unwrap();
-                // Without history the keys are the same, and nothing else that was changed since is left.
+                // Without history, the live keys are the same and superseded versions are gone.
                 store.unpack_at(manifest, (revision, History::Dropped), ours).unwrap();
                 prop_assert_eq!(live(&rows(ours)), live(&sent));
                 prop_assert!(rows(ours).len() <= sent.len() + 2);
@@ -383,7 +380,7 @@ mod tests {
         let out = Path::new("/scratch/out");
         let refused = store.unpack_at(&manifest, (90, History::Kept), out).unwrap_err().to_string();
         assert!(refused.contains("lead to revision 41"), "{refused}");
-        // The cluster was put back by hand, and somebody else wrote.
+        // Simulate a manual restore followed by different writes.
         let mut other = manifest.clone();
         other.facts.puts = Some(7);
         let refused = store.unpack_at(&other, (20, History::Kept), out).unwrap_err().to_string();
@@ -470,7 +467,7 @@ mod tests {
         other.add_delta(store.read_delta(all[0]).unwrap(), 1, "h2").unwrap();
         other.fill_from(&store, (1, all[3].end.revision), "h2").unwrap();
         assert_eq!(ids(&other), all[..4]);
-        // It ends with what the other writer has not told yet.
+        // This delta overlaps the last stored one and extends it.
         let mut both = store.read_delta(all[3]).unwrap();
         both.parts.extend(store.read_delta(all[4]).unwrap().parts);
         other.add_delta(both, 1, "h3").unwrap();

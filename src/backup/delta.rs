@@ -1,5 +1,7 @@
-//! A delta: all that was written after one revision, up to another, as a watcher was told. Together with the backup before it, it is the
-//! key space at any revision in it.
+//! The delta format, and the buffer that collects watch events into deltas.
+//!
+//! A delta holds all changes in a range of revisions. Together with the preceding backup, it
+//! determines the key space at each of those revisions.
 
 use std::{fmt, io, str::FromStr};
 
@@ -13,26 +15,27 @@ use wire::{
 
 use crate::{id::BackupId, keyring::ENCRYPTED, snapshot::damaged};
 
-/// Between the name of the last revision and that before the first.
+/// In a file name, separates the last revision from the revision before the first.
 const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
 const DIGEST_BYTES: usize = 32;
-/// The last second of 9999: a name cannot hold a later time.
+/// The last second of the year 9999, the latest time that a name can hold.
 pub(crate) const AT_MS_MAX: u64 = 253_402_300_799_000;
 
-/// Name of a delta: `20261223T031510Z-e1-r12345.after-12300.delta.zst`. The greater one ends later.
+/// The file name of a delta, such as `20261223T031510Z-e1-r12345.after-12300.delta.zst`. Names are
+/// ordered by their end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeltaId {
-    /// Its last revision, and when that was written at the latest.
+    /// The last revision, and the time by which it was written.
     pub end: BackupId,
     /// The revision before its first.
     pub after: i64,
-    /// Then `.age` ends the name.
+    /// Whether the name ends with `.age`.
     pub is_encrypted: bool,
 }
 
 impl DeltaId {
-    /// Whether it has the changes of this revision.
+    /// Whether the delta contains this revision.
     #[must_use]
     pub const fn contains(&self, epoch: u64, revision: i64) -> bool {
         self.end.epoch == epoch && self.after < revision && revision <= self.end.revision
@@ -70,17 +73,18 @@ impl FromStr for DeltaId {
     }
 }
 
-/// A revision of a key space, and what was put there: another history of the same length has something else.
+/// A revision and a checksum of its puts. The checksum distinguishes two histories of the same
+/// length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The revision.
     pub revision: i64,
-    /// CRC-32C of what was put at it, deletions aside: a compaction takes those.
+    /// CRC-32C of the puts at this revision. Deletions are excluded, because compaction removes
+    /// them.
     pub puts: u32,
 }
 
 impl Position {
-    /// Takes the next row into account: its revision, and its value unless it is a deletion.
+    /// Advances over the next row. `put` is its value, or `None` for a deletion.
     pub(crate) fn see(&mut self, revision: i64, put: Option<&[u8]>) {
         let before = if revision == self.revision { self.puts } else { 0 };
         let puts = put.map_or(before, |put| crc32c::crc32c_append(before, put));
@@ -88,21 +92,20 @@ impl Position {
     }
 }
 
-/// All that was written after a revision, up to another.
+/// All changes in a range of revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Delta {
-    /// What it follows.
+    /// The position that the delta continues from.
     pub after: Position,
-    /// What came, second by second; at least one event.
+    /// The events, grouped by the second in which they arrived. There is at least one.
     pub parts: Vec<Part>,
 }
 
-/// The revision of an event.
 pub(crate) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// The row that an event leaves in a store: whether it is a deletion, and its value.
+/// The database row of an event: whether it is a deletion, and its value.
 pub(crate) fn row_of(event: &Event) -> (bool, Vec<u8>) {
     let kv = event.kv.clone().unwrap_or_default();
     if event.r#type() == EventType::Delete {
@@ -111,7 +114,7 @@ pub(crate) fn row_of(event: &Event) -> (bool, Vec<u8>) {
     (false, kv.encode_to_vec())
 }
 
-/// Takes the next event into account.
+/// Advances a position over the next event.
 pub(crate) fn see(position: &mut Position, event: &Event) {
     let (is_deletion, value) = row_of(event);
     position.see(revision_of(event), (!is_deletion).then_some(&*value));
@@ -123,20 +126,20 @@ impl Delta {
         self.parts.iter().flat_map(|part| &part.events)
     }
 
-    /// Its last revision.
+    /// The position after the last event.
     #[must_use]
     pub fn end(&self) -> Position {
         end(self.after, &self.parts)
     }
 
-    /// About what it takes before it is compressed.
+    /// The approximate uncompressed size.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let bytes = self.parts.iter().map(Message::encoded_len).sum::<usize>();
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Its name, if it is not encrypted.
+    /// The file name, without the encryption suffix.
     #[must_use]
     pub fn id(&self, epoch: u64) -> DeltaId {
         let at_ms = self.parts.last().map_or(0, |part| part.at_ms);
@@ -148,7 +151,7 @@ impl Delta {
         }
     }
 
-    /// What of it comes after a revision; none if nothing does.
+    /// The part after `revision`; `None` if that is empty.
     #[must_use]
     pub fn since(mut self, revision: i64) -> Option<Self> {
         if revision >= self.after.revision {
@@ -182,7 +185,7 @@ impl Delta {
         before == position
     }
 
-    /// The content of its file, before that is compressed: it ends with a digest of what is before.
+    /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let message = backuppb::Delta { previous: self.after.puts, parts: self.parts.clone() };
@@ -192,10 +195,10 @@ impl Delta {
         content
     }
 
-    /// Reads the content of the file of that name.
+    /// Parses the uncompressed content of the file named `id`.
     ///
     /// # Errors
-    /// `InvalidData`: it is not what was written, or has a gap.
+    /// `InvalidData` if the content is damaged, has a gap or does not match the name.
     pub fn decode(id: DeltaId, content: &[u8]) -> io::Result<Self> {
         let wrong = |what: &str| damaged(format!("{id} is damaged: {what}"));
         let body =
@@ -222,7 +225,7 @@ impl Delta {
     }
 }
 
-/// The last revision of what follows a position.
+/// The position after the events in `parts`.
 fn end(after: Position, parts: &[Part]) -> Position {
     let events = || parts.iter().flat_map(|part| &part.events);
     let revision = events().next_back().map_or(after.revision, revision_of);
@@ -236,18 +239,20 @@ fn memory_of(event: &Event) -> usize {
     size_of::<Event>() + event.encoded_len()
 }
 
-/// What watchers were told since the last delta: each begins with the revision that the one before has ended with.
+/// Buffers the watch events received since the last delta. A new watch starts at the last recorded
+/// revision, so that a different history is detected.
 #[derive(Debug)]
 pub struct Recording {
-    /// What the next delta follows.
+    /// The position that the next delta continues from.
     after: Position,
-    /// Up to here nothing is missing.
+    /// The last revision whose events have all been received.
     whole: i64,
     parts: Vec<Part>,
     bytes: usize,
-    /// All that was written before this time was told.
+    /// All writes before this time have been received.
     looked_ms: u64,
-    /// Where the watch begins, and what it has told of that revision: it must be the same.
+    /// The recorded position at which the current watch starts, and the same revision as the watch
+    /// reports it. The two must match.
     begun: Position,
     told: Option<Position>,
     /// Whether the checksum in `after` is known. If not, it is taken from the watch.
@@ -255,7 +260,8 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Goes on after a revision, by which all was told that was written before this time.
+    /// Starts recording after a known position. All writes before `complete_ms` are included in
+    /// that position.
     #[must_use]
     pub fn new(after: Position, looked_ms: u64) -> Self {
         let (parts, whole) = (Vec::new(), after.revision);
@@ -277,24 +283,24 @@ impl Recording {
         Self { is_anchored: false, ..Self::new(Position { revision, puts: 0 }, looked_ms) }
     }
 
-    /// Up to here everything was told.
+    /// The last revision that has been received completely.
     #[must_use]
     pub const fn revision(&self) -> i64 {
         self.whole
     }
 
-    /// About how much memory it takes.
+    /// The approximate memory use.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// All that was written before this time was told.
+    /// Records that all writes before `at_ms` have been received.
     pub const fn looked(&mut self, at_ms: u64) {
         self.looked_ms = at_ms;
     }
 
-    /// Another watch begins; returns with which revision.
+    /// Prepares for a new watch, and returns the revision at which it must start.
     pub fn resume(&mut self) -> i64 {
         self.split_off();
         self.begun = end(self.after, &self.parts);
@@ -303,10 +309,11 @@ impl Recording {
         revision
     }
 
-    /// Takes what came at this time. `more`: further events of the last revision follow.
+    /// Adds events that arrived at `at_ms`. `more` means that further events of the last revision
+    /// follow.
     ///
     /// # Errors
-    /// It does not follow what was told before, and why.
+    /// The events do not continue the recorded history.
     pub fn add(&mut self, events: Vec<Event>, more: bool, at_ms: u64) -> Result<(), String> {
         for event in events {
             let revision = revision_of(&event);
@@ -341,7 +348,7 @@ impl Recording {
         last.map_or(self.after.revision, revision_of)
     }
 
-    /// The events of a revision are in one part.
+    /// Appends an event. All events of a revision go into the same part.
     fn put(&mut self, event: Event, is_same: bool, at_ms: u64) {
         match self.parts.last_mut() {
             Some(part) if is_same || part.at_ms / 1000 == at_ms / 1000 => {
@@ -355,7 +362,7 @@ impl Recording {
         }
     }
 
-    /// Takes away what is there of a revision that is not whole.
+    /// Removes and returns the events of an incomplete last revision.
     fn split_off(&mut self) -> Vec<Part> {
         let Some(part) = self.parts.last_mut() else { return Vec::new() };
         let split = part.events.partition_point(|event| revision_of(event) <= self.whole);
@@ -366,7 +373,7 @@ impl Recording {
         if rest.events.is_empty() { Vec::new() } else { vec![rest] }
     }
 
-    /// All that is whole, as a delta; none if there is nothing new.
+    /// Removes all complete revisions and returns them as a delta, if there are any.
     pub fn take(&mut self) -> Option<Delta> {
         let rest = self.split_off();
         let parts = std::mem::replace(&mut self.parts, rest);

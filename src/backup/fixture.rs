@@ -20,7 +20,7 @@ use crate::{
 /// One change: its key, its lease, and whether the key is deleted.
 pub(crate) type Change = (u8, u8, bool);
 
-/// What a cluster does in some transactions, as its watchers are told.
+/// Returns the watch events that these transactions produce, one entry per revision.
 pub(crate) fn history(transactions: &[Vec<Change>]) -> Vec<Vec<Event>> {
     let mut keys: BTreeMap<u8, KeyValue> = BTreeMap::new();
     let mut told = Vec::new();
@@ -115,7 +115,8 @@ pub(crate) fn backup(
     store.put("/scratch/base".as_ref(), draft, "h1").unwrap()
 }
 
-/// A folder with a backup at revision `base`, and deltas of all that came since, of `size` events or more.
+/// Creates a store with a backup at revision `base` and deltas of all later revisions, each of
+/// about `size` events.
 pub(crate) fn recorded(
     disk: &SimDisk,
     history: &[Vec<Event>],

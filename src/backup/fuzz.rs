@@ -1,5 +1,5 @@
-//! The fuzz target `delta`: a delta as a folder or an object store gives it. The first line of an input is its name, the
-//! rest its content, unpacked; the digest is appended here.
+//! The fuzz target `delta`. The first line of an input is the delta's name and the rest is its
+//! uncompressed content. The target appends the digest.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     fixture, read_snapshot,
 };
 
-/// Where a key space without a key stands.
+/// The position of an empty key space.
 const EMPTY: Position = Position { revision: 1, puts: 0 };
 
 #[test]
@@ -43,7 +43,7 @@ fn target(input: &[u8]) -> Outcome {
     Outcome::Accepted
 }
 
-/// A delta is written again when it is copied, uploaded or merged, under a name that is made of its content.
+/// Copying, uploading and merging rewrite a delta under a name derived from its content.
 fn check_round_trip(delta: &Delta) {
     let id = delta.id(1).to_string().parse().unwrap();
     assert_eq!(Delta::decode(id, &delta.encode()).unwrap(), *delta);

@@ -1,4 +1,4 @@
-//! The name of a backup: when it was taken, and the epoch and the revision of its key space.
+//! Backup IDs: the time, epoch and revision of a backup.
 
 use std::{
     collections::BTreeSet,
@@ -9,20 +9,19 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// `20261223T031500Z-e1-r12345`. Of two backups the greater one holds the later state, whatever the clocks said (R15).
+/// A backup ID, such as `20261223T031500Z-e1-r12345`. IDs are ordered by epoch and revision, so the
+/// greater one holds the later state even if clocks were wrong (R15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct BackupId {
-    /// Epoch of the cluster's lineage.
+    /// The cluster generation. A recovery or restore increases it.
     pub epoch: u64,
-    /// Revision of the key space.
     pub revision: i64,
-    /// When it was taken, in seconds since 1970.
+    /// The Unix time at which the backup was taken.
     pub at_s: u64,
 }
 
 impl BackupId {
-    /// When it was taken.
     #[must_use]
     pub fn taken(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.at_s)
@@ -51,7 +50,7 @@ impl FromStr for BackupId {
             revision: revision.and_then(|part| part.parse().ok()).ok_or_else(wrong)?,
             at_s: time.and_then(seconds).ok_or_else(wrong)?,
         };
-        // One spelling a name: what is read is what was written.
+        // Accept only the canonical spelling.
         if id.to_string() == text { Ok(id) } else { Err(wrong()) }
     }
 }
@@ -70,10 +69,7 @@ impl TryFrom<String> for BackupId {
     }
 }
 
-/// The one backup that is called so, or begins so.
-///
-/// # Errors
-/// That there is none, or several.
+/// Returns the only ID that starts with `name`.
 pub fn find(ids: impl Iterator<Item = BackupId>, name: &str) -> Result<BackupId, String> {
     let found: BTreeSet<BackupId> = ids.filter(|id| id.to_string().starts_with(name)).collect();
     let mut found = found.into_iter();
@@ -84,7 +80,7 @@ pub fn find(ids: impl Iterator<Item = BackupId>, name: &str) -> Result<BackupId,
     }
 }
 
-/// Of `20261223T031500Z`.
+/// Parses a time such as `20261223T031500Z` into Unix seconds.
 fn seconds(time: &str) -> Option<u64> {
     let part = |from: usize, to: usize| time.get(from..to);
     let (date, clock) = (part(0, 8)?, part(9, 15)?);

@@ -12,7 +12,8 @@ use crate::{
     store::{Backup, Store, deltas_in, quarantined_in},
 };
 
-/// The files of one cluster in one place. It is based on names, sizes and manifests: no snapshot or delta has been read.
+/// The files of one cluster in one location. It is based on names, sizes and manifests: no snapshot
+/// or delta has been read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
@@ -33,7 +34,6 @@ pub struct Inventory {
 pub enum FileId {
     /// The snapshot of a backup.
     Backup(BackupId),
-    /// A delta.
     Delta(DeltaId),
 }
 
@@ -46,12 +46,10 @@ impl fmt::Display for FileId {
     }
 }
 
-/// A place that holds backups, and its listing.
+/// A backup location and its listing.
 #[derive(Debug, Clone)]
 pub struct Source {
-    /// Reads the files.
     pub store: Store,
-    /// The listing.
     pub inventory: Inventory,
 }
 
@@ -66,9 +64,6 @@ impl Source {
     }
 
     /// Lists the deltas of a store whose backups are already known.
-    ///
-    /// # Errors
-    /// As [`Source::list`].
     pub fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
         let mut files = store.files()?;
         if store.is_local() {
@@ -88,7 +83,8 @@ impl Source {
         sources.retain(|it| it.inventory.directory_id.clone().is_none_or(|id| seen.insert(id)));
     }
 
-    /// A delta that no key opens has a damaged header if the keys open all encrypted backups beside it.
+    /// Reclassifies a missing key as damage if the keyring opens all encrypted backups in the same
+    /// store: the delta's header must then be corrupt.
     pub(crate) fn classify(&self, file: FileId, error: io::Error) -> io::Error {
         let manifests = self.inventory.backups.iter().filter_map(|it| it.manifest.as_ref().ok());
         let mut encrypted = manifests.filter(|it| !it.recipients.is_empty()).peekable();

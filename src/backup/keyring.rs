@@ -1,4 +1,5 @@
-//! Encryption by age: the private keys of a key file, and the public keys that files are encrypted to.
+//! Encryption with age: the private keys from a key file, and the public keys that files are
+//! encrypted to.
 #![expect(
     deprecated,
     reason = "X25519 keys are the only ones that the `age` of most distributions reads"
@@ -18,26 +19,28 @@ use disk::{Disk, Open};
 
 use crate::{manifest::Manifest, snapshot::damaged};
 
-/// Ends the name of an encrypted file.
+/// The suffix of an encrypted file.
 pub(crate) const ENCRYPTED: &str = ".age";
-/// The kind of error for a file that none of the keys opens: that is no damage.
+/// The error kind for a file that no key can decrypt. Such a file is not damaged.
 pub(crate) const NO_KEY: ErrorKind = ErrorKind::InvalidInput;
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// All of an X25519 key; a post-quantum one has some two thousand letters.
+/// Enough to show an X25519 key in full. A post-quantum key has about 2,000 characters.
 const LETTERS_SHOWN: usize = 62;
 
-/// Keys. The default has none, and encrypts nothing.
+/// The keys for encrypting and decrypting backups. The default keyring is empty and does not
+/// encrypt.
 #[derive(Clone, Default)]
 pub struct Keyring {
     identities: Vec<Arc<dyn Identity + Send + Sync>>,
-    /// Their public keys.
+    /// The public keys of `identities`.
     own: Vec<String>,
     recipients: Vec<String>,
-    /// Why there are no identities though a file was named.
+    /// Why the key file could not be loaded.
     fault: Option<String>,
 }
 
-/// A new key: the text of its file, as `age-keygen` writes it, and its public key.
+/// Generates a key. Returns the key file content, in the format of `age-keygen`, and the public
+/// key.
 #[must_use]
 pub fn generate_key() -> (String, String) {
     let identity = x25519::Identity::generate();
@@ -46,10 +49,7 @@ pub fn generate_key() -> (String, String) {
 }
 
 impl Keyring {
-    /// Reads a key file. Files are encrypted to its last key, and to `recipients`.
-    ///
-    /// # Errors
-    /// Which line or recipient is no key, or why the file cannot be read.
+    /// Loads a key file. Files are encrypted to its last key and to `recipients`.
     pub fn load(disk: &dyn Disk, file: &Path, recipients: &[String]) -> Result<Self, String> {
         let wrong = |why: &dyn fmt::Display| format!("key file {}: {why}", file.display());
         let bytes = disk.open(file, Open::Read).and_then(|file| file.len());
@@ -65,7 +65,7 @@ impl Keyring {
         Ok(keyring)
     }
 
-    /// For who only reads: what is wrong with the file is told when a key is needed.
+    /// Loads a key file for decryption. A load error is reported only when a key is needed.
     #[must_use]
     pub fn for_reading(disk: &dyn Disk, file: &Path) -> Self {
         Self::load(disk, file, &[])
@@ -92,7 +92,7 @@ impl Keyring {
         Ok(keyring)
     }
 
-    /// The public keys that it encrypts to, in order.
+    /// The public keys that files are encrypted to, sorted.
     #[must_use]
     pub fn recipients(&self) -> &[String] {
         &self.recipients
@@ -102,18 +102,12 @@ impl Keyring {
         !self.recipients.is_empty()
     }
 
-    /// Whether all recipients are keys, and can be used together.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks that all recipients are valid keys and can be used together.
     pub fn check(&self) -> io::Result<()> {
         self.encrypt(&mut io::sink(), |_| Ok(()))
     }
 
-    /// Whether it opens what was encrypted to these.
-    ///
-    /// # Errors
-    /// Which key is needed.
+    /// Checks that this keyring can decrypt a file encrypted to `recipients`.
     pub fn opens(&self, recipients: &[String]) -> Result<(), String> {
         if recipients.is_empty() || recipients.iter().any(|it| self.own.contains(it)) {
             return Ok(());
@@ -122,7 +116,7 @@ impl Keyring {
         Err(format!("it needs the private key of {}; {}", keys.join(" or "), self.lack()))
     }
 
-    /// Names the first of these backups that it does not open.
+    /// Returns a warning for the first of these backups that this keyring cannot decrypt.
     pub fn missing_key<'a>(&self, kept: impl IntoIterator<Item = &'a Manifest>) -> Option<String> {
         kept.into_iter().find_map(|Manifest { id, recipients, .. }| {
             let why = self.opens(recipients).err()?;
@@ -138,7 +132,7 @@ impl Keyring {
         }
     }
 
-    /// Passes on what `write` writes; encrypted, if there are recipients.
+    /// Runs `write` on `to`, encrypting the output if there are recipients.
     pub(crate) fn encrypt(
         &self,
         to: &mut dyn Write,
@@ -155,7 +149,7 @@ impl Keyring {
         writer.finish().map(drop)
     }
 
-    /// Reads an encrypted file. A flipped bit in its header may look like another key.
+    /// Decrypts a file. A flipped bit in the header can look like a missing key.
     pub(crate) fn decrypt<'a>(&self, from: Box<dyn Read + 'a>) -> io::Result<Box<dyn Read + 'a>> {
         let identities = self.identities.iter().map(|it| -> &dyn Identity { &**it });
         match Decryptor::new(from).and_then(|it| it.decrypt(identities)) {

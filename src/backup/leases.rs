@@ -11,10 +11,7 @@ use crate::snapshot::told;
 /// The TTL in seconds that stands for an unknown one. It is the longest that etcd grants, so no restored key expires early.
 pub const UNKNOWN_TTL: i64 = 9_000_000_000;
 
-/// The IDs of the leases in a snapshot file that have [`UNKNOWN_TTL`].
-///
-/// # Errors
-/// The file cannot be read.
+/// Returns the IDs of the leases in a snapshot file that have [`UNKNOWN_TTL`].
 pub fn leases_of_unknown_ttl(disk: &dyn Disk, snapshot: &Path) -> io::Result<Vec<i64>> {
     let mut ids = Vec::new();
     let reader = bolt::Reader::open(disk, snapshot).map_err(told)?;

@@ -1,5 +1,16 @@
-//! Backups in a folder or an object store: what a snapshot holds, how it is packed and encrypted, which backups are there, and which of
-//! them stay. The files are self-describing. A [`Catalog`] combines the listings of all places, and decides which states can be restored.
+//! The backup formats and the operations on them, for local directories and object stores.
+//!
+//! A backup is a compressed, optionally encrypted etcd snapshot with a manifest. A [`Delta`] holds
+//! the changes in a range of later revisions. The files are self-describing, so a restore needs no
+//! agent. [`Store`] reads and writes one cluster's files in one location. [`Catalog`] combines the
+//! listings of all locations, decides which states can be restored, and builds the snapshot of any
+//! of them. [`Recording`] turns watch events into deltas, [`judge`] applies the retention rules,
+//! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
+//! store.
+//!
+//! The crate starts no tasks and has no channels or clock. All I/O blocks, so async callers use a
+//! blocking thread. Most operations return [`std::io::Error`]: `InvalidData` means that a file is
+//! damaged, `InvalidInput` that its key is missing. `agent::backups` schedules the work.
 
 mod activity;
 mod catalog;

@@ -33,7 +33,7 @@ pub struct LogTail {
 /// An unbroken chain of deltas, each of which has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chain {
-    /// The revision that it leads to.
+    /// The last revision of the chain.
     pub end: i64,
     /// The first revision at which it, or the state that it starts from, differs from the tail.
     pub contradicted: Option<i64>,
@@ -43,7 +43,7 @@ impl LogTail {
     /// Reads the rows of these revisions: from the last committed one to the last one in the file.
     ///
     /// # Errors
-    /// `InvalidData` if the file is damaged; else the system's.
+    /// `InvalidData` if the file is damaged.
     pub fn read(disk: &dyn Disk, path: &Path, revisions: RangeInclusive<i64>) -> io::Result<Self> {
         let reader = bolt::Reader::open(disk, path).map_err(told)?;
         let main_revision = |row: &[u8]| Revision::of_row(row).map(Revision::get);

@@ -1,49 +1,48 @@
-//! What a folder of backups says of each: a manifest, and that it was verified. docs/on-disk.md
+//! The JSON documents stored with each backup: its manifest and its verification result. See
+//! docs/on-disk.md.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{delta::Position, id::BackupId, keyring::ENCRYPTED, snapshot::SnapshotFacts};
 
-/// Ends the name of a snapshot.
+/// The suffix of a compressed snapshot.
 pub(crate) const PACKED: &str = ".db.zst";
-/// Version of both documents.
+/// The schema version of both documents.
 pub(crate) const SCHEMA: u32 = 1;
-/// Version of the manifest of an encrypted backup.
+/// The schema version of the manifest of an encrypted backup.
 pub(crate) const SCHEMA_ENCRYPTED: u32 = 2;
 
-/// What a backup holds, and how to know that it is whole.
+/// Describes a backup, with the checksums needed to verify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// 1, or 2 if it has recipients.
     pub schema: u32,
-    /// Its name.
     pub id: BackupId,
-    /// Name of the cluster.
+    /// The cluster's name.
     pub cluster: String,
-    /// The cluster's identity for life.
+    /// The cluster's permanent identity.
     pub uuid: String,
-    /// The node that gave the snapshot.
+    /// The node that sent the snapshot.
     pub node: String,
-    /// What the snapshot holds.
     pub facts: SnapshotFacts,
-    /// Keys that exist at its revision; none if the node did not say.
+    /// The number of keys at the snapshot's revision, if a member reported it.
     pub keys: Option<u64>,
-    /// What the node said the hash of its key space is there; none if it did not.
+    /// The key space hash at that revision, if a member reported it.
     pub hash: Option<KeysHash>,
     /// The other members that had the same hash as `node`, or `node` itself if it was the only voter. Empty if none did: such a
     /// backup is never verified. Absent in backups of builds that did not compare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_by: Option<Vec<String>>,
-    /// The snapshot: the file as `etcdctl snapshot save` writes it.
+    /// The uncompressed snapshot, as `etcdctl snapshot save` writes it.
     pub snapshot: Content,
-    /// The same, compressed and maybe encrypted, as it lies in the folder.
+    /// The stored file: compressed and optionally encrypted.
     pub stored: Content,
-    /// The build that took it.
+    /// The build that took the backup.
     pub build: String,
-    /// Whether a person asked for it, or a restore.
+    /// Whether an operator or a restore requested the backup, rather than the schedule.
     #[serde(default)]
     pub by_hand: bool,
-    /// The public keys that it is encrypted to; none if it is not.
+    /// The public keys that the backup is encrypted to; empty if it is not encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
 }
@@ -63,44 +62,43 @@ impl Manifest {
     }
 }
 
-/// A hash of the key space, by etcd's own rules.
+/// A key space hash, as returned by etcd's `HashKV`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysHash {
     /// CRC-32C.
     pub hash: u32,
-    /// The compaction it goes by: after a later one the same keys have another hash.
+    /// The compaction revision. Hashes are comparable only if this is equal.
     pub compact_revision: i64,
 }
 
 /// Length and digest of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// Its length.
     pub bytes: u64,
     /// SHA-256, hexadecimal.
     pub sha256: String,
 }
 
-/// What came of making a member of a backup: it served what the manifest says, unless there is a fault.
+/// The result of a test restore. The backup passed unless `fault` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
-    /// 1
+    /// Always 1.
     pub schema: u32,
-    /// When, in milliseconds since 1970.
+    /// The Unix time of the test.
     pub at_ms: u64,
-    /// Why it does not restore.
+    /// Why the backup cannot be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }
 
 impl Verified {
-    /// That it was verified at this time.
+    /// The result for a backup that passed.
     #[must_use]
     pub const fn new(at_ms: u64) -> Self {
         Self { schema: SCHEMA, at_ms, fault: None }
     }
 
-    /// That it does not restore, as was seen at this time.
+    /// The result for a damaged copy.
     #[must_use]
     pub const fn damaged(at_ms: u64, fault: String) -> Self {
         Self { schema: SCHEMA, at_ms, fault: Some(fault) }

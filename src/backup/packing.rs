@@ -1,4 +1,5 @@
-//! A snapshot on its way into a backup's file and out of it: compressed, maybe encrypted, with a digest before and after.
+//! Compresses and encrypts snapshots, and reverses that. Both the snapshot and the stored file are
+//! checksummed.
 
 use std::io::{self, BufReader, Read, Write};
 
@@ -13,11 +14,11 @@ use crate::{
     snapshot::damaged,
 };
 
-/// Below this the files hardly get smaller, and it keeps up with any disk.
+/// The zstd level. Higher levels gain little, and this one keeps up with any disk.
 pub(crate) const LEVEL: i32 = 3;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Packs a file into another, and tells what that is.
+/// Compresses and encrypts `from` into `to`. Returns the size and checksum of the result.
 pub(crate) fn pack(
     from: Box<dyn DiskFile>,
     to: Box<dyn DiskFile>,
@@ -35,7 +36,8 @@ pub(crate) fn pack(
     Ok(written.content())
 }
 
-/// Reads a packed snapshot to its end and compares it with its manifest; writes it, if there is where to.
+/// Decodes a stored snapshot and checks it against its manifest. Writes the snapshot to `to`, if
+/// given.
 pub(crate) fn unpack(
     from: impl Read,
     (manifest, keyring): (&Manifest, &Keyring),
@@ -46,7 +48,7 @@ pub(crate) fn unpack(
     keyring.opens(&manifest.recipients).map_err(locked)?;
     let wrong = |what: &str| damaged(format!("{id} is damaged: {what}"));
     let judged = |error: io::Error| {
-        // What the disk does not give has an error number.
+        // Errors from the disk have an OS error code; decoding errors do not.
         let is_unread = error.raw_os_error().is_some() || StoreError::caused(&error);
         if is_unread { error } else { wrong(&error.to_string()) }
     };
@@ -72,7 +74,7 @@ pub(crate) fn unpack(
     }
     let unpacked = snapshot.content();
     drop(snapshot);
-    // What comes after the end of the compressed data counts too.
+    // Trailing bytes after the compressed data are part of the checksum.
     io::copy(&mut stored, &mut io::sink())?;
     if stored.content() != manifest.stored {
         return Err(wrong("it is not what was stored"));
@@ -83,7 +85,7 @@ pub(crate) fn unpack(
     Ok(())
 }
 
-/// A file from its beginning to its end.
+/// Adapts a [`DiskFile`] to sequential reads and writes.
 pub(crate) struct Sequential {
     file: Box<dyn DiskFile>,
     at: u64,
@@ -117,7 +119,7 @@ impl Write for Sequential {
     }
 }
 
-/// Keeps length and digest of all that is read or written through it.
+/// Computes the length and SHA-256 of the bytes that pass through it.
 #[derive(Debug)]
 pub(crate) struct Hashed<T> {
     inner: T,

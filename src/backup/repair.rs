@@ -25,11 +25,11 @@ use crate::{
 /// Refills one directory.
 #[derive(Debug, Clone, Copy)]
 pub struct Refill<'a> {
-    /// The directory.
+    /// The directory to refill.
     pub target: &'a Source,
     /// All copies. It may include the target.
     pub catalog: &'a Catalog,
-    /// The retention rules of the directory. What they would prune is not fetched.
+    /// The directory's retention rules. Files that they would prune are not fetched.
     pub rules: &'a BackupSpec,
     /// The state that this host's recorder has stored. Later deltas are left to the recorder.
     pub recorded: Option<BackupId>,
@@ -46,7 +46,7 @@ pub struct Refilled {
     pub backups: Vec<BackupId>,
     /// The revisions that were copied, one entry for each hole.
     pub revisions: Vec<DeltaId>,
-    /// Why others were not.
+    /// Why other files could not be copied.
     pub errors: Vec<String>,
 }
 
@@ -132,7 +132,7 @@ impl Source {
 }
 
 impl Refill<'_> {
-    /// Copies what is missing or damaged, as far as other copies exist.
+    /// Copies missing and damaged files from other sources, where possible.
     #[must_use]
     pub fn run(&self) -> Refilled {
         let mut refilled = Refilled::default();
@@ -148,7 +148,7 @@ impl Refill<'_> {
         refilled
     }
 
-    /// Whether [`Refill::run`] has anything to do, judging by the listings.
+    /// Whether [`Refill::run`] has anything to do, based on the listings.
     #[must_use]
     pub fn has_work(&self) -> bool {
         let mut holes = self.target.holes(self.recorded).into_iter();
@@ -165,7 +165,7 @@ impl Refill<'_> {
         let mut missing = BTreeSet::new();
         for route in self.catalog.routes() {
             let id = route.manifest.id;
-            // What was taken before encryption was enabled does not spread.
+            // Do not spread backups taken before encryption was enabled.
             let may_spread = !keyring.encrypts()
                 || !route.manifest.recipients.is_empty()
                 || own.backups.iter().any(|backup| backup.id == id);

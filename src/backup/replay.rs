@@ -42,9 +42,7 @@ pub enum ReplayError {
     /// An earlier backup may still lead to the revision.
     #[error("cannot read backup {id}")]
     Snapshot {
-        /// The backup.
         id: BackupId,
-        /// The cause.
         source: io::Error,
     },
     /// A delta is missing, damaged or unreadable.
@@ -52,7 +50,6 @@ pub enum ReplayError {
     Delta {
         /// The last revision that intact deltas lead to.
         reached: i64,
-        /// The cause.
         source: io::Error,
     },
     /// A temporary file failed. The backup is not at fault.

@@ -1,4 +1,4 @@
-//! Which backups stay. Pure: the same list and the same rules give the same answer.
+//! Decides which backups and deltas to keep. Pure.
 
 use std::{
     collections::BTreeSet,
@@ -12,30 +12,27 @@ use crate::{chain::reach, delta::DeltaId, id::BackupId, store::Backup};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
-/// Somebody who asks for a backup is about to do something that may have to be undone.
+/// Manual backups are kept this long, because they usually precede a risky change.
 const BY_HAND: u64 = 7 * DAY;
 /// 1970-01-01 was a Thursday, and weeks begin on Monday.
 const FIRST_WEEK: u64 = 3 * DAY;
 
-/// A backup to be judged.
+/// A backup to which the retention rules apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its name.
     pub id: BackupId,
-    /// What it takes.
+    /// The stored size.
     pub bytes: u64,
-    /// Whether a member was made of it.
+    /// Whether it passed a test restore.
     pub is_verified: bool,
-    /// Whether a person asked for it, or a restore.
+    /// Whether an operator or a restore requested it.
     pub by_hand: bool,
 }
 
-/// What becomes of a backup, and why.
+/// Whether a backup is kept, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It stays.
     Keep(Vec<&'static str>),
-    /// It goes.
     Delete(&'static str),
 }
 
@@ -50,22 +47,25 @@ impl fmt::Display for Verdict {
 
 const NO_RULE: &str = "no rule keeps it";
 
-/// A rule that keeps the newest backup of each of the newest so many spans.
+/// A rule that keeps the newest backup in each of the latest periods: its name, the number of
+/// periods, and the period of a time.
 type Spans = (&'static str, u32, fn(u64) -> String);
 
-/// What becomes of all that is in a folder.
+/// The result of applying the retention rules to a store.
 #[derive(Debug)]
 pub struct Judged {
-    /// The backups, the latest state first. Damaged ones are a person's case: none of them goes, and none is counted.
+    /// The intact backups, the latest state first. Damaged backups are left to the operator: they
+    /// are neither deleted nor counted.
     pub backups: Vec<(Candidate, Verdict)>,
-    /// The deltas that go, the earliest first, and why.
+    /// The deltas to delete, the earliest first, with the reason.
     pub deltas: Vec<(DeltaId, &'static str)>,
 }
 
-/// Judges all that is in a folder.
+/// Applies the retention rules to the files of a store.
 ///
-/// The latest backups (`keep-last`), the latest that was verified, and the latest of the lineage before always stay, whatever clocks say
-/// (R15). So do the deltas that lead on from the latest verified one.
+/// The latest backups (`keep-last`), the latest verified backup and the latest backup of the
+/// previous epoch are always kept, regardless of clocks (R15). So are the deltas after the latest
+/// verified backup.
 #[must_use]
 pub fn judge(
     (backups, deltas): (&[Backup], &[(DeltaId, u64)]),
@@ -83,7 +83,7 @@ pub fn judge(
     Judged { backups, deltas }
 }
 
-/// Has the backups stay from which deltas of the last time go on, if those of no earlier one lead there.
+/// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches.
 fn keep_beginnings(
     judged: &mut [(Candidate, Verdict)],
     deltas: &[(DeltaId, u64)],
@@ -119,7 +119,7 @@ fn judge_all(
     ];
     let mut seen: [BTreeSet<String>; 4] = Default::default();
     let verified = candidates.iter().find(|it| it.is_verified).map(|it| it.id);
-    // What somebody went away from may be wanted again.
+    // The operator may need the state from before a recovery or restore.
     let epoch = candidates.first().map(|it| it.id.epoch);
     let before = candidates.iter().find(|it| Some(it.id.epoch) < epoch).map(|it| it.id);
     let oldest = rules.max_age.map_or(0, |age| now_s.saturating_sub(age.as_secs()));
@@ -167,7 +167,7 @@ fn judge_all(
     judged
 }
 
-/// Which deltas go, the earliest first.
+/// Returns the deltas to delete, the earliest first.
 fn judge_deltas(
     deltas: &[(DeltaId, u64)],
     judged: &[(Candidate, Verdict)],
@@ -180,7 +180,7 @@ fn judge_deltas(
     };
     let verified = newest(&|it| it.is_verified).filter(|_| verifies);
     let Some(last) = verified.or_else(|| newest(&|_| true)) else { return Vec::new() };
-    // The first moment that may be wanted is reached from the backup before it.
+    // The oldest restorable time needs the backup before it.
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let first = newest(&|it| it.id.at_s <= oldest);
     let begins = |delta: &DeltaId| {
@@ -205,7 +205,7 @@ fn judge_deltas(
     gone
 }
 
-/// `2026-12`
+/// Formats a month, for example `2026-12`.
 fn month(at_s: u64) -> String {
     let day = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at_s));
     day.to_string().chars().take(7).collect()
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn of_each_span_the_newest_stays() {
-        // One each half hour of fifty days.
+        // One backup every half hour for fifty days.
         let all: Vec<_> = (0..2400).map(|at| backup(at, at.unsigned_abs() * HOUR / 2)).collect();
         let now = 2400 * HOUR / 2;
         // The last two; the last of each of three hours and days; Sundays; the end of January.
@@ -307,7 +307,7 @@ mod tests {
         };
         let old = "older than `keep-deltas`";
         let rules = Retention { last: 4, deltas: Duration::from_secs(55 * HOUR), ..RULES };
-        // The state of 45 hours is that of 42 with what came then.
+        // The state at hour 45 needs the backup of hour 42 and the deltas after it.
         assert_eq!(
             gone(&rules, true),
             [(0, "no backup leads to it"), (10, old), (20, old), (30, old)]
@@ -334,7 +334,7 @@ mod tests {
             stay.map(|(it, _)| it.id.revision).collect::<Vec<_>>()
         };
         assert_eq!(stay(&[]), [90]);
-        // From 25 to 50 nothing is known.
+        // Revisions 25 to 50 are not recorded.
         let known = [0, 10, 50, 60, 70, 80, 90].map(delta);
         assert_eq!(stay(&known), [90, 50, 10]);
     }
@@ -352,7 +352,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
-        /// Whatever the rules and the clocks, the latest state and the latest verified one stay, and what stays once stays again.
+        /// For any rules and clocks, the latest and the latest verified backup are kept, and
+        /// pruning is idempotent.
         #[test]
         fn no_rules_delete_the_last_verified_backup(
             backups in prop::collection::vec((0_i64..50, 0_u64..100 * DAY, 0_u64..100, any::<bool>()), 1..40),
@@ -378,7 +379,7 @@ mod tests {
             prop_assert!(verified.is_none() || stays.iter().any(|it| Some(it.id) == verified));
             let again = judge_all(stays, &rules, now);
             prop_assert!(again.iter().all(|(_, verdict)| matches!(verdict, Verdict::Keep(_))), "{again:?}");
-            // And what leads on from it.
+            // The deltas after that backup are kept too.
             let deltas: Vec<_> = (0..60).map(|after| {
                 let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };
                 (DeltaId { end, after, is_encrypted: false }, 9)

@@ -1,17 +1,17 @@
-//! Whether what is written for a backup finds room.
+//! Disk space checks before writing backup files.
 
 use std::{io, path::Path};
 
 use base::shown_bytes;
 use disk::Disk;
 
-/// What stays free of a disk that a backup is written to: etcd's log may be on the same.
+/// The space that backups leave free, because etcd's WAL may be on the same disk.
 const RESERVE: u64 = 256 * 1024 * 1024;
 
-/// Whether so much finds room in a folder, which is made if it is not there.
+/// Checks that `bytes` can be written to a directory, creating it if necessary.
 ///
 /// # Errors
-/// `StorageFull`, else the system's.
+/// `StorageFull` if there is not enough space.
 pub fn has_room(disk: &dyn Disk, folder: &Path, bytes: u64) -> io::Result<()> {
     if bytes <= room(disk, folder)? {
         return Ok(());
@@ -19,16 +19,14 @@ pub fn has_room(disk: &dyn Disk, folder: &Path, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, no_room(folder, bytes)))
 }
 
-/// Bytes that may be written to a folder, which is made if it is not there.
-///
-/// # Errors
-/// The system's.
+/// Returns how many bytes may be written to a directory, creating it if necessary.
 pub fn room(disk: &dyn Disk, folder: &Path) -> io::Result<u64> {
     disk.create_dir_all(folder)?;
     Ok(disk.free_bytes(folder)?.saturating_sub(RESERVE))
 }
 
-/// Why so much does not find room. It does not say what is free: that changes, and each other text would be another event.
+/// The message for a lack of disk space. It omits the free space, because each different text would
+/// be recorded as a new event.
 #[must_use]
 pub fn no_room(folder: &Path, bytes: u64) -> String {
     let (bytes, reserve) = (shown_bytes(bytes), shown_bytes(RESERVE));

@@ -1,4 +1,4 @@
-//! What a snapshot file holds, as etcd sends it: a bbolt file with the SHA-256 of it at its end.
+//! Reads and checks etcd snapshot files: a bbolt database followed by its SHA-256.
 
 use std::{
     io::{self, ErrorKind},
@@ -13,28 +13,28 @@ use sha2::{Digest, Sha256};
 
 use crate::{delta::Position, manifest::Content};
 
-/// bbolt's files are a multiple of this long.
+/// The length of a bbolt file is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
-/// In bucket `meta`: the compaction that was ended last, and that which was begun.
+/// The keys in bucket `meta` for the last finished and the last scheduled compaction.
 pub(crate) const COMPACTION: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 const DIGEST_BYTES: u64 = 32;
-/// Length of the key of a deletion.
+/// The length of a deletion's row key.
 const TOMBSTONE_BYTES: usize = 18;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What is in the buckets of a snapshot.
+/// A summary of a snapshot's content.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFacts {
-    /// Revision of the key space.
     pub revision: i64,
-    /// Versions of keys, deletions included.
+    /// The number of key versions, including deletions.
     pub rows: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
-    /// CRC-32C of what was put at that revision, deletions aside: by it a delta is known to follow.
+    /// CRC-32C of the puts at `revision`. A delta that continues from the snapshot must have the
+    /// same value.
     #[serde(default)]
     pub puts: Option<u32>,
-    /// Revision of users and roles; deltas do not tell of them.
+    /// The auth revision. Deltas do not record changes to users and roles.
     #[serde(default)]
     pub auth_revision: u64,
     /// Whether authentication is enabled; `None` in manifests of builds that did not record it.
@@ -42,10 +42,10 @@ pub struct SnapshotFacts {
     pub auth_enabled: Option<bool>,
 }
 
-/// Reads a whole snapshot file: it is what its sender made, and its pages and rows are sound.
+/// Checks a snapshot file's checksum, pages and rows, and summarises it.
 ///
 /// # Errors
-/// `InvalidData` with what is wrong; else the system's.
+/// `InvalidData` if the file is damaged.
 pub fn read_snapshot(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotFacts, Content)> {
     let content = digest(&*disk.open(path, Open::Read)?)?;
     Ok((read_database(disk, path)?, content))
@@ -55,7 +55,7 @@ pub fn read_snapshot(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotFacts,
 /// accepted only with `skip_hash_check`.
 ///
 /// # Errors
-/// `InvalidData` with the cause and the next step; else the system's.
+/// `InvalidData`, with the cause and the next step, if the file is not usable.
 pub fn read_saved_file(
     disk: &dyn Disk,
     path: &Path,
@@ -84,10 +84,7 @@ pub fn read_saved_file(
     ))
 }
 
-/// Ends a database with its correct checksum, in place of any that it has.
-///
-/// # Errors
-/// The system's.
+/// Appends the correct checksum to a database, replacing any existing one.
 pub fn seal_database(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let file = disk.open(path, Open::Write)?;
     let bytes = file.len()?;
@@ -95,22 +92,21 @@ pub fn seal_database(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     append_digest(disk, path)
 }
 
-/// A folder that `etcdctl backup` has made, or the data dir of a stopped member.
+/// The output directory of `etcdctl backup`, or the data directory of a stopped member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedFolder {
-    /// Its database.
     pub database: PathBuf,
-    /// What that holds; none if `etcd-node` has written it.
+    /// The database's content; `None` if `etcd-node` wrote it.
     pub facts: Option<SnapshotFacts>,
-    /// Whether its log goes on from the database. `etcdctl backup` of 3.4 takes entries out of it, and the others move up: which of them the
-    /// database has cannot be told any more.
+    /// Whether the WAL continues from the database. `etcdctl backup` 3.4 removes entries and
+    /// renumbers the rest, so it is unknown which of them the database contains.
     pub has_log: bool,
 }
 
-/// Looks at such a folder.
+/// Inspects a data directory or the output of `etcdctl backup`.
 ///
 /// # Errors
-/// `InvalidData` with what is wrong, such as that only the keys of etcd's API v2 were put there; else the system's.
+/// `InvalidData` if it has no usable database, for example one with only v2 keys.
 pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
     let database = folder.join("member/kv/state.redb");
     if disk.exists(&database)? {
@@ -131,10 +127,7 @@ pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
     Ok(SavedFolder { database, facts, has_log: has(b"members") })
 }
 
-/// A copy of such a database that is a snapshot, with its digest at its end.
-///
-/// # Errors
-/// The system's.
+/// Copies a database and appends its checksum, which makes it a snapshot.
 pub fn copy_as_snapshot(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk::copy(disk, from, to)?;
     append_digest(disk, to)
@@ -158,7 +151,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
         .map_err(told)?;
     reader
         .scan(b"meta", &mut |key, value| {
-            // A compaction may have taken the newest rows.
+            // A compaction may have removed the newest rows.
             if COMPACTION.contains(&key)
                 && let Some(revision) = main_revision(value).filter(|it| *it > last.revision)
             {
@@ -190,7 +183,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
     Ok(facts)
 }
 
-/// Length and digest of the whole file, whose end must be the digest of all before it.
+/// Checks the trailing checksum, and returns the length and SHA-256 of the whole file.
 fn digest(file: &dyn DiskFile) -> io::Result<Content> {
     let bytes = file.len()?;
     if bytes % SECTOR_BYTES != DIGEST_BYTES {
@@ -223,7 +216,7 @@ fn hash_of(file: &dyn DiskFile, bytes: u64) -> io::Result<Sha256> {
     Ok(hash)
 }
 
-/// Ends a bbolt file with its SHA-256, as a member does that sends one.
+/// Appends a bbolt file's SHA-256 to it, as etcd does when it sends a snapshot.
 pub(crate) fn append_digest(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let file = disk.open(path, Open::Write)?;
     let bytes = file.len()?;

@@ -1,7 +1,8 @@
-//! The backups of one cluster in a folder, or below a prefix of an object store.
+//! One cluster's backups in a directory, or under a prefix in an object store.
 //!
-//! Of each there are `ID.db.zst`, the snapshot as `zstd` packs it, and `ID.json`, its
-//! manifest, which is written last: what has none is no backup. `ID.verified.json` comes once a member was made of it.
+//! Each backup consists of the compressed snapshot `ID.db.zst` and the manifest `ID.json`. The
+//! manifest is written last, and a backup exists only if it has one. A test restore adds
+//! `ID.verified.json`.
 
 mod deltas;
 mod files;
@@ -35,14 +36,15 @@ use crate::{
 
 const MANIFEST: &str = ".json";
 const VERIFIED: &str = ".verified.json";
-/// Ends the name of a file that is not whole, before the name of the host that writes it.
+/// Marks an unfinished file. The name of the writing host follows.
 const PART: &str = ".part-";
-/// So many digits of a cluster's UUID tell two clusters of one name apart.
+/// The number of UUID digits that distinguish clusters with the same name.
 const UUID_DIGITS: usize = 8;
-/// What a crash left of a backup goes once it is so much older than the newest one.
+/// Files left by a crash are deleted once they are this much older than the newest backup.
 const LEFT_OVER_S: u64 = 24 * 60 * 60;
 
-/// The backups of one cluster in one place. They are taken into folders, and get into object stores by an [`crate::Uploader`].
+/// One cluster's backups in one location. Backups are written to directories, and an
+/// [`crate::Uploader`] copies them to object stores.
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
@@ -53,21 +55,20 @@ pub struct Store {
     keyring: Keyring,
 }
 
-/// One backup as its folder tells of it.
+/// One copy of a backup, as listed by its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// Its name.
     pub id: BackupId,
-    /// What it holds; else why that is not known.
+    /// The manifest, or why the manifest or the snapshot file is unusable.
     pub manifest: Result<Manifest, String>,
-    /// Whether a member was made of it, and served.
+    /// Set if the copy passed a test restore.
     pub verified: Option<Verified>,
-    /// Why it did not, though the files look whole.
+    /// Why the copy failed a check, although its files look complete.
     pub fault: Option<String>,
 }
 
 impl Backup {
-    /// Its manifest, unless anything is known to be wrong with it.
+    /// The manifest, unless the copy is known to be damaged.
     #[must_use]
     pub fn whole(&self) -> Option<&Manifest> {
         self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
@@ -78,7 +79,7 @@ impl Backup {
         self.fault.as_ref().is_some_and(|fault| fault.contains(", and the cluster's was "))
     }
 
-    /// The state that it and the deltas of its folder lead to.
+    /// The last state reachable from this backup through `deltas`.
     #[must_use]
     pub fn reach(&self, deltas: &[DeltaId]) -> BackupId {
         let is_followed = self.manifest.as_ref().is_ok_and(|it| it.facts.puts.is_some());
@@ -86,24 +87,21 @@ impl Backup {
     }
 }
 
-/// The folders of all clusters whose backups are in `to` or right below it.
+/// Finds the stores of all clusters in `to` and its immediate subdirectories.
 ///
 /// # Errors
-/// The system's, of `to` itself.
+/// `to` itself cannot be read.
 pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     let below = disk.list(to)?.into_iter().filter(|item| item.is_dir).map(|item| item.path);
     let folders = std::iter::once(to.to_owned()).chain(below);
     let stores = folders.map(|folder| Store::in_folder(disk.clone(), folder));
-    // Others may have folders here that nobody else may read.
+    // Skip unreadable subdirectories, which may belong to other users.
     let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
     Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
 }
 
-/// The same in an object store. Of the prefixes below only those are taken that are named as a cluster's; they are not looked into.
-/// Also returns a warning about keys that were skipped.
-///
-/// # Errors
-/// The store's.
+/// Like [`stores_in`], for an object store. Prefixes are selected by name and are not listed. Also
+/// returns a warning about skipped keys.
 pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, Option<String>)> {
     let listing = to.list()?;
     let itself = listing.objects.keys().any(|name| id_of(name).is_some()).then(|| to.clone());
@@ -113,13 +111,13 @@ pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, O
 }
 
 impl Store {
-    /// Where the backups of a cluster lie below `to`; the folder need not be there.
+    /// The store of a cluster under the directory `to`, which need not exist.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, to: &Path, (cluster, uuid): (&str, &str)) -> Self {
         Self::in_folder(disk, to.join(folder_name(cluster, uuid)))
     }
 
-    /// The same in an object store; `disk` is where snapshots are unpacked to.
+    /// The store of a cluster in an object store. Snapshots are unpacked to `disk`.
     #[must_use]
     pub fn remote(disk: Arc<dyn Disk>, to: &Bucket, (cluster, uuid): (&str, &str)) -> Self {
         Self::in_bucket(disk, to.join(&folder_name(cluster, uuid)))
@@ -153,82 +151,78 @@ impl Store {
         Self { bucket: Some(bucket), ..Self::in_folder(disk, url.into()) }
     }
 
-    /// With the keys by which it writes and reads.
+    /// Sets the keys for encryption and decryption.
     #[must_use]
     pub fn with_keyring(self, keyring: Keyring) -> Self {
         Self { keyring, ..self }
     }
 
-    /// Those keys.
     #[must_use]
     pub const fn keyring(&self) -> &Keyring {
         &self.keyring
     }
 
-    /// None if it is a folder.
+    /// `None` for a directory.
     #[must_use]
     pub const fn bucket(&self) -> Option<&Bucket> {
         self.bucket.as_ref()
     }
 
-    /// The folder, or the URL in an object store.
+    /// The directory, or the URL in an object store.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Whether it is of a cluster of this name; several may be called so.
+    /// Whether the store belongs to a cluster with this name. Several clusters may share a name.
     #[must_use]
     pub fn is_named(&self, cluster: &str) -> bool {
         cluster_of(self.directory_name()) == Some(cluster)
     }
 
-    /// The last part of its path, such as `shop-990344ff`. It is the same in all places that have this cluster's backups.
+    /// The last path component, such as `shop-990344ff`. It is the same in every location that has
+    /// this cluster's backups.
     #[must_use]
     pub fn directory_name(&self) -> &str {
         self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
-    /// Whether it is of this very cluster.
+    /// Whether the store belongs to exactly this cluster.
     #[must_use]
     pub fn is_of(&self, (cluster, uuid): (&str, &str)) -> bool {
         self.folder.file_name() == Some(folder_name(cluster, uuid).as_ref())
     }
 
-    /// The names of the files of its backups.
+    /// The names and sizes of the files that belong to backups, excluding deltas.
     fn names(&self) -> io::Result<BTreeMap<String, u64>> {
         let mut files = self.files()?;
         files.retain(|name, _| id_of(name).is_some());
         Ok(files)
     }
 
-    /// All backups that can be read, the one with the latest state first. [`Store::survey`] also names the others.
+    /// Lists all readable backups, the latest state first. [`Store::survey`] also reports the
+    /// others.
     ///
     /// # Errors
-    /// The folder cannot be read. What is wrong with a backup is told with it.
+    /// The store cannot be listed. Damage is reported in the affected [`Backup`].
     pub fn list(&self) -> io::Result<Vec<Backup>> {
         Ok(self.survey()?.backups)
     }
 
-    /// The names of all backups, the one with the latest state last.
-    ///
-    /// # Errors
-    /// As [`Store::list`].
+    /// The IDs of all backups.
     pub fn list_ids(&self) -> io::Result<BTreeSet<BackupId>> {
         Ok(ids(&self.names()?))
     }
 
-    /// The backup of this name, if there is one.
-    ///
-    /// # Errors
-    /// As [`Store::list`].
+    /// Returns the backup with this ID, if it exists.
     pub fn find(&self, id: BackupId) -> io::Result<Option<Backup>> {
-        // A folder that cannot be read is no damage of a backup.
+        // List first, so that an unreadable directory is an error and not a damaged backup.
         let names = if self.bucket.is_some() { BTreeMap::new() } else { self.names()? };
         self.backup(id, &names)
     }
 
-    /// `listed` only saves a call: where it disagrees with the manifest the file itself is asked.
+    /// Reads a backup's documents. `listed` only saves a call: if it disagrees with the manifest,
+    /// the file's size is read directly.
     pub(crate) fn backup(
         &self,
         id: BackupId,
@@ -257,9 +251,6 @@ impl Store {
 
     /// The backups that an earlier build marked as damaged without evidence. They are listed as not
     /// verified, and should be verified again.
-    ///
-    /// # Errors
-    /// As [`Store::list`].
     pub fn inconclusive(&self) -> io::Result<Vec<BackupId>> {
         let mut found = Vec::new();
         for id in self.list_ids()? {
@@ -271,7 +262,8 @@ impl Store {
         Ok(found)
     }
 
-    /// A document, or what is wrong with it. An object store that fails is an error: nothing is judged by that.
+    /// Reads a JSON document. The inner error means damage. An object store failure is the outer
+    /// error, because it is no evidence of damage.
     fn read<T: DeserializeOwned>(
         &self,
         id: BackupId,
@@ -295,21 +287,19 @@ impl Store {
         self.replace_file(&format!("{id}{ending}"), disk::with_checksum(&content))
     }
 
-    /// Makes a backup of data that is there.
+    /// Writes the manifest, which turns a stored snapshot into a backup.
     pub(crate) fn publish(&self, manifest: &Manifest) -> io::Result<()> {
         self.write(manifest.id, MANIFEST, manifest)
     }
 
-    /// Takes back what came of making a member of a backup.
+    /// Removes a backup's verification result.
     pub(crate) fn forget_verified(&self, id: BackupId) -> io::Result<()> {
         self.invalidate_file(&format!("{id}{VERIFIED}"))
     }
 
-    /// Packs a snapshot file into the folder, reads it back, and writes its manifest, which `draft` is but for what is stored.
-    /// `host` tells the unfinished files of several writers apart.
-    ///
-    /// # Errors
-    /// The system's; then there is no such backup.
+    /// Compresses a snapshot file into the directory, reads it back and writes its manifest.
+    /// `draft` is the manifest without the details of the stored file. `host` distinguishes the
+    /// temporary files of several writers. After an error, the backup does not exist.
     pub fn put(&self, snapshot: &Path, draft: Manifest, host: &str) -> io::Result<Manifest> {
         let part = self.begin(draft.id, host)?;
         let packed = || -> io::Result<Manifest> {
@@ -324,7 +314,7 @@ impl Store {
         };
         let packed = packed();
         if packed.is_err() {
-            // The disk may be full of it.
+            // The partial file may have filled the disk.
             self.disk.remove_file(&part).unwrap_or_default();
         }
         let manifest = packed?;
@@ -332,10 +322,8 @@ impl Store {
         Ok(manifest)
     }
 
-    /// The file that a backup is written to before it is whole; what the same host left unfinished is gone.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the temporary path for a new backup, after removing this host's earlier unfinished
+    /// files.
     pub fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {
         self.disk.create_dir_all(self.on_disk()?)?;
         let own = format!("{PART}{host}");
@@ -345,27 +333,23 @@ impl Store {
         self.path(&format!("{id}{PACKED}{own}"))
     }
 
-    /// Gives a file that is whole its name, and makes it a backup.
-    ///
-    /// # Errors
-    /// The system's; then there is no such backup.
+    /// Renames a complete temporary file and writes its manifest. After an error, the backup does
+    /// not exist.
     pub fn finish(&self, part: &Path, manifest: &Manifest) -> io::Result<()> {
         self.disk.rename(part, &self.path(&manifest.file_name())?)?;
         self.publish(manifest)
     }
 
-    /// The packed snapshot of a backup, as it lies in the folder.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Opens a backup's stored snapshot file.
     pub fn open(&self, manifest: &Manifest) -> io::Result<Box<dyn DiskFile>> {
         self.disk.open(&self.path(&manifest.file_name())?, Open::Read)
     }
 
-    /// Writes the snapshot of a backup to a new file, whole and as it was taken.
+    /// Writes a backup's snapshot to a new file and verifies its checksums.
     ///
     /// # Errors
-    /// `AlreadyExists`; `InvalidData` if the backup is damaged; else the system's. Then no such file is left.
+    /// `AlreadyExists` if `to` exists, `InvalidData` if the backup is damaged. A partial output
+    /// file is removed.
     pub fn unpack(&self, manifest: &Manifest, to: &Path) -> io::Result<()> {
         let packed = self.reader(&manifest.file_name())?;
         let file = self.disk.open(to, Open::CreateNew)?;
@@ -378,42 +362,33 @@ impl Store {
         written
     }
 
-    /// Reads a backup through: it is what was taken.
+    /// Reads a backup and verifies its checksums.
     ///
     /// # Errors
-    /// As [`Store::unpack`].
+    /// `InvalidData` if the backup is damaged.
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
         unpack(self.reader(&manifest.file_name())?, (manifest, &self.keyring), None)
     }
 
-    /// Notes what came of making a member of a backup.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Stores a backup's verification result.
     pub fn note_verified(&self, id: BackupId, verified: &Verified) -> io::Result<()> {
         self.write(id, VERIFIED, verified)
     }
 
-    /// Deletes a backup, its manifest first: from then on it is none.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.
     pub fn remove(&self, id: BackupId) -> io::Result<()> {
         let endings = [MANIFEST, VERIFIED, PACKED, &format!("{PACKED}{ENCRYPTED}")];
         endings.iter().try_for_each(|ending| self.remove_file(&format!("{id}{ending}")))
     }
 
-    /// Removes what a crash has left of backups that were never whole, or not whole any more.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Removes files that a crash left behind while a backup was being written or deleted.
     pub fn clear(&self) -> io::Result<()> {
         let names = self.names()?;
         let whole = |id: BackupId| names.contains_key(&format!("{id}{MANIFEST}"));
         let ids = names.keys().filter_map(|name| id_of(name));
         let newest = ids.filter(|id| whole(*id)).map(|id| id.at_s).max().unwrap_or_default();
         for (id, name) in names.keys().filter_map(|name| Some((id_of(name)?, name))) {
-            // The manifest may be missing from a stale listing alone.
+            // The listing may be stale, so check for the manifest directly.
             let is_left = id.at_s + LEFT_OVER_S < newest
                 && (name.contains(PART)
                     || !whole(id) && self.file_size(&format!("{id}{MANIFEST}"))?.is_none());
@@ -443,7 +418,7 @@ pub(crate) fn ids(names: &BTreeMap<String, u64>) -> BTreeSet<BackupId> {
     names.keys().filter_map(|name| name.strip_suffix(MANIFEST)?.parse().ok()).collect()
 }
 
-/// Whether something came of making a member of a backup.
+/// Whether a backup has a verification result, good or bad.
 pub(crate) fn was_tried(names: &BTreeMap<String, u64>, id: BackupId) -> bool {
     names.contains_key(&format!("{id}{VERIFIED}"))
 }
@@ -576,7 +551,8 @@ mod tests {
         assert!(store.list().unwrap()[0].manifest.is_err());
     }
 
-    /// A power cut at any step leaves the earlier backups, and the new one whole or not at all; the next try succeeds.
+    /// A power cut at any step leaves the earlier backups intact and the new one complete or
+    /// absent. The next attempt succeeds.
     #[test]
     fn a_backup_cut_off_at_any_step_is_whole_or_none() {
         for steps in 0.. {

@@ -1,7 +1,8 @@
-//! Keeps an object store up with the folders of a host, in short steps: deltas go on between the parts of a large backup, and whoever
-//! takes the steps can stop after any of them.
+//! Copies a host's backups and deltas to an object store in short steps. Deltas are sent between
+//! the parts of a large backup, and the caller can stop after any step.
 //!
-//! Nothing is deleted because a folder lacks it. The store has a retention of its own, by what it holds itself.
+//! Nothing is deleted because a local directory lacks it. The retention rules are applied to the
+//! store's own content.
 
 #[cfg(test)]
 mod tests;
@@ -27,38 +28,39 @@ use crate::{
     store::{Backup, Store, deltas_in, ids, if_found, quarantined_in, set_aside_in, was_tried},
 };
 
-/// So many deltas are sent or deleted in one step.
+/// The most deltas that one step sends or deletes.
 const DELTAS_A_STEP: usize = 20;
 
-/// Uploads to one object store. It remembers what is there: listings cost money, and may be stale.
+/// Uploads to one object store. It caches the store's content, because listings cost money and may
+/// be stale.
 #[derive(Debug)]
 pub struct Uploader {
     store: Store,
     wanted: BackupSpec,
-    /// Has the parts of the upload that is under way.
+    /// The file that records the parts of the upload in progress.
     checkpoint: PathBuf,
     backups: BTreeMap<BackupId, Backup>,
     deltas: BTreeMap<DeltaId, u64>,
     /// Damaged deltas. They are deleted once their revisions have been sent again or pruned.
     quarantined: Vec<DeltaId>,
-    /// Whether those are still believed.
+    /// Whether the cached listing is still valid.
     is_listed: bool,
     transfer: Option<Transfer>,
-    /// Pruned from the store, and so not sent again while a folder still has them.
+    /// Backups pruned from the store. They are not sent again while a directory still has them.
     pruned: BTreeSet<BackupId>,
-    /// The same of all deltas up to here.
+    /// Deltas up to this state were pruned and are not sent again.
     pruned_deltas: Option<BackupId>,
-    /// Deltas that a folder has set aside, and whose like the store has no more.
+    /// Deltas that a directory has set aside, and whose revisions have been removed from the store.
     withdrawn: BTreeSet<DeltaId>,
-    /// Backups that a folder has found damaged, and for which the reason was looked into.
+    /// Backups that are marked as damaged in a directory and have already been examined.
     examined: BTreeSet<BackupId>,
-    /// Deltas that cannot be read, each with its folder.
+    /// Deltas that cannot be read, with their directory.
     unreadable: BTreeSet<(PathBuf, DeltaId)>,
-    /// How often reading a backup has failed. Each time another folder comes first.
+    /// The number of failed backup reads. Each failure rotates the order of the directories.
     read_failures: usize,
     /// Whether the store has changed since it was pruned.
     has_changed: bool,
-    /// Why it is not pruned. That holds up no upload, and is tried again after the next listing.
+    /// Why pruning failed. Uploads continue, and pruning is retried after the next listing.
     unpruned: Option<String>,
     /// How the store has refused the last deletion. If it is denied, pruning is left to lifecycle rules.
     deletion_refusal: Option<Refusal>,
@@ -66,37 +68,38 @@ pub struct Uploader {
     skipped: Option<String>,
 }
 
-/// What a step has done.
+/// The result of one step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Step {
-    /// Sent or read back.
+    /// Bytes sent or read back.
     pub bytes: u64,
-    /// Whether the next one has work at once.
+    /// Whether the next step should run immediately.
     pub has_more: bool,
 }
 
-/// What an object store has, as far as it is known.
+/// The known content of an object store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Uploaded {
     /// The last backup.
     pub backup: Option<BackupId>,
-    /// The last that is verified.
+    /// The last verified backup.
     pub verified: Option<BackupId>,
     /// The state that the last backup and the deltas lead to.
     pub reach: Option<BackupId>,
-    /// How far the backup is that is on its way.
+    /// The progress of the current backup upload.
     pub progress: Option<String>,
-    /// That old ones are not deleted, that the key of one is missing, or that objects are skipped.
+    /// A warning about failed pruning, a missing key or skipped objects.
     pub warning: Option<String>,
     /// Whether pruning is left to the store's lifecycle rules.
     pub is_deletion_denied: bool,
 }
 
-/// A folder with the names of its files.
+/// A directory with its file listing.
 type Listed<'a> = (&'a Store, BTreeMap<String, u64>);
 
 impl Uploader {
-    /// For a [`Store::remote`]. `checkpoint` is a file of its own on this host, by which a later one resumes an upload.
+    /// Creates an uploader for a [`Store::remote`]. `checkpoint` is a local file, used only by this
+    /// uploader, from which an upload resumes after a restart.
     #[must_use]
     pub const fn new(store: Store, wanted: BackupSpec, checkpoint: PathBuf) -> Self {
         Self {
@@ -121,12 +124,11 @@ impl Uploader {
         }
     }
 
-    /// Has the next step list the store: others may have changed it.
+    /// Makes the next step list the store again, in case another host has changed it.
     pub const fn refresh(&mut self) {
         self.is_listed = false;
     }
 
-    /// What the store has.
     #[must_use]
     pub fn uploaded(&self) -> Uploaded {
         let (last, deltas) = (self.whole().next_back(), self.delta_ids());
@@ -159,10 +161,8 @@ impl Uploader {
         }
     }
 
-    /// Sends some deltas and one part of a backup, the latest state first, and prunes.
-    ///
-    /// # Errors
-    /// The store's or a folder's. The next step goes on where this one failed.
+    /// Sends some deltas and one part of a backup, the latest state first, and prunes. After an
+    /// error, the next step resumes where this one failed.
     pub fn step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
         self.try_step(folders, now_s).inspect_err(|_| self.refresh())
     }
@@ -180,14 +180,14 @@ impl Uploader {
             self.unreadable.clear();
             (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
         }
-        // One that cannot be read is told by who writes to it.
+        // An unreadable directory is reported by the task that writes to it.
         let in_turn = folders.iter().cycle().skip(self.read_failures).take(folders.len());
         let folders: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
         let next = if self.transfer.is_none() { self.next_backup(&folders)? } else { None };
         self.send_verifications(&folders, now_s)?;
         self.withdraw_deltas(&folders)?;
         let mut step = self.send_deltas(&folders)?;
-        // Not before a backup has its deltas: it may stay for their sake alone.
+        // Prune only after the deltas are sent, because a backup may be kept just as their base.
         if self.has_changed && self.unpruned.is_none() && self.transfer.is_none() && !step.has_more
         {
             let error = self.prune(now_s).err();
@@ -225,7 +225,7 @@ impl Uploader {
         self.deltas.keys().copied().collect()
     }
 
-    /// The latest one that a folder has whole and the store has not.
+    /// The latest backup that is intact in a directory but not in the store.
     fn next_backup<'a>(
         &mut self,
         folders: &[Listed<'a>],
@@ -239,7 +239,7 @@ impl Uploader {
             }
             let copy = folders.iter().find_map(|(folder, files)| {
                 let manifest = folder.backup(id, files).ok()??.whole()?.clone();
-                // What was taken before encryption was switched on does not leave the host.
+                // Backups taken before encryption was enabled do not leave the host.
                 (!encrypts || !manifest.recipients.is_empty()).then_some((*folder, manifest))
             });
             if copy.is_none() {
@@ -260,7 +260,7 @@ impl Uploader {
         Ok(None)
     }
 
-    /// A copy that has rotted in its folder is marked there, and not sent.
+    /// Starts an upload. A damaged local copy is marked as such and not sent.
     fn begin(&mut self, folder: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
         let id = manifest.id;
         match if_found(Transfer::begin((folder, &self.store), manifest, &self.checkpoint)) {
@@ -283,7 +283,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// What was read back is the snapshot that a folder has, so that one's test holds for it.
+    /// Copies verification results to the store. The uploaded snapshot was read back, so the local
+    /// result applies to it.
     fn send_verifications(&mut self, folders: &[Listed<'_>], now_s: u64) -> io::Result<()> {
         for backup in self.backups.values_mut().filter(|it| it.verified.is_none()) {
             let Some(Manifest { id, snapshot, .. }) = backup.whole().cloned() else { continue };
@@ -299,7 +300,7 @@ impl Uploader {
                 copies.pop()
                 && !self.examined.contains(&id)
             {
-                // A file that has rotted in the folder says nothing of the one in the store.
+                // Damage to the local file does not affect the copy in the store.
                 if folder.check(&manifest).is_ok() {
                     self.store
                         .note_verified(id, &Verified::damaged(now_s * 1000, fault.clone()))?;
@@ -311,7 +312,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Deltas that a test has found wrong must not be restored from the store either.
+    /// Removes deltas that failed verification from the store, so that no restore uses them.
     fn withdraw_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<()> {
         for wrong in folders.iter().flat_map(|(_, files)| set_aside_in(files)) {
             if !self.withdrawn.contains(&wrong) {
@@ -334,7 +335,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// By revisions, not by names: each host ends its deltas elsewhere. They are packed anew, and so encrypted as is wanted now.
+    /// Sends the missing deltas. They are matched by revision, because each host splits its deltas
+    /// differently. They are encoded again with the current keys.
     fn send_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<Step> {
         let mut step = Step::default();
         let backups: Vec<BackupId> = self.whole().map(|it| it.id).collect();
@@ -364,7 +366,7 @@ impl Uploader {
         Ok(step)
     }
 
-    /// Deletes what no rule keeps, and makes one delta of many small ones.
+    /// Applies the retention rules, and merges small deltas.
     fn prune(&mut self, now_s: u64) -> io::Result<()> {
         let backups: Vec<Backup> = self.backups.values().cloned().collect();
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
@@ -398,7 +400,7 @@ impl Uploader {
         }
         match self.store.merge_among(&mut self.deltas, "") {
             Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => Err(error),
-            // As in a folder, they stay as they are if one cannot be read.
+            // As in a directory, the deltas stay unmerged if one cannot be read.
             _ => Ok(()),
         }
     }

@@ -6,10 +6,11 @@ use super::{Catalog, FileId, Route};
 use crate::{delta::Position, id::BackupId};
 
 impl Catalog {
-    /// Reads every file that a route needs. After a failure the catalog no longer offers this route, but may have another.
+    /// Reads every file that a route needs. After a failure the catalog no longer offers this
+    /// route, but may have another.
     ///
     /// # Errors
-    /// Why the last copy of some file could not be used.
+    /// Returns the error of the last copy of a file that has no usable copy.
     pub fn check(&self, route: &Route<'_>) -> io::Result<()> {
         let id = route.manifest.id;
         self.read_snapshot(id, None)?;

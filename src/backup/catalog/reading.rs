@@ -94,7 +94,7 @@ impl Catalog {
         }
         let fault = self.fault(index, file, error);
         let mut findings = self.findings.lock();
-        // Every further call to a source that does not answer would wait for its own timeout.
+        // Each further call to an unreachable source would wait for its own timeout.
         if !is_missing && StoreError::caused(error) && Refusal::of(error).is_none() {
             findings.offline.insert(index);
         }

@@ -1,4 +1,5 @@
-//! Several hosts record one history. Whatever happens to their files, the catalog offers exactly the states that still exist.
+//! Catalog tests with several hosts that record one history. However their files are damaged, the
+//! catalog must offer exactly the states that still exist.
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
@@ -117,7 +118,7 @@ impl Hosts {
         }
     }
 
-    /// Harms files in the order of their listings. Returns the revisions that the untouched files restore.
+    /// Damages files in listing order. Returns the revisions that the untouched files can restore.
     fn harm_files(&self, harms: &[Option<Harm>]) -> BTreeSet<i64> {
         let mut harms = harms.iter().copied().cycle();
         let (mut states, mut changes) = (BTreeSet::new(), BTreeSet::new());

@@ -20,7 +20,7 @@ const NAME_PRECISION_MS: u64 = 1000;
 pub struct Moment {
     /// The last state that is known to have been written by then. It may not be restorable.
     pub state: BackupId,
-    /// What is known about later revisions.
+    /// Whether later revisions may also have been written by then.
     pub certainty: Certainty,
     /// The number of hosts whose deltas confirm it. Object stores only hold copies, and do not count.
     pub clocks: usize,
@@ -29,13 +29,14 @@ pub struct Moment {
 /// Whether later revisions were also written by the requested time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certainty {
-    /// None was.
+    /// No later revision had been written.
     Exact,
     /// These revisions were written within seconds of it, before or after.
     Close(TimeSpan),
     /// Nothing later is recorded.
     LastRecorded,
-    /// It is the last state of its epoch. The next epoch may have begun before the requested time.
+    /// The state is the last of its epoch. The next epoch may have started before the requested
+    /// time.
     LastOfEpoch,
     /// No deltas were kept for this period; the state is that of the last earlier backup.
     LastBackup,
@@ -53,7 +54,7 @@ pub enum TimeError {
     /// The revisions after this state were recorded late.
     #[error("{1}, and their individual times are not recorded")]
     Untimed(BackupId, TimeSpan),
-    /// The result depends on whose clock is believed.
+    /// The hosts' clocks give different results.
     #[error("the clocks that timed the deltas disagree")]
     Clocks(Vec<ClockReading>),
 }
@@ -63,7 +64,6 @@ pub enum TimeError {
 pub struct ClockReading {
     /// The directory or URL.
     pub location: PathBuf,
-    /// The state.
     pub state: BackupId,
 }
 
@@ -98,10 +98,7 @@ struct Bounds {
 }
 
 impl Catalog {
-    /// The state at a Unix time.
-    ///
-    /// # Errors
-    /// The files do not determine it.
+    /// Finds the state at a Unix time in milliseconds.
     pub fn state_at(&self, at_ms: u64) -> Result<Moment, TimeError> {
         let all: Vec<Bounds> = (0..self.sources.len()).map(|it| self.bounds(it, at_ms)).collect();
         let uppers = || all.iter().filter_map(|bounds| bounds.upper);

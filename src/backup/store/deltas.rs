@@ -1,5 +1,5 @@
-//! The deltas in a folder of backups. Of each there is one file, which ends with a digest; a name says all that is needed to find the way
-//! from a backup to a revision.
+//! The deltas in a store. Each is one file that ends with a checksum. The names alone are enough to
+//! find a chain from a backup to a revision.
 
 use std::{
     collections::BTreeMap,
@@ -19,13 +19,14 @@ use crate::{
     snapshot::damaged,
 };
 
-/// Unfinished, before the name of the host that writes it, and a number.
+/// The prefix of an unfinished delta. The writing host and a counter follow.
 const PART: &str = "delta.part-";
-/// No delta that is read is larger, before it is compressed: one that many small ones were made of, or a single revision.
+/// The largest uncompressed delta that is read. Large deltas are merged ones or hold one large
+/// revision.
 const BYTES_MAX: u64 = 1 << 30;
-/// Small ones are made one up to this.
+/// The size limit for merging.
 const MERGED_BYTES_MAX: u64 = 16 << 20;
-/// In the place of `zst` or `age`: the delta does not lead to the next backup.
+/// Replaces the extension `zst` or `age` of a delta that does not lead to the next backup.
 const WRONG: &str = "wrong";
 /// Appended to the name of a delta that fails its checksum.
 const DAMAGED: &str = ".damaged";
@@ -35,7 +36,7 @@ pub(crate) fn deltas_in(files: &BTreeMap<String, u64>) -> BTreeMap<DeltaId, u64>
     files.iter().filter_map(|(name, bytes)| Some((name.parse().ok()?, *bytes))).collect()
 }
 
-/// Those that were set aside.
+/// The deltas among these files that were set aside by [`Store::set_deltas_aside`].
 pub(crate) fn set_aside_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item = DeltaId> {
     let stems = files.keys().filter_map(|name| name.strip_suffix(WRONG));
     stems.filter_map(|stem| {
@@ -43,16 +44,13 @@ pub(crate) fn set_aside_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item 
     })
 }
 
-/// Those that were found damaged.
+/// The deltas among these files that were quarantined as damaged.
 pub(crate) fn quarantined_in(files: &BTreeMap<String, u64>) -> impl Iterator<Item = DeltaId> {
     files.keys().filter_map(|name| name.strip_suffix(DAMAGED)?.parse().ok())
 }
 
 impl Store {
-    /// All deltas, the earliest state first, with what each takes.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Lists all deltas with their stored sizes, the earliest first.
     pub fn deltas(&self) -> io::Result<Vec<(DeltaId, u64)>> {
         Ok(deltas_in(&self.files()?).into_iter().collect())
     }
@@ -60,7 +58,7 @@ impl Store {
     /// Reads a delta.
     ///
     /// # Errors
-    /// `InvalidData`: it is damaged. `InvalidInput`: no key opens it. Else the system's.
+    /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
     pub fn read_delta(&self, id: DeltaId) -> io::Result<Delta> {
         let stored = self.read_file(&id.to_string())?;
         let told = |error: io::Error| match error.kind() {
@@ -91,23 +89,22 @@ impl Store {
         self.remove_file(&format!("{id}{DAMAGED}"))
     }
 
-    /// Adds what a delta has beyond those that are there; `host` tells the unfinished files of several writers apart.
+    /// Stores the revisions of `delta` that follow the last stored delta. `host` distinguishes the
+    /// temporary files of several writers.
     ///
     /// # Errors
-    /// The system's, also if the folder is not there: a backup comes first. Then no such delta is there.
+    /// Also fails if the directory does not exist, because a backup must come first.
     pub fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
         let last = self.last_delta(epoch)?.map_or(i64::MIN, |last| last.end.revision);
-        // Others may write to a shared folder.
+        // Other hosts may write to a shared directory.
         match delta.since(last) {
             Some(new) => self.write_delta(&new, epoch, host).map(drop),
             None => Ok(()),
         }
     }
 
-    /// Whether deltas are missing before this revision that another folder may have.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Whether this store ends before revision `before`, so that another directory may have deltas
+    /// to fill it.
     pub fn lacks_deltas(&self, (epoch, before): (u64, i64)) -> io::Result<bool> {
         let last = self.last_delta(epoch)?.map(|last| last.end);
         let last = last.or(self.list_ids()?.last().copied().filter(|id| id.epoch == epoch));
@@ -120,14 +117,14 @@ impl Store {
         Ok(deltas.filter(|id| id.end.epoch == epoch).max())
     }
 
-    /// Returns its name and what it takes.
+    /// Writes a delta. Returns its name and stored size.
     pub(crate) fn write_delta(
         &self,
         delta: &Delta,
         epoch: u64,
         host: &str,
     ) -> io::Result<(DeltaId, u64)> {
-        /// A write that hung may go on beside the next one.
+        /// Makes temporary names unique, because a hung write may still be running.
         static WRITES: AtomicU64 = AtomicU64::new(0);
         let id = DeltaId { is_encrypted: self.keyring.encrypts(), ..delta.id(epoch) };
         let mut packed = Vec::new();
@@ -153,10 +150,7 @@ impl Store {
         Ok(added)
     }
 
-    /// Removes what a crash has left of deltas that this host was writing.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Removes this host's unfinished deltas after a crash.
     pub fn clear_deltas(&self, host: &str) -> io::Result<()> {
         let start = format!("{PART}{host}-");
         let items = self.disk.list(self.on_disk()?)?;
@@ -167,10 +161,7 @@ impl Store {
         left.into_iter().try_for_each(|item| self.disk.remove_file(&item.path))
     }
 
-    /// Copies the deltas of another folder that come after all that are here, up to a revision.
-    ///
-    /// # Errors
-    /// The system's, or a delta there is damaged.
+    /// Copies the deltas of `other` that follow the last one here, up to revision `until`.
     pub fn fill_from(
         &self,
         other: &Self,
@@ -182,7 +173,7 @@ impl Store {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
             if is_new && last.is_none_or(|last| id.end.revision > last) {
                 match other.read_delta(id) {
-                    // One that is damaged or of an earlier key must not keep the later ones out.
+                    // A damaged delta, or one with a missing key, must not block the later ones.
                     Err(error) if [NO_KEY, ErrorKind::InvalidData].contains(&error.kind()) => {}
                     delta => self.add_delta(delta?, epoch, host)?,
                 }
@@ -191,21 +182,22 @@ impl Store {
         Ok(())
     }
 
-    /// Makes one file of many small ones, when there are enough.
+    /// Merges small deltas into one file, if there are enough of them.
     ///
     /// # Errors
-    /// The system's, or one is damaged or does not follow the one before; then all is there, and some of it maybe twice.
+    /// A delta is damaged or does not continue the previous one. No revision is lost, but some may
+    /// be stored twice.
     pub fn merge_deltas(&self, host: &str) -> io::Result<()> {
         self.merge_among(&mut deltas_in(&self.files()?), host)
     }
 
-    /// The same for who knows which are there; `known` is kept up to date.
+    /// Like [`Store::merge_deltas`], without listing the store. Updates `known`.
     pub(crate) fn merge_among(
         &self,
         known: &mut BTreeMap<DeltaId, u64>,
         host: &str,
     ) -> io::Result<()> {
-        // What is encrypted stays so, and without a key it cannot be read.
+        // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
         let deltas: Vec<_> = known.clone().into_iter().filter(is_open).collect();
         let (mut merged, mut bytes, mut replaced) = (None::<Delta>, 0, Vec::new());
@@ -216,7 +208,7 @@ impl Store {
                 break;
             }
             replaced.push(*id);
-            // One that begins no later has all that came before it.
+            // A delta that starts no later than the merged one contains all of it.
             let Some(merged) = merged.as_mut().filter(|it| it.after.revision < id.after) else {
                 merged = Some(delta);
                 continue;
@@ -238,10 +230,8 @@ impl Store {
         Ok(())
     }
 
-    /// Renames the deltas between two backups, so that nothing reads them any more: they do not lead from one to the other.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Renames the deltas between two backups so that they are no longer used. Called when they do
+    /// not lead from the first backup to the second.
     pub fn set_deltas_aside(&self, (after, until): (BackupId, BackupId)) -> io::Result<()> {
         let is_wrong = |id: &DeltaId| {
             id.end.epoch == until.epoch
@@ -255,19 +245,13 @@ impl Store {
         })
     }
 
-    /// Deletes a delta.
-    ///
-    /// # Errors
-    /// The system's.
     pub fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
         self.remove_file(&id.to_string())
     }
 
-    /// Where what is recorded of the newest epoch ends: the last delta's end, and the last backup's state if that is later. One that is
-    /// damaged, or of another key, tells nothing.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the positions from which recording can continue in the newest epoch: the end of the
+    /// last delta, and the last backup if that is later. Files that are damaged or cannot be
+    /// decrypted are ignored.
     pub fn ends(&self) -> io::Result<Vec<(BackupId, Position)>> {
         let (mut ends, mut known) = (Vec::new(), None);
         if let Some((id, _)) = self.deltas()?.last() {

@@ -1,4 +1,4 @@
-//! The files of a store by their names, whether they are in a folder or in an object store.
+//! File access by name, for directories, object stores and stores read through an agent.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use crate::{delta::DeltaId, packing::Sequential};
 pub(crate) const NOT_READ_BACK: &str = "what was written is not what is read back";
 
 impl Store {
-    /// The folder, for what cannot be done in an object store.
+    /// The local directory, for operations that object stores do not support.
     pub(super) fn on_disk(&self) -> io::Result<&Path> {
         if self.is_local() {
             return Ok(&self.folder);
@@ -40,7 +40,7 @@ impl Store {
         Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
     }
 
-    /// The length of a file, asked of the file itself: a listing may be stale.
+    /// Reads the size of a file directly, because a listing may be stale.
     pub(super) fn file_size(&self, name: &str) -> io::Result<Option<u64>> {
         if_found(match &self.bucket {
             Some(bucket) => bucket.objects().size(&bucket.key(name)),
@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    /// For a file of any length.
+    /// Opens a file of any size for streaming.
     pub(crate) fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
         if let Some(remote) = &self.remote {
             return Ok(Box::new(Download::open(remote.clone(), name)?));
@@ -97,7 +97,7 @@ impl Store {
         }
     }
 
-    /// Writes a file whole or not at all. An object is read back.
+    /// Writes a file atomically. An object is read back and compared.
     pub(super) fn replace_file(&self, name: &str, content: Vec<u8>) -> io::Result<()> {
         let Some(bucket) = &self.bucket else {
             return disk::replace(&*self.disk, &self.path(name)?, &content);
@@ -121,7 +121,7 @@ impl Store {
         }
     }
 
-    /// One that is gone is as good: several hosts may share the store.
+    /// Deletes a file. A missing file is not an error, because several hosts may share the store.
     pub(crate) fn remove_file(&self, name: &str) -> io::Result<()> {
         let removed = match &self.bucket {
             Some(bucket) => bucket.objects().delete(&bucket.key(name)),

@@ -12,22 +12,17 @@ use bytes::Bytes;
 /// Files are transferred in pieces of this size. A shorter piece is the last one.
 pub const PIECE_BYTES: usize = 4 << 20;
 
-/// Fetches the files of one cluster's directory. All errors must be made by [`bucket::StoreError::io`], because they say nothing about
-/// damage; `NotFound` is for a missing file.
+/// Fetches the files of one cluster's directory. All errors must be created with
+/// [`bucket::StoreError::io`], because they are no evidence of damage. `NotFound` means a missing
+/// file.
 pub trait RemoteFiles: Debug + Send + Sync {
     /// The host that has the directory; `None` for an object store.
     fn host(&self) -> Option<&str>;
 
-    /// The names and sizes of the deltas.
-    ///
-    /// # Errors
-    /// The agent does not answer.
+    /// Lists the names and sizes of the deltas.
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>>;
 
-    /// Up to [`PIECE_BYTES`] of a file.
-    ///
-    /// # Errors
-    /// The agent does not answer, or cannot read the file.
+    /// Reads up to [`PIECE_BYTES`] of a file.
     fn read(&self, name: &str, offset: u64) -> io::Result<Bytes>;
 }
 

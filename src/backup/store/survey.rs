@@ -11,7 +11,7 @@ use super::{Backup, Store, ids};
 pub struct Survey {
     /// The readable backups, the latest state first.
     pub backups: Vec<Backup>,
-    /// Whether the store refuses to give out the manifest of any other.
+    /// Whether the store refused to return the manifest of any other backup.
     pub has_unreadable: bool,
     /// One sentence for each kind of object that was skipped.
     pub warnings: Vec<String>,

@@ -1,4 +1,4 @@
-//! An uploader against a store in memory that fails, lags and flips bits.
+//! Uploader tests against an in-memory store that fails, lags and flips bits.
 
 use std::{ops::Range, sync::Arc};
 
@@ -19,9 +19,9 @@ use crate::{
 #[derive(Debug, Default)]
 struct State {
     objects: BTreeMap<String, Bytes>,
-    /// By the id of their upload.
+    /// Uploaded parts, by upload ID.
     parts: BTreeMap<String, BTreeMap<usize, Bytes>>,
-    /// What listings show in the place of the objects.
+    /// If set, listings return this instead of `objects`.
     stale: Option<BTreeMap<String, Bytes>>,
     calls: Vec<&'static str>,
     /// All calls from this one on fail.
@@ -118,7 +118,8 @@ impl Objects for Memory {
     }
 }
 
-/// A folder with a verified backup of revision 3 and deltas of all since, and an empty store.
+/// A directory with a verified backup of revision 3 and all later deltas, and an empty object
+/// store.
 struct Host {
     disk: SimDisk,
     history: Vec<Vec<Event>>,
@@ -150,7 +151,7 @@ impl Host {
         store.with_keyring(self.folder.keyring().clone())
     }
 
-    /// It keeps the last backup, and the last verified one.
+    /// An uploader that keeps the last backup and the last verified one.
     fn uploader(&self) -> Uploader {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
         let wanted = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
@@ -188,7 +189,7 @@ impl Host {
         self.folder.put("/scratch/noise".as_ref(), draft, "h1").unwrap()
     }
 
-    /// The store alone gives the last state, as the folder does.
+    /// Asserts that the object store alone restores the same last state as the directory.
     fn assert_restores(&self, from: &Manifest) {
         let (last, out) = (i64::try_from(self.history.len()).unwrap() + 1, "/scratch/out".as_ref());
         let [there, here] = [self.remote(), self.folder.clone()].map(|store| {

@@ -1,5 +1,5 @@
-//! The packed snapshot of one backup on its way into an object store: sent part by part, and read back so. The parts that have arrived are
-//! noted in a file, so that the upload is resumed after a restart.
+//! Uploads one backup's snapshot in parts and reads it back. A checkpoint file records the uploaded
+//! parts, so that the upload resumes after a restart.
 
 use std::{
     io::{self, ErrorKind, Sink, Write},
@@ -20,16 +20,17 @@ use crate::{
     store::{NOT_READ_BACK, Store, if_found},
 };
 
-/// Stores have many ways to say that they have dropped an upload. After so many failures in a row it is begun anew; while the store is
-/// down no step comes this far.
+/// An upload starts over after this many consecutive failures, because stores report a dropped
+/// upload in many different ways. An outage does not count: its steps fail before they get here.
 const FAILURES_MAX: u32 = 5;
 
-/// A multipart upload that has begun. docs/on-disk.md
+/// A multipart upload in progress. See docs/on-disk.md.
 #[derive(Debug, Serialize, Deserialize)]
 struct Checkpoint {
     schema: u32,
     key: String,
-    /// Of the whole file: two folders encrypt one backup differently.
+    /// The checksum of the stored file. Each directory's copy of an encrypted backup has different
+    /// bytes.
     sha256: String,
     upload: String,
     parts: Vec<String>,
@@ -47,7 +48,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Transfer {
     manifest: Manifest,
-    /// Open, so that a slow upload ends although the folder is pruned meanwhile.
+    /// Kept open, so that a slow upload finishes even if the local file is pruned.
     file: Box<dyn DiskFile>,
     bucket: Bucket,
     key: String,
@@ -58,7 +59,8 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Resumes the upload of the checkpoint if it is of this very file, and else aborts that. `InvalidData`: the file is damaged.
+    /// Starts an upload. An upload in the checkpoint is resumed if it is of the same file, and
+    /// aborted otherwise. Fails with `InvalidData` if the local file is damaged.
     pub(super) fn begin(
         (from, to): (&Store, &Store),
         manifest: Manifest,
@@ -71,7 +73,7 @@ impl Transfer {
         if stored.content() != manifest.stored {
             return Err(damaged(format!("{} is damaged: it is not what was stored", manifest.id)));
         }
-        // Without it the upload only begins anew.
+        // Without a readable checkpoint, the upload starts over.
         let noted = disk::read_checked(&*to.disk, checkpoint).ok().flatten();
         let noted = noted.and_then(|content| serde_json::from_slice::<Checkpoint>(&content).ok());
         let (bucket, disk, checkpoint) = (bucket.clone(), to.disk.clone(), checkpoint.to_owned());
@@ -91,7 +93,7 @@ impl Transfer {
         &self.manifest
     }
 
-    /// Whether the store has all of it, as was read back.
+    /// Whether the upload is complete and has been read back.
     pub(super) const fn is_done(&self) -> bool {
         matches!(self.phase, Phase::Done)
     }
@@ -111,7 +113,7 @@ impl Transfer {
         format!("{id}: {} of {} {what}", shown_bytes(bytes), shown_bytes(total))
     }
 
-    /// Makes one call to the store, and returns the bytes that it has moved.
+    /// Makes one call to the store. Returns the bytes transferred.
     pub(super) fn step(&mut self) -> io::Result<u64> {
         let done = self.try_step();
         self.failures = match &done {
@@ -154,7 +156,7 @@ impl Transfer {
                 let part = read(begun.parts.len() as u64 * PART_BYTES)?;
                 let bytes = part.len() as u64;
                 begun.parts.push(objects.put_part(key, &begun.upload, begun.parts.len(), part)?);
-                // A full disk must not keep a backup from leaving the host.
+                // A full local disk must not block the upload.
                 let noted = serde_json::to_vec(begun)?;
                 disk::replace_checked(&*self.disk, &self.checkpoint, &noted).unwrap_or_default();
                 return Ok(bytes);
