@@ -1,4 +1,4 @@
-//! The objects below one URL, by their names.
+//! [`Bucket`]: access by name to the objects under one URL.
 
 use std::{
     io::{self, Read},
@@ -14,7 +14,7 @@ use crate::{
     objects::{Listing, Objects},
 };
 
-/// So much of a large object is sent or fetched in one call. S3 takes 10,000 parts of 5 MiB or more.
+/// The part size for uploads and downloads. S3 allows 10,000 parts of at least 5 MiB.
 pub const PART_BYTES: u64 = 8 << 20;
 
 /// A prefix in a bucket.
@@ -25,10 +25,10 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Makes a client. Nothing is sent yet.
+    /// Creates a client without sending any request.
     ///
     /// # Errors
-    /// What is wrong with the credentials, or that this build has no clients.
+    /// The credentials are invalid, or this build has no object store support.
     pub fn open(url: &StoreUrl, credentials: &Credentials) -> Result<Self, String> {
         #[cfg(feature = "cloud")]
         return Ok(Self::new(url.clone(), crate::cloud::connect(url, credentials)?));
@@ -39,19 +39,18 @@ impl Bucket {
         }
     }
 
-    /// With any client.
+    /// Wraps an existing client.
     #[must_use]
     pub fn new(url: StoreUrl, objects: Arc<dyn Objects>) -> Self {
         Self { url, objects }
     }
 
-    /// Where it is.
     #[must_use]
     pub const fn url(&self) -> &StoreUrl {
         &self.url
     }
 
-    /// One level further down.
+    /// The prefix `name` under this one.
     #[must_use]
     pub fn join(&self, name: &str) -> Self {
         Self::new(self.url.join(name), self.objects.clone())
@@ -63,24 +62,18 @@ impl Bucket {
         &*self.objects
     }
 
-    /// The whole key of a name.
+    /// The full object key of a name.
     #[must_use]
     pub fn key(&self, name: &str) -> String {
         format!("{}{name}", self.url.prefix)
     }
 
-    /// What is there.
-    ///
-    /// # Errors
-    /// The store's.
+    /// Lists the objects and prefixes directly under this prefix.
     pub fn list(&self) -> io::Result<Listing> {
         self.objects.list(&self.url.prefix)
     }
 
-    /// Reads an object of any length, with one part in memory.
-    ///
-    /// # Errors
-    /// The store's.
+    /// Opens an object of any size for streaming, with one part in memory at a time.
     pub fn reader(&self, name: &str) -> io::Result<impl Read + Send + use<>> {
         let key = self.key(name);
         let rest = 0..self.objects.size(&key)?;

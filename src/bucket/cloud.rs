@@ -1,4 +1,4 @@
-//! [`Objects`] by the clients of `object_store`, on a thread of their own.
+//! Implements [`Objects`] with the `object_store` clients, which run on a dedicated thread.
 
 mod clients;
 mod listing;
@@ -32,12 +32,12 @@ use crate::{
     objects::{Listing, Objects, Refusal, StoreError},
 };
 
-/// The longest that a call may take, besides a second for each so many bytes.
+/// The timeout of a call, plus one second for every `BYTES_A_SECOND` transferred.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 const BYTES_A_SECOND: u64 = 32 << 10;
 /// Some stores copy the parts of an upload when it is completed.
 const PART_COPY_MAX: Duration = Duration::from_secs(2);
-/// No more is read into memory.
+/// The most that one call reads into memory.
 const GET_BYTES_MAX: u64 = 1 << 30;
 const REASON_LETTERS_MAX: usize = 200;
 
@@ -60,7 +60,7 @@ struct Cloud {
 }
 
 impl std::fmt::Debug for Cloud {
-    /// A client's own would show its credentials.
+    /// Avoids the client's own `Debug`, which would show credentials.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.client)
     }
@@ -80,7 +80,7 @@ pub(crate) fn connect(
 }
 
 impl Cloud {
-    /// What a call for one object takes with it to the other thread.
+    /// The client and path to move into a call for one object.
     fn at(&self, key: &str) -> io::Result<(Arc<dyn Client>, Path)> {
         let client = self.with_checksums.get().unwrap_or(&self.client);
         Ok((client.clone(), Path::parse(key).map_err(|error| told(&error.into()))?))
@@ -100,7 +100,7 @@ impl Cloud {
 impl Objects for Cloud {
     fn list(&self, prefix: &str) -> io::Result<Listing> {
         let (mut listing, mut page_token) = (Listing::default(), None);
-        // The marker of a folder, which consoles make, is the prefix itself.
+        // Web consoles create directory markers whose key is the prefix itself.
         let name = |path: &Path| Some(path.as_ref().strip_prefix(prefix)?.to_owned());
         loop {
             let (client, prefix) = (self.client.clone(), prefix.to_owned());
@@ -188,7 +188,7 @@ impl Objects for Cloud {
         sent.map_err(|error| {
             let Some(client) = self.checksum_client(&error) else { return error };
             drop(self.with_checksums.set(client));
-            // An upload declares its checksum when it begins, so the caller has to begin another.
+            // An upload declares its checksum when it starts, so the caller must start a new one.
             StoreError::io(ErrorKind::NotFound, format!("{error}; uploading again with checksums"))
         })
     }
@@ -228,7 +228,7 @@ fn time_for(bytes: u64) -> Duration {
     ANSWER_MAX + Duration::from_secs(bytes / BYTES_A_SECOND)
 }
 
-/// Waits for a call. By a channel, for the caller may be inside another runtime.
+/// Runs a call and waits for it. Uses a channel, because the caller may be inside another runtime.
 fn run<T: Send + 'static>(
     limit: Duration,
     call: impl Future<Output = object_store::Result<T>> + Send + 'static,
@@ -267,7 +267,8 @@ fn told(error: &object_store::Error) -> io::Error {
     }
 }
 
-/// Classifies an error code of S3, Google or Azure. Wrong or expired credentials are no refusal.
+/// Classifies an error code of S3, Google or Azure. Wrong or expired credentials do not count as a
+/// refusal.
 fn refusal(code: &str) -> Option<Refusal> {
     match code {
         "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => Some(Refusal::Archived),
@@ -282,7 +283,8 @@ fn refusal(code: &str) -> Option<Refusal> {
     }
 }
 
-/// The root cause alone. The errors above it have the URL, which may be signed, and times that make each text a new one.
+/// Formats only the root cause. The outer errors contain the URL, which may be signed, and timings
+/// that would make every message different.
 fn reason(error: &(dyn Error + 'static)) -> String {
     let root = std::iter::successors(Some(error), |error| (*error).source()).last();
     let text = root.unwrap_or(error).to_string();

@@ -1,6 +1,8 @@
-//! How a store is reached: credentials, region and endpoint, from a file or the environment. No value is ever shown.
+//! Loads a store's credentials, region and endpoint from a file or the environment. Values are
+//! never printed.
 //!
-//! The endpoint is here and not in the spec, so that who may change the spec cannot have a host send its credentials elsewhere.
+//! The endpoint is configured here and not in the spec, so that permission to change the spec is
+//! not enough to redirect a host's credentials.
 
 mod file;
 mod names;
@@ -24,12 +26,12 @@ const PREFIXES: [(StoreService, &str); 3] = [
     (StoreService::Azure, "azure_"),
 ];
 
-/// The variables of the environment that are about object stores.
+/// The environment variables that configure object stores.
 #[derive(Clone, Default)]
 pub struct Variables {
-    /// By their names in lower case.
+    /// Keyed by lowercase name.
     values: BTreeMap<String, String>,
-    /// Where the AWS tools keep their files.
+    /// The home directory, for the files of the AWS tools.
     home: Option<PathBuf>,
 }
 
@@ -62,7 +64,7 @@ impl fmt::Debug for Variables {
 pub struct Credentials {
     /// The file, or "the environment".
     pub(crate) origin: String,
-    /// Of two that mean the same the later one counts.
+    /// If two settings are equivalent, the later one wins.
     pub(crate) settings: Vec<Setting>,
 }
 
@@ -71,7 +73,7 @@ pub(crate) struct Setting {
     /// In lower case.
     pub(crate) name: String,
     pub(crate) value: String,
-    /// None in the environment.
+    /// `None` for an environment variable.
     pub(crate) line: Option<usize>,
     /// The file of the AWS tools that has the line, if the origin only names that file.
     pub(crate) file: Option<PathBuf>,
@@ -97,10 +99,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// From the file, if there is one; else from the environment. Either may select an AWS profile.
-    ///
-    /// # Errors
-    /// The file cannot be read, has a line that is no setting, or lacks the profile.
+    /// Loads the settings from `file` if given, or else from the environment. Either may select an
+    /// AWS profile.
     pub fn load(
         url: &StoreUrl,
         (disk, file): (&dyn Disk, Option<&Path>),

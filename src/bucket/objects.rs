@@ -1,4 +1,4 @@
-//! What is asked of an object store.
+//! The interface to an object store, and its errors.
 
 use std::{
     collections::BTreeMap,
@@ -9,26 +9,25 @@ use std::{
 
 use bytes::Bytes;
 
-/// The objects of a bucket, by their whole keys. All errors are made by [`StoreError::io`] or [`Refusal::io`]; `NotFound` is for a missing object or upload.
+/// The objects of a bucket, by full key. All errors are created with [`StoreError::io`] or
+/// [`Refusal::io`]. `NotFound` means a missing object or upload.
 pub trait Objects: Debug + Send + Sync {
-    /// What is right below a prefix. It may lag behind what the other calls see.
+    /// Lists the entries directly under a prefix. The result may lag behind other calls.
     fn list(&self, prefix: &str) -> io::Result<Listing>;
-    /// The length of an object.
     fn size(&self, key: &str) -> io::Result<u64>;
-    /// An object, or a range of it.
+    /// Reads an object, or a range of it.
     fn get(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
-    /// Writes an object, whole or not at all.
+    /// Writes an object atomically.
     fn put(&self, key: &str, content: Bytes) -> io::Result<()>;
-    /// Deletes an object.
     fn delete(&self, key: &str) -> io::Result<()>;
-    /// Begins a multipart upload, and returns its id.
+    /// Starts a multipart upload, and returns its ID.
     fn begin_upload(&self, key: &str) -> io::Result<String>;
-    /// Sends a part, counted from 0, and returns its id.
+    /// Uploads a part, numbered from 0, and returns its ID.
     fn put_part(&self, key: &str, upload: &str, index: usize, content: Bytes)
     -> io::Result<String>;
-    /// Makes the object of these parts.
+    /// Assembles the object from these parts.
     fn complete_upload(&self, key: &str, upload: &str, parts: &[String]) -> io::Result<()>;
-    /// Drops the parts that were sent.
+    /// Discards the uploaded parts.
     fn abort_upload(&self, key: &str, upload: &str) -> io::Result<()>;
     /// Whether a write has shown that the bucket keeps deleted objects as old versions.
     fn is_versioned(&self) -> bool {
@@ -36,14 +35,14 @@ pub trait Objects: Debug + Send + Sync {
     }
 }
 
-/// What is right below a prefix, by names without it.
+/// The entries directly under a prefix, with names relative to it.
 #[derive(Debug, Clone, Default)]
 pub struct Listing {
     /// Objects, with their lengths.
     pub objects: BTreeMap<String, u64>,
-    /// Further prefixes.
+    /// The prefixes one level down.
     pub folders: Vec<String>,
-    /// Whole keys that the client cannot name, and has left out.
+    /// Full keys that the client library cannot represent and has skipped.
     pub unusable: Vec<String>,
 }
 
@@ -62,7 +61,7 @@ impl Listing {
     }
 }
 
-/// A refusal that repeating the call does not cure.
+/// An error that retrying the call cannot fix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// A permission is missing, or a retention policy protects the object.
@@ -80,13 +79,13 @@ impl Refusal {
         error.get_ref()?.downcast_ref::<StoreError>()?.refusal
     }
 
-    /// As an error of I/O.
+    /// Wraps the reason in an [`io::Error`].
     pub fn io(self, reason: impl Into<String>) -> io::Error {
         io::Error::other(StoreError { reason: reason.into(), refusal: Some(self) })
     }
 }
 
-/// A call that failed. It says nothing about whether an object is whole.
+/// A failed call to an object store. It is no evidence that an object is damaged.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct StoreError {
@@ -95,12 +94,12 @@ pub struct StoreError {
 }
 
 impl StoreError {
-    /// As an error of I/O.
+    /// Wraps the reason in an [`io::Error`].
     pub fn io(kind: ErrorKind, reason: impl Into<String>) -> io::Error {
         io::Error::new(kind, Self { reason: reason.into(), refusal: None })
     }
 
-    /// Whether an error of I/O was made so.
+    /// Whether an I/O error came from an object store.
     #[must_use]
     pub fn caused(error: &io::Error) -> bool {
         matches!(error.get_ref(), Some(inner) if inner.is::<Self>())

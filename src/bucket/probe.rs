@@ -1,4 +1,4 @@
-//! Proves with a small object that a bucket can hold backups.
+//! Checks with a small test object that a bucket can hold backups.
 
 use std::{fmt, io};
 
@@ -10,7 +10,7 @@ use crate::{Bucket, Refusal};
 /// A listing may lag behind a write for a moment.
 const LISTINGS_MAX: usize = 3;
 
-/// A property of a usable bucket that the operator has to provide for.
+/// A property of a usable bucket that the operator must plan for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caveat {
     /// The credentials or a retention policy forbid deletion.
@@ -57,15 +57,13 @@ pub enum ProbeError {
 }
 
 impl Bucket {
-    /// Puts an object, finds it in a listing, reads it back and tries to delete it.
-    ///
-    /// # Errors
-    /// The first step that fails. A denied deletion is no error.
+    /// Puts an object, reads it back, finds it in a listing and tries to delete it. A denied
+    /// deletion is a caveat, not an error.
     pub fn probe(&self) -> Result<Vec<Caveat>, ProbeError> {
         let name = format!("probe-{}", uuid::Uuid::new_v4());
         let (objects, key) = (self.objects(), self.key(&name));
         let content = Bytes::from(key.clone());
-        // First, so that a wrong place is not written to if that can be seen.
+        // List first, to avoid writing to a misconfigured location.
         self.list().map_err(cannot("list"))?;
         objects.put(&key, content.clone()).map_err(cannot("put"))?;
         let found = self.find_again(&name, &content);
@@ -83,7 +81,7 @@ impl Bucket {
     }
 
     fn find_again(&self, name: &str, content: &Bytes) -> Result<(), ProbeError> {
-        // Backups are read by ranges, which not every server answers as it should.
+        // Backups are read with range requests, which some servers handle incorrectly.
         let read = self.objects().get(&self.key(name), Some(1..content.len() as u64));
         if read.map_err(cannot("get"))? != content.slice(1..) {
             return Err(ProbeError::ReadBack);

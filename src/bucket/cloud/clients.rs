@@ -1,7 +1,8 @@
-//! The client of each service, from its settings.
+//! Builds the client for each service from its settings.
 //!
-//! Without credentials the library would ask the metadata service of a cloud's machines. That happens only where the settings say so:
-//! elsewhere a forgotten key would look like a store that does not answer.
+//! Without credentials, the library would query the cloud's instance metadata service. That is
+//! allowed only if the settings enable it, because a forgotten key would otherwise look like an
+//! unreachable store.
 
 use std::{fs, str::FromStr, sync::Arc, time::Duration};
 
@@ -17,11 +18,12 @@ use url::Url;
 use super::{Client, listing::Connector, reason};
 use crate::credentials::{Credentials, Setting};
 
-/// Settings of our own, by how their names end.
+/// Suffixes of settings that this crate handles itself.
 const INSTANCE: &str = "instance_credentials";
 const CA_BUNDLE: &str = "ca_bundle";
 
-/// What a service needs, one set of several, and how the usual one is written.
+/// The alternative sets of settings that a service accepts as credentials, and the usual variable
+/// names for error messages.
 type Needs<'a, K> = (&'a [&'a [K]], &'a str);
 
 const OF_S3: Needs<'_, S3> = (
@@ -49,13 +51,13 @@ const OF_AZURE: Needs<'_, Azure> = (
 
 pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn Client>, String> {
     let options = options(credentials)?;
-    // Callers try again, and tell meanwhile.
+    // Retry only briefly: callers report the error and retry themselves.
     let retry =
         RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(8), ..Default::default() };
     let wrong = |error| format!("{}: {}", credentials.origin, reason(&error));
     Ok(match url.service {
         StoreService::S3 => {
-            // Not all that are compatible with S3 delete in bulk.
+            // Some S3-compatible stores do not support bulk deletion.
             let mut builder = AmazonS3Builder::new()
                 .with_client_options(options)
                 .with_config(S3::DisableBulkDelete, "true");
@@ -120,7 +122,8 @@ fn address_bucket(builder: AmazonS3Builder, bucket: &str) -> AmazonS3Builder {
     }
 }
 
-/// The library's settings. An unknown name in a file is refused: a misspelled endpoint would send backups to another store.
+/// Returns the settings for the library. An unknown name in a file is an error, because a
+/// misspelled endpoint would send backups to another store.
 fn settings<'a, K: FromStr + PartialEq>(
     credentials: &'a Credentials,
     (sets, usual): Needs<'_, K>,
@@ -145,9 +148,9 @@ fn settings<'a, K: FromStr + PartialEq>(
     Err(format!("{origin} has no credentials for it, such as {usual} (docs/object-stores.md)"))
 }
 
-/// Plain HTTP only where an endpoint is written so.
+/// Builds the HTTP options. Plain HTTP is allowed only for an explicit `http://` endpoint.
 fn options(credentials: &Credentials) -> Result<ClientOptions, String> {
-    // Each call has a limit of its own, by its length.
+    // Each call has its own timeout, based on its size.
     let mut options = ClientOptions::new().with_timeout_disabled();
     for Setting { name, value, .. } in &credentials.settings {
         let wrong = |why: &str| format!("{}: {}: {why}", credentials.origin, name.to_uppercase());
@@ -162,7 +165,7 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, String> {
         {
             match value.split_once("://") {
                 Some(("https", _)) => {}
-                // A host without authorities would else get no client.
+                // Otherwise the client could not be built on a host without CA certificates.
                 Some(("http", _)) => {
                     options = options.with_allow_http(true).with_no_system_certificates(true);
                 }
@@ -177,7 +180,7 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, String> {
 mod tests {
     use super::*;
 
-    /// Nothing is sent.
+    /// Builds a client without sending any request.
     fn built(url: &str, lines: &[(&str, &str)]) -> Result<(), String> {
         let settings = (1..).zip(lines).map(|(line, (name, value))| Setting {
             line: Some(line),

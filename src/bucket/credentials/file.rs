@@ -44,10 +44,10 @@ pub(super) struct Sections {
     pub(super) profiles: BTreeMap<String, Vec<Setting>>,
 }
 
-/// Where the following lines belong.
+/// The section that the following lines belong to.
 enum Section {
     Top,
-    /// By the length of the prefix that it names.
+    /// A section for this store, with the length of the prefix that it names.
     Store(usize),
     Profile(String),
     Other,
@@ -167,7 +167,7 @@ fn assignment(text: &str, line: usize) -> Result<Setting, FileError> {
     Ok(Setting { line: Some(line), ..Setting::new(name, unquoted(value)) })
 }
 
-/// Without its quotes, and without a comment behind it.
+/// Strips quotes and a trailing comment.
 fn unquoted(value: &str) -> &str {
     let value = value.trim();
     let quoted = ['"', '\''].into_iter().find_map(|it| value.strip_prefix(it)?.split_once(it));

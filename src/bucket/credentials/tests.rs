@@ -1,4 +1,4 @@
-//! Credentials as the tools of the clouds write them.
+//! Tests with credentials in the formats that the cloud providers' tools write.
 
 use disk::sim::SimDisk;
 
