@@ -41,10 +41,7 @@ pub struct KeyQuery<'a> {
 pub enum ReplayError {
     /// An earlier backup may still lead to the revision.
     #[error("cannot read backup {id}")]
-    Snapshot {
-        id: BackupId,
-        source: io::Error,
-    },
+    Snapshot { id: BackupId, source: io::Error },
     /// A delta is missing, damaged or unreadable.
     #[error("cannot read the changes after revision {reached}")]
     Delta {

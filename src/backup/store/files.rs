@@ -10,7 +10,7 @@ use bucket::Refusal;
 use bytes::Bytes;
 use disk::Open;
 
-use super::{PIECE_BYTES, Store, id_of, remote::Download};
+use super::{PIECE_BYTES, Store, names::id_of, remote::Download};
 use crate::{delta::DeltaId, packing::Sequential};
 
 pub(crate) const NOT_READ_BACK: &str = "what was written is not what is read back";

@@ -1,0 +1,35 @@
+//! Finds the stores of all clusters under a directory or an object store prefix.
+
+use std::{io, path::Path, sync::Arc};
+
+use bucket::Bucket;
+use disk::Disk;
+
+use super::{
+    Store,
+    names::{cluster_of, id_of},
+};
+use crate::delta::DeltaId;
+
+/// Finds the stores of all clusters in `to` and its immediate subdirectories.
+///
+/// # Errors
+/// `to` itself cannot be read.
+pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
+    let below = disk.list(to)?.into_iter().filter(|item| item.is_dir).map(|item| item.path);
+    let folders = std::iter::once(to.to_owned()).chain(below);
+    let stores = folders.map(|folder| Store::in_folder(disk.clone(), folder));
+    // Skip unreadable subdirectories, which may belong to other users.
+    let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
+    Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
+}
+
+/// Like [`stores_in`], for an object store. Prefixes are selected by name and are not listed. Also
+/// returns a warning about skipped keys.
+pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, Option<String>)> {
+    let listing = to.list()?;
+    let itself = listing.objects.keys().any(|name| id_of(name).is_some()).then(|| to.clone());
+    let below = listing.folders.iter().filter(|name| cluster_of(name).is_some());
+    let all = itself.into_iter().chain(below.map(|name| to.join(name)));
+    Ok((all.map(|bucket| Store::in_bucket(disk.clone(), bucket)).collect(), listing.warning()))
+}

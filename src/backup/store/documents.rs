@@ -1,0 +1,164 @@
+//! Reads and writes the manifest and the verification result of each backup.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use bucket::StoreError;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{
+    Store,
+    files::if_found,
+    names::{MANIFEST, VERIFIED, id_of, ids},
+};
+use crate::{
+    chain::reach,
+    delta::DeltaId,
+    id::BackupId,
+    manifest::{Manifest, Verified},
+};
+
+/// One copy of a backup, as listed by its store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    pub id: BackupId,
+    /// The manifest, or why the manifest or the snapshot file is unusable.
+    pub manifest: Result<Manifest, String>,
+    /// Set if the copy passed a test restore.
+    pub verified: Option<Verified>,
+    /// Why the copy failed a check, although its files look complete.
+    pub fault: Option<String>,
+}
+
+impl Backup {
+    /// The manifest, unless the copy is known to be damaged.
+    #[must_use]
+    pub fn whole(&self) -> Option<&Manifest> {
+        self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
+    }
+
+    /// Whether a verification found that the intact snapshot does not match the cluster. The stored text is the only record of that.
+    pub(crate) fn differs_from_cluster(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.contains(", and the cluster's was "))
+    }
+
+    /// The last state reachable from this backup through `deltas`.
+    #[must_use]
+    pub fn reach(&self, deltas: &[DeltaId]) -> BackupId {
+        let is_followed = self.manifest.as_ref().is_ok_and(|it| it.facts.puts.is_some());
+        if is_followed { reach(self.id, deltas) } else { self.id }
+    }
+}
+
+impl Store {
+    /// The names and sizes of the files that belong to backups, excluding deltas.
+    pub(super) fn names(&self) -> io::Result<BTreeMap<String, u64>> {
+        let mut files = self.files()?;
+        files.retain(|name, _| id_of(name).is_some());
+        Ok(files)
+    }
+
+    /// Lists all readable backups, the latest state first. [`Store::survey`] also reports the
+    /// others.
+    ///
+    /// # Errors
+    /// The store cannot be listed. Damage is reported in the affected [`Backup`].
+    pub fn list(&self) -> io::Result<Vec<Backup>> {
+        Ok(self.survey()?.backups)
+    }
+
+    /// The IDs of all backups.
+    pub fn list_ids(&self) -> io::Result<BTreeSet<BackupId>> {
+        Ok(ids(&self.names()?))
+    }
+
+    /// Returns the backup with this ID, if it exists.
+    pub fn find(&self, id: BackupId) -> io::Result<Option<Backup>> {
+        // List first, so that an unreadable directory is an error and not a damaged backup.
+        let names = if self.bucket.is_some() { BTreeMap::new() } else { self.names()? };
+        self.backup(id, &names)
+    }
+
+    /// Reads a backup's documents. `listed` only saves a call: if it disagrees with the manifest,
+    /// the file's size is read directly.
+    pub(crate) fn backup(
+        &self,
+        id: BackupId,
+        listed: &BTreeMap<String, u64>,
+    ) -> io::Result<Option<Backup>> {
+        let Some(mut manifest) = self.read::<Manifest>(id, MANIFEST)? else { return Ok(None) };
+        if let Ok(found) = &manifest {
+            let (name, whole) = (found.file_name(), found.stored.bytes);
+            if found.id != id {
+                manifest = Err(format!("its manifest is that of {}", found.id));
+            } else if listed.get(&name) != Some(&whole) {
+                match self.file_size(&name)? {
+                    None => manifest = Err("its data is gone".to_owned()),
+                    Some(bytes) if bytes == whole => {}
+                    Some(bytes) => {
+                        manifest = Err(format!("{bytes} of its {whole} bytes are there"));
+                    }
+                }
+            }
+        }
+        let verified = self.read::<Verified>(id, VERIFIED)?.and_then(Result::ok);
+        let verified = verified.filter(|verified| !verified.is_inconclusive());
+        let fault = verified.as_ref().and_then(|verified| verified.fault.clone());
+        Ok(Some(Backup { id, manifest, verified: verified.filter(|_| fault.is_none()), fault }))
+    }
+
+    /// The backups that an earlier build marked as damaged without evidence. They are listed as not
+    /// verified, and should be verified again.
+    pub fn inconclusive(&self) -> io::Result<Vec<BackupId>> {
+        let mut found = Vec::new();
+        for id in self.list_ids()? {
+            if matches!(self.read::<Verified>(id, VERIFIED)?, Some(Ok(it)) if it.is_inconclusive())
+            {
+                found.push(id);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads a JSON document. The inner error means damage. An object store failure is the outer
+    /// error, because it is no evidence of damage.
+    fn read<T: DeserializeOwned>(
+        &self,
+        id: BackupId,
+        ending: &str,
+    ) -> io::Result<Option<Result<T, String>>> {
+        let name = format!("{id}{ending}");
+        let path = self.folder.join(&name);
+        let told = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
+        match if_found(self.read_file(&name)) {
+            Err(error) if StoreError::caused(&error) => Err(error),
+            Err(error) => Ok(Some(Err(told(&error)))),
+            Ok(framed) => Ok(framed.map(|framed| {
+                let content = disk::without_checksum(framed, &path).map_err(|it| it.to_string())?;
+                serde_json::from_slice(&content).map_err(|error| told(&error))
+            })),
+        }
+    }
+
+    fn write<T: Serialize>(&self, id: BackupId, ending: &str, document: &T) -> io::Result<()> {
+        let content = serde_json::to_vec_pretty(document).map_err(io::Error::other)?;
+        self.replace_file(&format!("{id}{ending}"), disk::with_checksum(&content))
+    }
+
+    /// Writes the manifest, which turns a stored snapshot into a backup.
+    pub(crate) fn publish(&self, manifest: &Manifest) -> io::Result<()> {
+        self.write(manifest.id, MANIFEST, manifest)
+    }
+
+    /// Removes a backup's verification result.
+    pub(crate) fn forget_verified(&self, id: BackupId) -> io::Result<()> {
+        self.invalidate_file(&format!("{id}{VERIFIED}"))
+    }
+
+    /// Stores a backup's verification result.
+    pub fn note_verified(&self, id: BackupId, verified: &Verified) -> io::Result<()> {
+        self.write(id, VERIFIED, verified)
+    }
+}
