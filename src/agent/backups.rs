@@ -400,7 +400,7 @@ async fn thin_out(places: &Places, record: &BackupRecord) -> Result<(), String> 
                 }
             }
             let deltas = store.deltas()?;
-            let judged = backup::judge((&listed, &deltas), &wanted, now_s);
+            let judged = backup::judge(&listed, &deltas, &wanted, now_s);
             for (candidate, verdict) in judged.backups {
                 if let Verdict::Delete(reason) = verdict {
                     tracing::info!("deletes backup {}: {reason}", candidate.id);

@@ -141,7 +141,7 @@ impl Catalog {
             let copies = self.copies(id);
             let backups = self.listed_backups().filter(|backup| backup.id == id);
             // A snapshot that differs from the cluster does so in every copy.
-            if backups.clone().any(Backup::differs_from_cluster) {
+            if backups.clone().any(|backup| backup.differs_from_cluster) {
                 return None;
             }
             let manifest = copies.iter().find_map(|(_, backup)| backup.whole())?;
@@ -204,7 +204,7 @@ impl Catalog {
     /// The estimated size of the snapshot at the end of a route.
     #[must_use]
     pub fn snapshot_bytes(&self, route: &Route<'_>) -> u64 {
-        let deltas: Vec<_> = self.findings.lock().deltas.iter().flatten().map(copied).collect();
+        let deltas: Vec<_> = self.findings.lock().deltas.iter().flat_map(BTreeMap::clone).collect();
         let deltas: Vec<_> = BTreeMap::from_iter(deltas).into_iter().collect();
         route.manifest.snapshot.bytes
             + chain_bytes(route.manifest.id, &deltas, route.state.revision)
@@ -313,8 +313,4 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.location.display(), self.reason)
     }
-}
-
-const fn copied((id, bytes): (&DeltaId, &u64)) -> (DeltaId, u64) {
-    (*id, *bytes)
 }

@@ -23,7 +23,7 @@ use crate::{
     inventory::Source,
     leases::UNKNOWN_TTL,
     manifest::Manifest,
-    snapshot::{COMPACTION, append_digest, damaged, told},
+    snapshot::{COMPACTION, append_digest, bolt_error, damaged},
     store::{Backup, Store, if_found},
 };
 
@@ -42,13 +42,13 @@ impl Store {
     pub fn unpack_at(
         &self,
         manifest: &Manifest,
-        target: (i64, History),
+        revision: i64,
+        history: History,
         to: &Path,
     ) -> io::Result<()> {
-        let backup =
-            Backup { id: manifest.id, manifest: Ok(manifest.clone()), verified: None, fault: None };
+        let backup = Backup::unverified(manifest.clone());
         let source = Source::with_backups(self.clone(), vec![backup])?;
-        Catalog::new(vec![source]).unpack_at(&*self.disk, manifest, target, to)
+        Catalog::new(vec![source]).unpack_at(&*self.disk, manifest, revision, history, to)
     }
 }
 
@@ -72,7 +72,8 @@ impl Catalog {
         &self,
         disk: &dyn Disk,
         manifest: &Manifest,
-        (revision, history): (i64, History),
+        revision: i64,
+        history: History,
         to: &Path,
     ) -> io::Result<()> {
         let (id, file) = (manifest.id, disk.open(to, Open::CreateNew)?);
@@ -87,7 +88,7 @@ impl Catalog {
                 if_found(disk.remove_file(&path))?;
                 self.read_snapshot(id, Some(&*disk.open(&path, Open::CreateNew)?))?;
                 let base = Base { file: &path, epoch: id.epoch, position };
-                self.advance(disk, base, (revision, history), to).inspect_err(|error| {
+                self.advance(disk, base, revision, history, to).inspect_err(|error| {
                     let stop = error.get_ref().and_then(|it| it.downcast_ref::<ChainEnd>());
                     stop.into_iter().for_each(|stop| self.note_dead_end(id, stop.reached));
                 })
@@ -110,7 +111,8 @@ impl Catalog {
         &self,
         disk: &dyn Disk,
         base: Base<'_>,
-        (until, history): (i64, History),
+        until: i64,
+        history: History,
         to: &Path,
     ) -> io::Result<()> {
         let mut newest = None;
@@ -160,10 +162,10 @@ impl Catalog {
         to: &Path,
         changes: &mut Changes,
     ) -> io::Result<()> {
-        let reader = bolt::Reader::open(disk, base.file).map_err(told)?;
-        let mut writer = bolt::Writer::create(disk, to).map_err(told)?;
-        for bucket in reader.buckets().map_err(told)? {
-            writer.bucket(&bucket).map_err(told)?;
+        let reader = bolt::Reader::open(disk, base.file).map_err(bolt_error)?;
+        let mut writer = bolt::Writer::create(disk, to).map_err(bolt_error)?;
+        for bucket in reader.buckets().map_err(bolt_error)? {
+            writer.bucket(&bucket).map_err(bolt_error)?;
             let mut new = changes.rows(&bucket);
             let mut failed = None;
             let mut put = |key: &[u8], value: &[u8]| match writer.put(key, value) {
@@ -190,19 +192,19 @@ impl Catalog {
                     _ => put(key, value),
                 }
             });
-            scanned.map_err(told)?;
+            scanned.map_err(bolt_error)?;
             if let Some(error) = failed {
-                return Err(told(error));
+                return Err(bolt_error(error));
             }
             for (key, lease) in new {
-                writer.put(&key, &lease).map_err(told)?;
+                writer.put(&key, &lease).map_err(bolt_error)?;
             }
             if bucket == b"key" {
                 let until = changes.until;
                 self.for_each_delta(base, until, |delta, _| changes.append(delta, &mut writer))?;
             }
         }
-        writer.finish().map(drop).map_err(told)
+        writer.finish().map(drop).map_err(bolt_error)
     }
 }
 
@@ -253,7 +255,7 @@ impl Changes {
                 let mut key = [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
                 key.extend(is_deletion.then_some(b't'));
                 if is_wanted {
-                    writer.put(&key, &value).map_err(told)?;
+                    writer.put(&key, &value).map_err(bolt_error)?;
                 }
                 self.leased.remove(&kv.key);
                 if let Some(lease) = part.leases.iter().find(|it| !is_deletion && it.id == kv.lease)
@@ -339,7 +341,7 @@ mod tests {
             let ways = ways.flat_map(|from| (from.id.revision..=last).map(move |revision| (from, revision)));
             for (manifest, revision) in ways {
                 let (ours, theirs) = (Path::new("/scratch/ours"), Path::new("/scratch/theirs"));
-                store.unpack_at(manifest, (revision, History::Kept), ours).unwrap();
+                store.unpack_at(manifest,revision, History::Kept, ours).unwrap();
                 snapshot(&disk, &history, revision, theirs);
                 let rows = |path: &Path| {
                     let mut rows = BTreeMap::new();
@@ -356,7 +358,7 @@ mod tests {
                 prop_assert_eq!(read_snapshot(&disk, ours).unwrap().0.revision, revision);
                 disk.remove_file(ours).unwrap();
                 // Without history, the live keys are the same and superseded versions are gone.
-                store.unpack_at(manifest, (revision, History::Dropped), ours).unwrap();
+                store.unpack_at(manifest,revision, History::Dropped, ours).unwrap();
                 prop_assert_eq!(live(&rows(ours)), live(&sent));
                 prop_assert!(rows(ours).len() <= sent.len() + 2);
                 prop_assert_eq!(read_snapshot(&disk, ours).unwrap().0.revision, revision);
@@ -378,16 +380,16 @@ mod tests {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(40), 10, 4);
         let out = Path::new("/scratch/out");
-        let refused = store.unpack_at(&manifest, (90, History::Kept), out).unwrap_err().to_string();
+        let refused = store.unpack_at(&manifest, 90, History::Kept, out).unwrap_err().to_string();
         assert!(refused.contains("lead to revision 41"), "{refused}");
         // Simulate a manual restore followed by different writes.
         let mut other = manifest.clone();
         other.facts.puts = Some(7);
-        let refused = store.unpack_at(&other, (20, History::Kept), out).unwrap_err().to_string();
+        let refused = store.unpack_at(&other, 20, History::Kept, out).unwrap_err().to_string();
         assert!(refused.contains("a different history: its revision 10 has"), "{refused}");
         let (id, _) = store.deltas().unwrap()[3];
         store.remove_delta(id).unwrap();
-        let refused = store.unpack_at(&manifest, (41, History::Kept), out).unwrap_err().to_string();
+        let refused = store.unpack_at(&manifest, 41, History::Kept, out).unwrap_err().to_string();
         assert!(refused.contains(&format!("lead to revision {}", id.after)), "{refused}");
         assert!(!disk.exists(out).unwrap() && !disk.exists(&beside(out)).unwrap());
     }
@@ -407,11 +409,11 @@ mod tests {
             match store.read_delta(id) {
                 // A bit that zstd does not use.
                 Ok(same) => assert_eq!(same, whole, "byte {at}"),
-                Err(told) => {
-                    assert!(told.to_string().contains(&format!("{id} is damaged")), "{told}");
+                Err(error) => {
+                    assert!(error.to_string().contains(&format!("{id} is damaged")), "{error}");
                     assert!(
                         store
-                            .unpack_at(&manifest, (9, History::Kept), "/scratch/out".as_ref())
+                            .unpack_at(&manifest, 9, History::Kept, "/scratch/out".as_ref())
                             .is_err()
                     );
                     found += 1;
@@ -420,7 +422,7 @@ mod tests {
             file.write_at(&byte, at).unwrap();
         }
         assert!(found + 2 > bytes, "{found} of {bytes}");
-        store.unpack_at(&manifest, (9, History::Kept), "/scratch/out".as_ref()).unwrap();
+        store.unpack_at(&manifest, 9, History::Kept, "/scratch/out".as_ref()).unwrap();
     }
 
     #[test]
@@ -428,7 +430,7 @@ mod tests {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(40), 5, 5);
         let end = |revision| BackupId { epoch: 1, revision, at_s: 0 };
-        store.set_deltas_aside((end(12), end(22))).unwrap();
+        store.set_deltas_aside(end(12), end(22)).unwrap();
         let names: Vec<_> = store.deltas().unwrap().into_iter().map(|(id, _)| id).collect();
         let reached = crate::chain::reach(manifest.id, &names).revision;
         assert!((8..=12).contains(&reached), "{names:?}");
@@ -444,12 +446,12 @@ mod tests {
         let state_at = || Catalog::new(vec![Source::list(store.clone()).unwrap()]).state_at(20_000);
         let at = state_at().unwrap();
         assert!(at.state.revision > 30, "{at:?}");
-        store.unpack_at(&manifest, (151, History::Kept), "/scratch/before".as_ref()).unwrap();
+        store.unpack_at(&manifest, 151, History::Kept, "/scratch/before".as_ref()).unwrap();
         store.merge_deltas("h1").unwrap();
         let after = store.deltas().unwrap();
         assert_eq!(after.len(), before.len() - 59);
         assert_eq!(state_at().unwrap(), at);
-        store.unpack_at(&manifest, (151, History::Kept), "/scratch/after".as_ref()).unwrap();
+        store.unpack_at(&manifest, 151, History::Kept, "/scratch/after".as_ref()).unwrap();
         let read = |path: &str| disk::read(&disk, path.as_ref()).unwrap();
         assert_eq!(read("/scratch/before"), read("/scratch/after"));
     }
@@ -458,14 +460,14 @@ mod tests {
     fn folders_that_missed_some_are_filled_and_two_writers_write_nothing_twice() {
         let disk = SimDisk::new();
         let (store, _) = recorded(&disk, &puts(60), 5, 10);
-        let other = Store::new(Arc::new(disk), "/other".as_ref(), ("c", "0e88c01b-0ee3"));
+        let other = Store::new(Arc::new(disk), "/other".as_ref(), "c", "0e88c01b-0ee3");
         other.disk.create_dir_all(other.folder()).unwrap();
         let ids = |store: &Store| {
             store.deltas().unwrap().into_iter().map(|(id, _)| id).collect::<Vec<_>>()
         };
         let all = ids(&store);
         other.add_delta(store.read_delta(all[0]).unwrap(), 1, "h2").unwrap();
-        other.fill_from(&store, (1, all[3].end.revision), "h2").unwrap();
+        other.fill_from(&store, 1, all[3].end.revision, "h2").unwrap();
         assert_eq!(ids(&other), all[..4]);
         // This delta overlaps the last stored one and extends it.
         let mut both = store.read_delta(all[3]).unwrap();

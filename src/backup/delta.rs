@@ -239,6 +239,15 @@ fn memory_of(event: &Event) -> usize {
     size_of::<Event>() + event.encoded_len()
 }
 
+/// Why watch events do not continue a [`Recording`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RecordingError {
+    #[error("the cluster has another revision {0} than was recorded")]
+    DifferentHistory(i64),
+    #[error("after revision {last} comes {revision}")]
+    OutOfOrder { last: i64, revision: i64 },
+}
+
 /// Buffers the watch events received since the last delta. A new watch starts at the last recorded
 /// revision, so that a different history is detected.
 #[derive(Debug)]
@@ -246,15 +255,15 @@ pub struct Recording {
     /// The position that the next delta continues from.
     after: Position,
     /// The last revision whose events have all been received.
-    whole: i64,
+    complete: i64,
     parts: Vec<Part>,
     bytes: usize,
     /// All writes before this time have been received.
-    looked_ms: u64,
+    complete_ms: u64,
     /// The recorded position at which the current watch starts, and the same revision as the watch
     /// reports it. The two must match.
     begun: Position,
-    told: Option<Position>,
+    watched: Option<Position>,
     /// Whether the checksum in `after` is known. If not, it is taken from the watch.
     is_anchored: bool,
 }
@@ -263,30 +272,30 @@ impl Recording {
     /// Starts recording after a known position. All writes before `complete_ms` are included in
     /// that position.
     #[must_use]
-    pub fn new(after: Position, looked_ms: u64) -> Self {
-        let (parts, whole) = (Vec::new(), after.revision);
+    pub fn new(after: Position, complete_ms: u64) -> Self {
+        let (parts, complete) = (Vec::new(), after.revision);
         Self {
             after,
-            whole,
+            complete,
             parts,
             bytes: 0,
-            looked_ms,
+            complete_ms,
             begun: after,
-            told: None,
+            watched: None,
             is_anchored: true,
         }
     }
 
     /// Starts after a revision that no backup or delta holds yet. The deltas become usable with the next backup.
     #[must_use]
-    pub fn unanchored(revision: i64, looked_ms: u64) -> Self {
-        Self { is_anchored: false, ..Self::new(Position { revision, puts: 0 }, looked_ms) }
+    pub fn unanchored(revision: i64, complete_ms: u64) -> Self {
+        Self { is_anchored: false, ..Self::new(Position { revision, puts: 0 }, complete_ms) }
     }
 
     /// The last revision that has been received completely.
     #[must_use]
     pub const fn revision(&self) -> i64 {
-        self.whole
+        self.complete
     }
 
     /// The approximate memory use.
@@ -296,8 +305,8 @@ impl Recording {
     }
 
     /// Records that all writes before `at_ms` have been received.
-    pub const fn looked(&mut self, at_ms: u64) {
-        self.looked_ms = at_ms;
+    pub const fn complete_until(&mut self, at_ms: u64) {
+        self.complete_ms = at_ms;
     }
 
     /// Prepares for a new watch, and returns the revision at which it must start.
@@ -305,7 +314,7 @@ impl Recording {
         self.split_off();
         self.begun = end(self.after, &self.parts);
         let revision = self.begun.revision;
-        self.told = Some(Position { revision, puts: 0 });
+        self.watched = Some(Position { revision, puts: 0 });
         revision
     }
 
@@ -314,32 +323,36 @@ impl Recording {
     ///
     /// # Errors
     /// The events do not continue the recorded history.
-    pub fn add(&mut self, events: Vec<Event>, more: bool, at_ms: u64) -> Result<(), String> {
+    pub fn add(
+        &mut self,
+        events: Vec<Event>,
+        more: bool,
+        at_ms: u64,
+    ) -> Result<(), RecordingError> {
         for event in events {
             let revision = revision_of(&event);
             if revision <= self.begun.revision {
-                if let Some(told) = self.told.as_mut().filter(|told| revision == told.revision) {
-                    see(told, &event);
+                if let Some(watched) =
+                    self.watched.as_mut().filter(|watched| revision == watched.revision)
+                {
+                    see(watched, &event);
                 }
                 continue;
             }
-            if let Some(told) = self.told.filter(|_| !self.is_anchored) {
-                (self.after, self.begun, self.is_anchored) = (told, told, true);
+            if let Some(watched) = self.watched.filter(|_| !self.is_anchored) {
+                (self.after, self.begun, self.is_anchored) = (watched, watched, true);
             }
-            if let Some(told) = self.told.take().filter(|told| *told != self.begun) {
-                let revision = told.revision;
-                return Err(format!(
-                    "the cluster has another revision {revision} than was recorded"
-                ));
+            if let Some(watched) = self.watched.take().filter(|watched| *watched != self.begun) {
+                return Err(RecordingError::DifferentHistory(watched.revision));
             }
             let last = self.last();
             if revision != last && revision != last + 1 {
-                return Err(format!("after revision {last} comes {revision}"));
+                return Err(RecordingError::OutOfOrder { last, revision });
             }
             self.bytes += memory_of(&event);
             self.put(event, revision == last, at_ms);
         }
-        self.whole = if more { self.whole.max(self.last() - 1) } else { self.last() };
+        self.complete = if more { self.complete.max(self.last() - 1) } else { self.last() };
         Ok(())
     }
 
@@ -356,7 +369,7 @@ impl Recording {
                 part.events.push(event);
             }
             _ => {
-                let since_ms = self.looked_ms;
+                let since_ms = self.complete_ms;
                 self.parts.push(Part { at_ms, since_ms, events: vec![event], leases: Vec::new() });
             }
         }
@@ -365,7 +378,7 @@ impl Recording {
     /// Removes and returns the events of an incomplete last revision.
     fn split_off(&mut self) -> Vec<Part> {
         let Some(part) = self.parts.last_mut() else { return Vec::new() };
-        let split = part.events.partition_point(|event| revision_of(event) <= self.whole);
+        let split = part.events.partition_point(|event| revision_of(event) <= self.complete);
         let Part { at_ms, since_ms, .. } = *part;
         let rest =
             Part { at_ms, since_ms, events: part.events.split_off(split), leases: Vec::new() };
@@ -411,6 +424,6 @@ mod tests {
 
         // From then on, a different history is detected.
         assert_eq!(recording.resume(), 8);
-        assert!(recording.add(vec![put(9)], false, 2).is_err());
+        assert_eq!(recording.add(vec![put(9)], false, 2), Err(RecordingError::DifferentHistory(8)));
     }
 }

@@ -124,7 +124,7 @@ pub(crate) fn recorded(
     size: usize,
 ) -> (Store, Manifest) {
     disk.create_dir_all("/scratch".as_ref()).unwrap();
-    let store = Store::new(Arc::new(disk.clone()), "/b".as_ref(), ("c", "0e88c01b-0ee3"));
+    let store = Store::new(Arc::new(disk.clone()), "/b".as_ref(), "c", "0e88c01b-0ee3");
     let manifest = backup(disk, &store, history, base);
     let (_, end) = store.ends().unwrap()[0];
     let mut recording = Recording::new(end, 4000);
@@ -144,7 +144,7 @@ pub(crate) fn recorded(
         let next = since.get((at + 1) * size).map(revision_of);
         let more = next.is_some() && next == events.last().map(revision_of);
         let at_ms = 5000 + 500 * u64::try_from(at).unwrap();
-        recording.looked(at_ms - 400);
+        recording.complete_until(at_ms - 400);
         recording.add(events.to_vec(), more, at_ms).unwrap();
         add(&mut recording);
     }

@@ -53,11 +53,11 @@ fn check_round_trip(delta: &Delta) {
 fn check_restore(delta: &Delta) {
     let (disk, restored) = (SimDisk::new(), Path::new("/scratch/restored"));
     disk.create_dir_all("/scratch".as_ref()).unwrap();
-    let store = Store::new(Arc::new(disk.clone()), "/b".as_ref(), ("c", "0e88c01b-0ee3"));
+    let store = Store::new(Arc::new(disk.clone()), "/b".as_ref(), "c", "0e88c01b-0ee3");
     let manifest = fixture::backup(&disk, &store, &[], EMPTY.revision);
     store.add_delta(delta.clone(), 1, "h1").unwrap();
     let end = delta.end();
-    store.unpack_at(&manifest, (end.revision, History::Kept), restored).unwrap();
+    store.unpack_at(&manifest, end.revision, History::Kept, restored).unwrap();
     let (facts, _) = read_snapshot(&disk, restored).unwrap();
     assert_eq!((facts.revision, facts.puts), (end.revision, Some(end.puts)));
     assert_eq!(facts.rows, u64::try_from(delta.events().count()).unwrap());

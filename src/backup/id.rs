@@ -21,6 +21,17 @@ pub struct BackupId {
     pub at_s: u64,
 }
 
+/// Why a text does not identify a backup.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum IdError {
+    #[error("{0:?} is no name of a backup, as 20261223T031500Z-e1-r12345")]
+    Malformed(String),
+    #[error("there is no backup {0:?}")]
+    NotFound(String),
+    #[error("{count} backups begin with {prefix:?}")]
+    Ambiguous { prefix: String, count: usize },
+}
+
 impl BackupId {
     #[must_use]
     pub fn taken(&self) -> SystemTime {
@@ -37,10 +48,10 @@ impl fmt::Display for BackupId {
 }
 
 impl FromStr for BackupId {
-    type Err = String;
+    type Err = IdError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no name of a backup, as 20261223T031500Z-e1-r12345");
+    fn from_str(text: &str) -> Result<Self, IdError> {
+        let wrong = || IdError::Malformed(text.to_owned());
         let mut parts = text.splitn(3, '-');
         let mut next = |start: &str| parts.next()?.strip_prefix(start);
         let (time, epoch, revision) = (next(""), next("e"), next("r"));
@@ -62,21 +73,21 @@ impl From<BackupId> for String {
 }
 
 impl TryFrom<String> for BackupId {
-    type Error = String;
+    type Error = IdError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, IdError> {
         text.parse()
     }
 }
 
 /// Returns the only ID that starts with `name`.
-pub fn find(ids: impl Iterator<Item = BackupId>, name: &str) -> Result<BackupId, String> {
+pub fn find(ids: impl Iterator<Item = BackupId>, name: &str) -> Result<BackupId, IdError> {
     let found: BTreeSet<BackupId> = ids.filter(|id| id.to_string().starts_with(name)).collect();
     let mut found = found.into_iter();
     match (found.next(), found.len()) {
         (Some(one), 0) => Ok(one),
-        (None, _) => Err(format!("there is no backup {name:?}")),
-        (Some(_), more) => Err(format!("{} backups begin with {name:?}", more + 1)),
+        (None, _) => Err(IdError::NotFound(name.to_owned())),
+        (Some(_), more) => Err(IdError::Ambiguous { prefix: name.to_owned(), count: more + 1 }),
     }
 }
 

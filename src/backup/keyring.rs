@@ -8,7 +8,7 @@
 use std::{
     fmt,
     io::{self, ErrorKind, Read, Write},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -39,6 +39,35 @@ pub struct Keyring {
     fault: Option<String>,
 }
 
+/// A key file that cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+#[error("key file {}: {fault}", file.display())]
+pub struct KeyFileError {
+    file: PathBuf,
+    fault: KeyFileFault,
+}
+
+/// Never includes the file's content.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyFileFault {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error("it is larger than 1 MiB")]
+    TooLarge,
+    #[error("line {0} is no private key of age (AGE-SECRET-KEY-…)")]
+    NotAKey(usize),
+    #[error("it has no key: `etcd-manager backup keygen` makes one")]
+    Empty,
+}
+
+/// A file is encrypted only to keys that the keyring lacks.
+#[derive(Debug, thiserror::Error)]
+#[error("it needs the private key of {}; {cause}", recipients.join(" or "))]
+pub struct MissingKey {
+    recipients: Vec<String>,
+    cause: String,
+}
+
 /// Generates a key. Returns the key file content, in the format of `age-keygen`, and the public
 /// key.
 #[must_use]
@@ -50,15 +79,14 @@ pub fn generate_key() -> (String, String) {
 
 impl Keyring {
     /// Loads a key file. Files are encrypted to its last key and to `recipients`.
-    pub fn load(disk: &dyn Disk, file: &Path, recipients: &[String]) -> Result<Self, String> {
-        let wrong = |why: &dyn fmt::Display| format!("key file {}: {why}", file.display());
-        let bytes = disk.open(file, Open::Read).and_then(|file| file.len());
-        if bytes.map_err(|error| wrong(&error))? > FILE_BYTES_MAX {
-            return Err(wrong(&"it is larger than 1 MiB"));
-        }
-        let content = disk::read(disk, file).map_err(|error| wrong(&error))?;
-        let mut keyring =
-            Self::parse(&String::from_utf8_lossy(&content)).map_err(|why| wrong(&why))?;
+    pub fn load(disk: &dyn Disk, file: &Path, recipients: &[String]) -> Result<Self, KeyFileError> {
+        let read = || {
+            if disk.open(file, Open::Read)?.len()? > FILE_BYTES_MAX {
+                return Err(KeyFileFault::TooLarge);
+            }
+            Self::parse(&String::from_utf8_lossy(&disk::read(disk, file)?))
+        };
+        let mut keyring = read().map_err(|fault| KeyFileError { file: file.to_owned(), fault })?;
         keyring.recipients.extend_from_slice(recipients);
         keyring.recipients.sort_unstable();
         keyring.recipients.dedup();
@@ -69,10 +97,10 @@ impl Keyring {
     #[must_use]
     pub fn for_reading(disk: &dyn Disk, file: &Path) -> Self {
         Self::load(disk, file, &[])
-            .unwrap_or_else(|why| Self { fault: Some(why), ..Self::default() })
+            .unwrap_or_else(|error| Self { fault: Some(error.to_string()), ..Self::default() })
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, KeyFileFault> {
         let mut keyring = Self::default();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
         {
@@ -83,11 +111,10 @@ impl Keyring {
                 keyring.own.push(identity.to_public().to_string());
                 keyring.identities.push(Arc::new(identity));
             } else if !line.is_empty() && !line.starts_with('#') {
-                return Err(format!("line {number} is no private key of age (AGE-SECRET-KEY-…)"));
+                return Err(KeyFileFault::NotAKey(number));
             }
         }
-        let last =
-            keyring.own.last().ok_or("it has no key: `etcd-manager backup keygen` makes one")?;
+        let last = keyring.own.last().ok_or(KeyFileFault::Empty)?;
         keyring.recipients = vec![last.clone()];
         Ok(keyring)
     }
@@ -108,12 +135,12 @@ impl Keyring {
     }
 
     /// Checks that this keyring can decrypt a file encrypted to `recipients`.
-    pub fn opens(&self, recipients: &[String]) -> Result<(), String> {
+    pub fn opens(&self, recipients: &[String]) -> Result<(), MissingKey> {
         if recipients.is_empty() || recipients.iter().any(|it| self.own.contains(it)) {
             return Ok(());
         }
-        let keys: Vec<String> = recipients.iter().map(|key| shown(key)).collect();
-        Err(format!("it needs the private key of {}; {}", keys.join(" or "), self.lack()))
+        let recipients = recipients.iter().map(|key| shown(key)).collect();
+        Err(MissingKey { recipients, cause: self.lack().to_owned() })
     }
 
     /// Returns a warning for the first of these backups that this keyring cannot decrypt.
@@ -212,8 +239,7 @@ mod tests {
     #[test]
     fn a_line_that_is_no_key_is_named_and_not_shown() {
         let cut = generate_key().0.replace("KEY-1", "KEY-1Q");
-        let told = Keyring::parse(&cut).unwrap_err();
-        assert_eq!(told, "line 2 is no private key of age (AGE-SECRET-KEY-…)");
-        assert!(Keyring::parse("# none\n").unwrap_err().contains("no key"));
+        assert!(matches!(Keyring::parse(&cut), Err(KeyFileFault::NotAKey(2))));
+        assert!(matches!(Keyring::parse("# none\n"), Err(KeyFileFault::Empty)));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     compose::Base,
     delta::{Delta, Position, revision_of, row_of},
     manifest::Manifest,
-    snapshot::{COMPACTION, damaged, is_tombstone, read_snapshot, told},
+    snapshot::{COMPACTION, bolt_error, damaged, is_tombstone, read_snapshot},
 };
 
 /// Whether a row is a deletion, and its value.
@@ -45,7 +45,7 @@ impl LogTail {
     /// # Errors
     /// `InvalidData` if the file is damaged.
     pub fn read(disk: &dyn Disk, path: &Path, revisions: RangeInclusive<i64>) -> io::Result<Self> {
-        let reader = bolt::Reader::open(disk, path).map_err(told)?;
+        let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
         let main_revision = |row: &[u8]| Revision::of_row(row).map(Revision::get);
         let (mut rows, mut compacted) = (BTreeMap::<i64, Vec<Row>>::new(), 0);
         let scanned = reader.scan(b"key", &mut |key, value| {
@@ -54,14 +54,14 @@ impl LogTail {
             }
             ControlFlow::Continue(())
         });
-        scanned.map_err(told)?;
+        scanned.map_err(bolt_error)?;
         let scanned = reader.scan(b"meta", &mut |key, value| {
             if COMPACTION.contains(&key) {
                 compacted = compacted.max(main_revision(value).unwrap_or(0));
             }
             ControlFlow::Continue(())
         });
-        scanned.map_err(told)?;
+        scanned.map_err(bolt_error)?;
         Ok(Self { revisions, compacted, rows })
     }
 

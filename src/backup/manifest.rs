@@ -89,24 +89,59 @@ pub struct Verified {
     /// Why the backup cannot be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
+    /// Whether the snapshot is intact but does not match what the cluster reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub differs_from_cluster: bool,
 }
 
 impl Verified {
     /// The result for a backup that passed.
     #[must_use]
     pub const fn new(at_ms: u64) -> Self {
-        Self { schema: SCHEMA, at_ms, fault: None }
+        Self { schema: SCHEMA, at_ms, fault: None, differs_from_cluster: false }
     }
 
     /// The result for a damaged copy.
     #[must_use]
     pub const fn damaged(at_ms: u64, fault: String) -> Self {
-        Self { schema: SCHEMA, at_ms, fault: Some(fault) }
+        Self { schema: SCHEMA, at_ms, fault: Some(fault), differs_from_cluster: false }
     }
 
     /// Whether an earlier build recorded that its test member did not start. That is no evidence of
     /// damage: it happened to every backup of etcd 3.6 and later.
     pub(crate) fn is_inconclusive(&self) -> bool {
-        self.fault.as_ref().is_some_and(|fault| fault.starts_with("the copy does not serve: "))
+        self.fault.as_ref().is_some_and(|fault| fault.starts_with(legacy::NOT_SERVING))
+    }
+
+    /// Like `differs_from_cluster`, but also recognises the results of earlier builds.
+    pub(crate) fn is_mismatch(&self) -> bool {
+        self.differs_from_cluster
+            || self.fault.as_ref().is_some_and(|fault| fault.contains(legacy::MISMATCH))
+    }
+}
+
+/// Texts in the verification results of build e3bad29, which stored no codes. Do not reword them.
+mod legacy {
+    pub(super) const NOT_SERVING: &str = "the copy does not serve: ";
+    pub(super) const MISMATCH: &str = ", and the cluster's was ";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_without_codes_are_classified_by_their_text() {
+        for (fault, expected) in [
+            ("the copy does not serve: it ended", (true, false)),
+            ("its revision is 8, and the cluster's was 9", (false, true)),
+            ("it is not what was stored", (false, false)),
+        ] {
+            let stored = serde_json::json!({ "schema": 1, "at_ms": 5, "fault": fault });
+            let result: Verified = serde_json::from_value(stored).unwrap();
+            assert_eq!((result.is_inconclusive(), result.is_mismatch()), expected, "{fault}");
+        }
+        let coded = Verified { differs_from_cluster: true, ..Verified::damaged(5, "any".into()) };
+        assert!(coded.is_mismatch());
     }
 }

@@ -40,7 +40,8 @@ pub(crate) fn pack(
 /// given.
 pub(crate) fn unpack(
     from: impl Read,
-    (manifest, keyring): (&Manifest, &Keyring),
+    manifest: &Manifest,
+    keyring: &Keyring,
     to: Option<&dyn DiskFile>,
 ) -> io::Result<()> {
     let id = manifest.id;

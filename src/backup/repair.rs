@@ -123,7 +123,7 @@ impl Source {
         );
         let mut all = [&current[..], &gone].concat();
         all.sort_unstable();
-        let pruned = judge((&self.inventory.backups, &all), rules, now_s).deltas;
+        let pruned = judge(&self.inventory.backups, &all, rules, now_s).deltas;
         let is_lost = |id: &DeltaId| {
             holes.iter().any(|hole| hole.overlaps(id)) && pruned.iter().all(|(it, _)| it != id)
         };
@@ -171,16 +171,11 @@ impl Refill<'_> {
                 || own.backups.iter().any(|backup| backup.id == id);
             if may_spread && all.iter().all(|backup| backup.id != id) {
                 let verified = route.is_verified.then(|| Verified::new(0));
-                all.push(Backup {
-                    id,
-                    manifest: Ok(route.manifest.clone()),
-                    verified,
-                    fault: None,
-                });
+                all.push(Backup { verified, ..Backup::unverified(route.manifest.clone()) });
                 missing.insert(id);
             }
         }
-        let judged = judge((&all, &own.deltas), self.rules, self.now_s).backups.into_iter();
+        let judged = judge(&all, &own.deltas, self.rules, self.now_s).backups.into_iter();
         let kept = judged.filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
         kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
     }
@@ -254,7 +249,7 @@ impl Refill<'_> {
         }
         let mut all = [&target.inventory.deltas[..], &pieces].concat();
         all.sort_unstable();
-        let pruned = judge((&target.inventory.backups, &all), self.rules, self.now_s).deltas;
+        let pruned = judge(&target.inventory.backups, &all, self.rules, self.now_s).deltas;
         let mut runs: Vec<DeltaId> = Vec::new();
         for (piece, _) in pieces.into_iter().filter(|(it, _)| pruned.iter().all(|(id, _)| id != it))
         {

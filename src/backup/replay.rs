@@ -14,7 +14,7 @@ use crate::{
     id::BackupId,
     manifest::Manifest,
     scratch::{INDEX_LEVELS, Scratch, ScratchFile, decode_pair},
-    snapshot::{damaged, is_tombstone, told},
+    snapshot::{bolt_error, damaged, is_tombstone},
     store::Store,
 };
 
@@ -152,7 +152,7 @@ impl Catalog {
                 if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })
         });
-        scanned.map_err(|error| unreadable(told(error)))?;
+        scanned.map_err(|error| unreadable(bolt_error(error)))?;
         visited
     }
 

@@ -68,7 +68,8 @@ pub struct Judged {
 /// verified backup.
 #[must_use]
 pub fn judge(
-    (backups, deltas): (&[Backup], &[(DeltaId, u64)]),
+    backups: &[Backup],
+    deltas: &[(DeltaId, u64)],
     wanted: &BackupSpec,
     now_s: u64,
 ) -> Judged {
@@ -78,8 +79,8 @@ pub fn judge(
         Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), by_hand })
     });
     let mut backups = judge_all(whole.collect(), &wanted.keep, now_s);
-    keep_beginnings(&mut backups, deltas, (&wanted.keep, now_s));
-    let deltas = judge_deltas(deltas, &backups, (&wanted.keep, wanted.verify, now_s));
+    keep_beginnings(&mut backups, deltas, &wanted.keep, now_s);
+    let deltas = judge_deltas(deltas, &backups, &wanted.keep, wanted.verify, now_s);
     Judged { backups, deltas }
 }
 
@@ -87,7 +88,8 @@ pub fn judge(
 fn keep_beginnings(
     judged: &mut [(Candidate, Verdict)],
     deltas: &[(DeltaId, u64)],
-    (rules, now_s): (&Retention, u64),
+    rules: &Retention,
+    now_s: u64,
 ) {
     let deltas: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
@@ -171,7 +173,9 @@ fn judge_all(
 fn judge_deltas(
     deltas: &[(DeltaId, u64)],
     judged: &[(Candidate, Verdict)],
-    (rules, verifies, now_s): (&Retention, bool, u64),
+    rules: &Retention,
+    verifies: bool,
+    now_s: u64,
 ) -> Vec<(DeltaId, &'static str)> {
     let kept = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
     let kept: Vec<&Candidate> = kept.map(|(candidate, _)| candidate).collect();
@@ -302,7 +306,7 @@ mod tests {
         all.push(backup(95, 95 * HOUR));
         let gone = |rules: &Retention, verifies: bool| {
             let judged = judge_all(all.clone(), rules, 100 * HOUR);
-            let gone = judge_deltas(&deltas, &judged, (rules, verifies, 100 * HOUR));
+            let gone = judge_deltas(&deltas, &judged, rules, verifies, 100 * HOUR);
             gone.into_iter().map(|(id, reason)| (id.after, reason)).collect::<Vec<_>>()
         };
         let old = "older than `keep-deltas`";
@@ -329,7 +333,7 @@ mod tests {
         let rules = Retention { last: 1, hourly: 1, daily: 0, weekly: 0, monthly: 0, ..RULES };
         let stay = |deltas: &[(DeltaId, u64)]| {
             let mut judged = judge_all(all.clone(), &rules, 600);
-            keep_beginnings(&mut judged, deltas, (&rules, 600));
+            keep_beginnings(&mut judged, deltas, &rules, 600);
             let stay = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
             stay.map(|(it, _)| it.id.revision).collect::<Vec<_>>()
         };
@@ -384,7 +388,7 @@ mod tests {
                 let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };
                 (DeltaId { end, after, is_encrypted: false }, 9)
             }).collect();
-            let gone: Vec<_> = judge_deltas(&deltas, &judged, (&rules, true, now)).into_iter().map(|(id, _)| id).collect();
+            let gone: Vec<_> = judge_deltas(&deltas, &judged,&rules, true, now).into_iter().map(|(id, _)| id).collect();
             let left: Vec<_> = deltas.iter().map(|(id, _)| *id).filter(|id| !gone.contains(id)).collect();
             let last = verified.or_else(|| newest(&|_| true)).expect("one at least");
             prop_assert_eq!(reach(last, &left).revision, 60);

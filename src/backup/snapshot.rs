@@ -72,7 +72,7 @@ pub fn read_saved_file(
         )),
         _ => error,
     })?;
-    let buckets = bolt::Reader::open(disk, path).and_then(|it| it.buckets()).map_err(told)?;
+    let buckets = bolt::Reader::open(disk, path).and_then(|it| it.buckets()).map_err(bolt_error)?;
     if !buckets.iter().any(|name| name == b"key") {
         return Err(damaged("it is a bbolt database, but has no keys of etcd's API v3"));
     }
@@ -117,7 +117,8 @@ pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
         let text = "there is no member/snap/db in it: no member has run there, nor has `etcdctl backup` made it";
         return Err(damaged(text));
     }
-    let buckets = bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(told)?;
+    let buckets =
+        bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(bolt_error)?;
     let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
     if !has(b"key") {
         let text = "it has only the keys of etcd's API v2: `etcdctl backup` puts those of v3 there with --with-v3 alone";
@@ -134,7 +135,7 @@ pub fn copy_as_snapshot(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<(
 }
 
 fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
-    let reader = bolt::Reader::open(disk, path).map_err(told)?;
+    let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
     let mut facts = SnapshotFacts { auth_enabled: Some(false), ..SnapshotFacts::default() };
     let mut last = Position { revision: 1, puts: 0 };
     let mut is_senseless = false;
@@ -148,7 +149,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
             }
             see(key, value)
         })
-        .map_err(told)?;
+        .map_err(bolt_error)?;
     reader
         .scan(b"meta", &mut |key, value| {
             // A compaction may have removed the newest rows.
@@ -159,13 +160,13 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
             }
             see(key, value)
         })
-        .map_err(told)?;
+        .map_err(bolt_error)?;
     reader
         .scan(b"lease", &mut |key, value| {
             facts.leases += 1;
             see(key, value)
         })
-        .map_err(told)?;
+        .map_err(bolt_error)?;
     reader
         .scan(b"auth", &mut |key, value| {
             if key == b"authRevision" {
@@ -175,7 +176,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
             }
             see(key, value)
         })
-        .map_err(told)?;
+        .map_err(bolt_error)?;
     (facts.revision, facts.puts) = (last.revision, Some(last.puts));
     if is_senseless {
         return Err(damaged("a row of its key space has no revision"));
@@ -236,7 +237,7 @@ pub(crate) fn damaged(what: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what.into())
 }
 
-pub(crate) fn told(error: bolt::BoltError) -> io::Error {
+pub(crate) fn bolt_error(error: bolt::BoltError) -> io::Error {
     match error {
         bolt::BoltError::Read { source, .. } => source,
         error => damaged(ErrorChain(&error).to_string()),

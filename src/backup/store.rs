@@ -50,13 +50,13 @@ pub struct Store {
 impl Store {
     /// The store of a cluster under the directory `to`, which need not exist.
     #[must_use]
-    pub fn new(disk: Arc<dyn Disk>, to: &Path, (cluster, uuid): (&str, &str)) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, to: &Path, cluster: &str, uuid: &str) -> Self {
         Self::in_folder(disk, to.join(folder_name(cluster, uuid)))
     }
 
     /// The store of a cluster in an object store. Snapshots are unpacked to `disk`.
     #[must_use]
-    pub fn remote(disk: Arc<dyn Disk>, to: &Bucket, (cluster, uuid): (&str, &str)) -> Self {
+    pub fn remote(disk: Arc<dyn Disk>, to: &Bucket, cluster: &str, uuid: &str) -> Self {
         Self::in_bucket(disk, to.join(&folder_name(cluster, uuid)))
     }
 
@@ -126,7 +126,7 @@ impl Store {
 
     /// Whether the store belongs to exactly this cluster.
     #[must_use]
-    pub fn is_of(&self, (cluster, uuid): (&str, &str)) -> bool {
+    pub fn is_of(&self, cluster: &str, uuid: &str) -> bool {
         self.folder.file_name() == Some(folder_name(cluster, uuid).as_ref())
     }
 }

@@ -263,7 +263,7 @@ impl Uploader {
     /// Starts an upload. A damaged local copy is marked as such and not sent.
     fn begin(&mut self, folder: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
         let id = manifest.id;
-        match if_found(Transfer::begin((folder, &self.store), manifest, &self.checkpoint)) {
+        match if_found(Transfer::begin(folder, &self.store, manifest, &self.checkpoint)) {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 folder.note_verified(id, &Verified::damaged(now_s * 1000, error.to_string()))
             }
@@ -277,8 +277,7 @@ impl Uploader {
         if self.backups.get(&id).is_some_and(|damaged| damaged.fault.is_some()) {
             self.store.forget_verified(id)?;
         }
-        let manifest = Ok(manifest.clone());
-        self.backups.insert(id, Backup { id, manifest, verified: None, fault: None });
+        self.backups.insert(id, Backup::unverified(manifest.clone()));
         self.has_changed = true;
         Ok(())
     }
@@ -296,15 +295,17 @@ impl Uploader {
             if let Some(verified) = copies.iter().find_map(|(_, copy)| copy.verified.clone()) {
                 self.store.note_verified(id, &verified)?;
                 (backup.verified, self.has_changed) = (Some(verified), true);
-            } else if let Some((folder, Backup { manifest: Ok(manifest), fault: Some(fault), .. })) =
-                copies.pop()
+            } else if let Some((folder, copy)) = copies.pop()
+                && let (Ok(manifest), Some(fault)) = (copy.manifest, copy.fault)
                 && !self.examined.contains(&id)
             {
                 // Damage to the local file does not affect the copy in the store.
                 if folder.check(&manifest).is_ok() {
-                    self.store
-                        .note_verified(id, &Verified::damaged(now_s * 1000, fault.clone()))?;
-                    backup.fault = Some(fault);
+                    let differs_from_cluster = copy.differs_from_cluster;
+                    let damaged = Verified::damaged(now_s * 1000, fault.clone());
+                    self.store.note_verified(id, &Verified { differs_from_cluster, ..damaged })?;
+                    (backup.fault, backup.differs_from_cluster) =
+                        (Some(fault), differs_from_cluster);
                 }
                 self.examined.insert(id);
             }
@@ -370,7 +371,7 @@ impl Uploader {
     fn prune(&mut self, now_s: u64) -> io::Result<()> {
         let backups: Vec<Backup> = self.backups.values().cloned().collect();
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
-        let judged = judge((&backups, &deltas), &self.wanted, now_s);
+        let judged = judge(&backups, &deltas, &self.wanted, now_s);
         for (candidate, verdict) in judged.backups {
             if matches!(verdict, Verdict::Delete(_)) {
                 self.store.remove(candidate.id)?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use spec::StoreUrl;
 
 use crate::{
-    credentials::Credentials,
+    credentials::{ConfigError, Credentials},
     objects::{Listing, Objects},
 };
 
@@ -29,13 +29,13 @@ impl Bucket {
     ///
     /// # Errors
     /// The credentials are invalid, or this build has no object store support.
-    pub fn open(url: &StoreUrl, credentials: &Credentials) -> Result<Self, String> {
+    pub fn open(url: &StoreUrl, credentials: &Credentials) -> Result<Self, ConfigError> {
         #[cfg(feature = "cloud")]
         return Ok(Self::new(url.clone(), crate::cloud::connect(url, credentials)?));
         #[cfg(not(feature = "cloud"))]
         {
             let _ = (url, credentials);
-            Err("this build has no object stores: install a package, or use `cargo build --release`".to_owned())
+            Err(ConfigError::NotBuiltIn)
         }
     }
 

@@ -28,7 +28,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::listing::RemovedKeys;
 use crate::{
-    credentials::{Credentials, Setting},
+    credentials::{ConfigError, Credentials, Setting},
     objects::{Listing, Objects, Refusal, StoreError},
 };
 
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Cloud {
 pub(crate) fn connect(
     url: &StoreUrl,
     credentials: &Credentials,
-) -> Result<Arc<dyn Objects>, String> {
+) -> Result<Arc<dyn Objects>, ConfigError> {
     Ok(Arc::new(Cloud {
         url: url.clone(),
         credentials: credentials.clone(),
@@ -83,7 +83,7 @@ impl Cloud {
     /// The client and path to move into a call for one object.
     fn at(&self, key: &str) -> io::Result<(Arc<dyn Client>, Path)> {
         let client = self.with_checksums.get().unwrap_or(&self.client);
-        Ok((client.clone(), Path::parse(key).map_err(|error| told(&error.into()))?))
+        Ok((client.clone(), Path::parse(key).map_err(|error| to_io_error(&error.into()))?))
     }
 
     /// A client that sends checksums, if their absence may be the cause of this error.
@@ -238,7 +238,7 @@ fn run<T: Send + 'static>(
     let (sender, answer) = mpsc::sync_channel(1);
     let task = runtime.spawn(async move { drop(sender.send(call.await)) });
     match answer.recv_timeout(limit) {
-        Ok(answer) => answer.map_err(|error| told(&error)),
+        Ok(answer) => answer.map_err(|error| to_io_error(&error)),
         Err(mpsc::RecvTimeoutError::Timeout) => {
             task.abort();
             Err(StoreError::io(ErrorKind::TimedOut, format!("no answer within {limit:?}")))
@@ -250,7 +250,7 @@ fn run<T: Send + 'static>(
     }
 }
 
-fn told(error: &object_store::Error) -> io::Error {
+fn to_io_error(error: &object_store::Error) -> io::Error {
     let reason = reason(error);
     if matches!(error, object_store::Error::NotFound { .. }) {
         return StoreError::io(ErrorKind::NotFound, reason);

@@ -20,6 +20,8 @@ use std::{
 use disk::Disk;
 use spec::{StoreService, StoreUrl};
 
+pub use self::{file::FileError, profile::ProfileError};
+
 const PREFIXES: [(StoreService, &str); 3] = [
     (StoreService::S3, "aws_"),
     (StoreService::Google, "google_"),
@@ -57,6 +59,31 @@ impl fmt::Debug for Variables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.values.keys()).finish()
     }
+}
+
+/// Why no client can be created for a store. Retrying does not help until the settings change.
+/// `origin` and `location` name the file or the environment; no value is ever included.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("credentials file {origin}: {cause}")]
+    File { origin: String, cause: FileError },
+    #[error("{origin}: {cause}")]
+    Profile { origin: String, cause: ProfileError },
+    #[error(
+        "{location} sets `{name}`, which is not supported. Write the keys to a file with `aws configure export-credentials --format env`, and add AWS_REGION and any AWS_ENDPOINT_URL"
+    )]
+    UnsupportedSetting { location: String, name: String },
+    #[error("{location} has an unknown name: correct or remove it (docs/object-stores.md)")]
+    UnknownSetting { location: String },
+    #[error("{origin}: {name}: {reason}")]
+    InvalidSetting { origin: String, name: String, reason: String },
+    #[error("{origin} has no credentials for it, such as {usual} (docs/object-stores.md)")]
+    NoCredentials { origin: String, usual: &'static str },
+    /// The client library rejected the settings.
+    #[error("{origin}: {reason}")]
+    Rejected { origin: String, reason: String },
+    #[error("this build has no object stores: install a package, or use `cargo build --release`")]
+    NotBuiltIn,
 }
 
 /// The settings for one store.
@@ -103,24 +130,23 @@ impl Credentials {
     /// AWS profile.
     pub fn load(
         url: &StoreUrl,
-        (disk, file): (&dyn Disk, Option<&Path>),
+        disk: &dyn Disk,
+        file: Option<&Path>,
         variables: &Variables,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let origin =
             file.map_or_else(|| "the environment".to_owned(), |it| it.display().to_string());
         let sections = file.map(|file| file::read(disk, file, url)).transpose();
-        let sections = sections.map_err(|why| format!("credentials file {origin}: {why}"))?;
+        let sections =
+            sections.map_err(|cause| ConfigError::File { origin: origin.clone(), cause })?;
         let mut settings = profile::select(disk, url, sections, variables)
-            .map_err(|why| format!("{origin}: {why}"))?;
+            .map_err(|cause| ConfigError::Profile { origin: origin.clone(), cause })?;
         settings.retain(|it| {
             !it.value.is_empty() && service_of(&it.name).is_none_or(|of| of == url.service)
         });
         if let Some(setting) = settings.iter().find(|it| names::is_unsupported(&it.name)) {
-            return Err(format!(
-                "{} sets `{}`, which is not supported. Write the keys to a file with `aws configure export-credentials --format env`, and add AWS_REGION and any AWS_ENDPOINT_URL",
-                setting.location(&origin).unwrap_or_default(),
-                setting.name
-            ));
+            let location = setting.location(&origin).unwrap_or_default();
+            return Err(ConfigError::UnsupportedSetting { location, name: setting.name.clone() });
         }
         Ok(Self { origin, settings: names::translate(settings, url.service) })
     }

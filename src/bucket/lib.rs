@@ -16,6 +16,6 @@ mod objects;
 mod probe;
 
 pub use bucket::{Bucket, PART_BYTES};
-pub use credentials::{Credentials, Variables};
+pub use credentials::{ConfigError, Credentials, FileError, ProfileError, Variables};
 pub use objects::{Listing, Objects, Refusal, StoreError};
 pub use probe::{Caveat, ProbeError};

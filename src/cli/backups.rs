@@ -162,8 +162,8 @@ async fn write(
     let request =
         Request { which: &export.which, needs_verified: false, time: TimeRule::LastKnown, now };
     let (chosen, ()) = choose_and_read(&known, request, |chosen| {
-        let (target, out) = ((chosen.state.revision, History::Kept), &export.out);
-        let written = known.catalog.unpack_at(&*environment.disk, chosen.manifest, target, out);
+        let (disk, revision, out) = (&*environment.disk, chosen.state.revision, &export.out);
+        let written = known.catalog.unpack_at(disk, chosen.manifest, revision, History::Kept, out);
         written.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 Failure::failed(format!("{} is there already: name a new file", out.display()))
@@ -206,7 +206,7 @@ async fn delete(
     for Source { store, inventory } in own {
         screen.line(&format!("{}:", store.folder().display()));
         let rules = if store.bucket().is_some() { wanted } else { &wanted.for_folders() };
-        let judged = backup::judge((&inventory.backups, &inventory.deltas), rules, now_s);
+        let judged = backup::judge(&inventory.backups, &inventory.deltas, rules, now_s);
         for (delta, reason) in judged.deltas {
             if !prune.dry_run {
                 store.remove_delta(delta)?;

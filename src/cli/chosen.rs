@@ -162,7 +162,7 @@ fn by_name<'a>(known: &'a Known, name: &str) -> Result<Chosen<'a>, Failure> {
             backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
         };
         let Some(other) = known.of_other_clusters.iter().find(is_there) else {
-            return with_hint(&why);
+            return with_hint(&why.to_string());
         };
         let directory = other.store.directory_name();
         Failure::new(

@@ -118,7 +118,7 @@ impl Listing {
 
     /// Whether a source is of another cluster than the one on record.
     pub(crate) fn is_earlier(&self, source: &Source) -> bool {
-        self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of((name, uuid)))
+        self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of(name, uuid))
     }
 
     /// Requires all backups to be of one cluster.
@@ -372,8 +372,9 @@ impl<'a> Reader<'a> {
     fn object_store(&self, url: &StoreUrl, screen: &mut Screen) -> Result<Vec<Source>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let told = |why: String| Failure::failed(format!("{url}: {why}"));
-        let credentials = Credentials::load(url, (&**disk, self.credentials_file), variables);
-        let bucket = credentials.and_then(|it| Bucket::open(url, &it)).map_err(told)?;
+        let credentials = Credentials::load(url, &**disk, self.credentials_file, variables);
+        let bucket =
+            credentials.and_then(|it| Bucket::open(url, &it)).map_err(|it| told(it.to_string()))?;
         let mut warnings = Vec::new();
         let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
             warnings.extend(skipped);

@@ -65,8 +65,9 @@ pub(crate) async fn plan(
 /// The object stores that can be opened. The probe reports the others.
 fn buckets(spec: &ClusterSpec, environment: &Environment) -> Vec<Bucket> {
     let Some(wanted) = &spec.backup else { return Vec::new() };
-    let file = (&*environment.disk, wanted.credentials_file.as_deref());
-    let open = |url| Bucket::open(url, &Credentials::load(url, file, &environment.variables)?);
+    let (disk, file) = (&*environment.disk, wanted.credentials_file.as_deref());
+    let open =
+        |url| Bucket::open(url, &Credentials::load(url, disk, file, &environment.variables)?);
     wanted.stores.iter().filter_map(|url| open(url).ok()).collect()
 }
 
@@ -85,14 +86,14 @@ fn check_backups(
     };
     let disk = &*environment.disk;
     if let Some(file) = &wanted.key_file {
-        let keyring = Keyring::load(disk, file, &wanted.recipients)?;
+        let keyring = Keyring::load(disk, file, &wanted.recipients).map_err(|it| it.to_string())?;
         keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
     }
     let notes = wanted.new_stores(now.as_ref()).into_iter().map(|url| {
-        Credentials::load(url, (disk, wanted.credentials_file.as_deref()), &environment.variables)
-            .and_then(|credentials| {
-                Bucket::open(url, &credentials)?.probe().map_err(|it| it.to_string())
-            })
+        Credentials::load(url, disk, wanted.credentials_file.as_deref(), &environment.variables)
+            .and_then(|credentials| Bucket::open(url, &credentials))
+            .map_err(|it| it.to_string())
+            .and_then(|bucket| bucket.probe().map_err(|it| it.to_string()))
             .map(|caveats| caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
             .map_err(|why| format!("{url}: {why}"))
     });

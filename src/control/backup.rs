@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Starts the reason of a failure that is no evidence of damage. The prefix is part of the stored
-/// format: unlike a new kind of entry, agents of every build accept it during an upgrade.
+/// Starts the reason of every inconclusive failure. Build e3bad29 drops the `is_inconclusive` field
+/// when it writes a snapshot of the control state, so this text must not be reworded.
 const COULD_NOT_VERIFY: &str = "could not verify backup ";
 
 /// What became of a backup.
@@ -23,8 +23,10 @@ pub enum BackupEntry {
         /// The name of the one that does not restore.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<String>,
-        /// Why, in a sentence.
         reason: String,
+        /// Whether the verification could not run, which is no evidence of damage.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_inconclusive: bool,
     },
 }
 
@@ -61,6 +63,9 @@ pub struct BackupFailure {
     pub reason: String,
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
+    /// As in [`BackupEntry::Failed`]. Read it through [`BackupFailure::is_inconclusive`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inconclusive: bool,
 }
 
 impl BackupFailure {
@@ -70,10 +75,10 @@ impl BackupFailure {
         format!("{COULD_NOT_VERIFY}{id}: {cause}")
     }
 
-    /// Whether a reason was made by [`BackupFailure::could_not_verify`].
+    /// Whether the verification could not run, which is no evidence of damage.
     #[must_use]
-    pub fn is_inconclusive(reason: &str) -> bool {
-        reason.starts_with(COULD_NOT_VERIFY)
+    pub fn is_inconclusive(&self) -> bool {
+        self.is_inconclusive || self.reason.starts_with(COULD_NOT_VERIFY)
     }
 }
 
@@ -88,10 +93,10 @@ impl BackupRecord {
                 self.verified = Some((id.clone(), at_ms));
                 self.failure.take_if(|failure| failure.id.is_some());
             }
-            BackupEntry::Failed { id, reason } => {
+            BackupEntry::Failed { id, reason, is_inconclusive } => {
                 self.verified.take_if(|(verified, _)| Some(&*verified) == id.as_ref());
-                let (id, reason) = (id.clone(), reason.clone());
-                self.failure = Some(BackupFailure { id, reason, at_ms });
+                let (id, reason, is_inconclusive) = (id.clone(), reason.clone(), *is_inconclusive);
+                self.failure = Some(BackupFailure { id, reason, at_ms, is_inconclusive });
             }
         }
     }
@@ -103,7 +108,7 @@ impl BackupEntry {
         let (what, outcome) = match self {
             Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),
             Self::Verified { id } => (format!("backup {id} is verified"), "done"),
-            Self::Failed { id: Some(id), reason } if BackupFailure::is_inconclusive(reason) => {
+            Self::Failed { id: Some(id), is_inconclusive: true, .. } => {
                 (format!("backup {id} could not be verified"), "failed")
             }
             Self::Failed { id: Some(id), .. } => {
@@ -129,6 +134,7 @@ mod tests {
         let failed = |id: Option<&str>| BackupEntry::Failed {
             id: id.map(str::to_owned),
             reason: "no room".to_owned(),
+            is_inconclusive: false,
         };
         let mut record = BackupRecord::default();
         let mut told = |entry: BackupEntry| {
@@ -155,5 +161,17 @@ mod tests {
         assert!(!told(BackupEntry::Verified { id: "b".to_owned() }));
         assert!(told(failed(Some("b"))), "it was damaged since");
         assert_eq!(record.verified, None);
+    }
+
+    #[test]
+    fn an_inconclusive_failure_is_recognised_after_an_older_build_dropped_its_flag() {
+        for (reason, expected) in
+            [("could not verify backup a: no space", true), ("damaged", false)]
+        {
+            let stored = serde_json::json!({ "id": "a", "reason": reason, "at_ms": 5 });
+            let failure: BackupFailure = serde_json::from_value(stored).unwrap();
+            assert_eq!(failure.is_inconclusive(), expected);
+        }
+        assert_eq!(BackupFailure::could_not_verify("a", "b"), "could not verify backup a: b");
     }
 }

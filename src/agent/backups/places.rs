@@ -66,7 +66,7 @@ impl Places {
         let keyring = keyring(cluster, &wanted).await?;
         let judged = wanted.to.iter().map(|to| async {
             let store =
-                Store::new(disk.clone(), to, (&spec.name, &uuid)).with_keyring(keyring.clone());
+                Store::new(disk.clone(), to, &spec.name, &uuid).with_keyring(keyring.clone());
             // One for staging is on no disk of its own.
             let mounted = Some(store.folder()).filter(|_| !wanted.is_staging);
             let usable = is_usable(cluster, to, mounted).await;

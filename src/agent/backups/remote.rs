@@ -16,10 +16,10 @@ pub(super) async fn credentials(
 ) -> Result<Credentials, String> {
     let (url, variables) = (url.clone(), cluster.backups.variables.clone());
     let Some(file) = &wanted.credentials_file else {
-        return Credentials::load(&url, (&*cluster.host.settings.disk, None), &variables);
+        return Credentials::load(&url, &*cluster.host.settings.disk, None, &variables);
     };
     read_secret(cluster, file, move |disk, file| {
-        Credentials::load(&url, (disk, Some(file)), &variables)
+        Credentials::load(&url, disk, Some(file), &variables)
     })
     .await
 }
@@ -40,7 +40,7 @@ pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, String> {
 
 /// This cluster's backups there.
 pub(super) fn store(places: &Places, bucket: &Bucket) -> Store {
-    Store::remote(places.disk(), bucket, (&places.name, &places.uuid))
+    Store::remote(places.disk(), bucket, &places.name, &places.uuid)
         .with_keyring(places.keyring.clone())
 }
 

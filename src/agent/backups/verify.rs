@@ -278,7 +278,7 @@ async fn restored(
     let unpack = places.work_on(place, move || {
         let deltas = chain_bytes(what.id, &packed.deltas()?, revision);
         has_room(&*disk, &scratch, host::rebuild_bytes(what.snapshot.bytes + deltas))?;
-        Ok(packed.unpack_at(&what, (revision, History::Kept), &to))
+        Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
     whole(unpack.await)?;
     let asked = (Revision::from(revision), compacted);

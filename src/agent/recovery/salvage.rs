@@ -249,12 +249,11 @@ impl Work {
         revision: i64,
         to: &Path,
     ) -> io::Result<()> {
-        let target = (revision, History::Kept);
         if let Some(manifest) = backup {
-            return catalog.unpack_at(&*self.disk, manifest, target, to);
+            return catalog.unpack_at(&*self.disk, manifest, revision, History::Kept, to);
         }
         let base = backup::Base::read(&*self.disk, &self.draft, self.sources.epoch)?;
-        catalog.advance(&*self.disk, base, target, to)
+        catalog.advance(&*self.disk, base, revision, History::Kept, to)
     }
 }
 

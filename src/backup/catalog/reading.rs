@@ -21,7 +21,7 @@ impl Catalog {
     pub(crate) fn read_snapshot(&self, id: BackupId, to: Option<&dyn DiskFile>) -> io::Result<()> {
         self.read_backup(id, |store, manifest| {
             to.map_or(Ok(()), |to| to.set_len(0))?;
-            unpack(store.reader(&manifest.file_name())?, (manifest, store.keyring()), to)
+            unpack(store.reader(&manifest.file_name())?, manifest, store.keyring(), to)
         })
     }
 

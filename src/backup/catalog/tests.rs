@@ -43,7 +43,7 @@ impl Hosts {
         let mut hosts = Self { disk, history, stores: Vec::new() };
         for (number, recorder) in recorders.iter().enumerate() {
             let (disk, to) = (Arc::new(hosts.disk.clone()), format!("/host{number}"));
-            let store = Store::new(disk, to.as_ref(), ("c", "0e88c01b"));
+            let store = Store::new(disk, to.as_ref(), "c", "0e88c01b");
             let take = |revision: &i64| backup(&hosts.disk, &store, &hosts.history, *revision);
             let manifests: Vec<Manifest> = backups.iter().map(take).collect();
             hosts.record(&store, manifests[0].position().unwrap(), *recorder);
@@ -59,7 +59,7 @@ impl Hosts {
             for events in revisions {
                 let at_ms =
                     written_ms(recording.revision() + 1).saturating_add_signed(recorder.ahead_ms);
-                recording.looked(at_ms - 500);
+                recording.complete_until(at_ms - 500);
                 recording.add(events.clone(), false, at_ms).unwrap();
             }
             store.add_delta(recording.take().unwrap(), 1, "h").unwrap();
@@ -90,7 +90,7 @@ impl Hosts {
         while let Some(route) = catalog.route_to(1, revision) {
             let findings = catalog.findings_count();
             if catalog
-                .unpack_at(&self.disk, route.manifest, (revision, History::Kept), OUT.as_ref())
+                .unpack_at(&self.disk, route.manifest, revision, History::Kept, OUT.as_ref())
                 .is_ok()
             {
                 snapshot(&self.disk, &self.history, revision, "/scratch/expected".as_ref());
@@ -285,7 +285,7 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     rules.keep =
         spec::Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..rules.keep };
     let (source, now_s) = (hosts.source(0), 10_000_000);
-    let judged = crate::judge((&source.inventory.backups, &source.inventory.deltas), &rules, now_s);
+    let judged = crate::judge(&source.inventory.backups, &source.inventory.deltas, &rules, now_s);
     judged.deltas.iter().for_each(|(id, _)| source.store.remove_delta(*id).unwrap());
     source.inventory.backups[1..].iter().for_each(|it| source.store.remove(it.id).unwrap());
     let (target, catalog) = (&hosts.source(0), &hosts.catalog());

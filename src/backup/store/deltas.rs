@@ -61,17 +61,17 @@ impl Store {
     /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
     pub fn read_delta(&self, id: DeltaId) -> io::Result<Delta> {
         let stored = self.read_file(&id.to_string())?;
-        let told = |error: io::Error| match error.kind() {
+        let describe = |error: io::Error| match error.kind() {
             NO_KEY => io::Error::new(NO_KEY, format!("{id} is encrypted: {error}")),
             _ => damaged(format!("{id} is damaged: {error}")),
         };
         let mut packed: Box<dyn Read> = Box::new(&*stored);
         if id.is_encrypted {
-            packed = self.keyring.decrypt(packed).map_err(told)?;
+            packed = self.keyring.decrypt(packed).map_err(describe)?;
         }
-        let decoder = zstd::stream::read::Decoder::new(packed).map_err(told)?;
+        let decoder = zstd::stream::read::Decoder::new(packed).map_err(describe)?;
         let mut content = Vec::new();
-        decoder.take(BYTES_MAX).read_to_end(&mut content).map_err(told)?;
+        decoder.take(BYTES_MAX).read_to_end(&mut content).map_err(describe)?;
         Delta::decode(id, &content)
     }
 
@@ -105,7 +105,7 @@ impl Store {
 
     /// Whether this store ends before revision `before`, so that another directory may have deltas
     /// to fill it.
-    pub fn lacks_deltas(&self, (epoch, before): (u64, i64)) -> io::Result<bool> {
+    pub fn lacks_deltas(&self, epoch: u64, before: i64) -> io::Result<bool> {
         let last = self.last_delta(epoch)?.map(|last| last.end);
         let last = last.or(self.list_ids()?.last().copied().filter(|id| id.epoch == epoch));
         Ok(last.is_none_or(|last| last.revision < before))
@@ -162,12 +162,7 @@ impl Store {
     }
 
     /// Copies the deltas of `other` that follow the last one here, up to revision `until`.
-    pub fn fill_from(
-        &self,
-        other: &Self,
-        (epoch, until): (u64, i64),
-        host: &str,
-    ) -> io::Result<()> {
+    pub fn fill_from(&self, other: &Self, epoch: u64, until: i64, host: &str) -> io::Result<()> {
         let last = self.last_delta(epoch)?.map(|last| last.end.revision);
         for (id, _) in other.deltas()? {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
@@ -232,7 +227,7 @@ impl Store {
 
     /// Renames the deltas between two backups so that they are no longer used. Called when they do
     /// not lead from the first backup to the second.
-    pub fn set_deltas_aside(&self, (after, until): (BackupId, BackupId)) -> io::Result<()> {
+    pub fn set_deltas_aside(&self, after: BackupId, until: BackupId) -> io::Result<()> {
         let is_wrong = |id: &DeltaId| {
             id.end.epoch == until.epoch
                 && id.after < until.revision

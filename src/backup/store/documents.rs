@@ -30,18 +30,27 @@ pub struct Backup {
     pub verified: Option<Verified>,
     /// Why the copy failed a check, although its files look complete.
     pub fault: Option<String>,
+    /// Whether the fault is that the snapshot does not match the cluster. All copies share it.
+    #[serde(default)]
+    pub differs_from_cluster: bool,
 }
 
 impl Backup {
+    /// A copy without a verification result.
+    pub(crate) const fn unverified(manifest: Manifest) -> Self {
+        Self {
+            id: manifest.id,
+            manifest: Ok(manifest),
+            verified: None,
+            fault: None,
+            differs_from_cluster: false,
+        }
+    }
+
     /// The manifest, unless the copy is known to be damaged.
     #[must_use]
     pub fn whole(&self) -> Option<&Manifest> {
         self.manifest.as_ref().ok().filter(|_| self.fault.is_none())
-    }
-
-    /// Whether a verification found that the intact snapshot does not match the cluster. The stored text is the only record of that.
-    pub(crate) fn differs_from_cluster(&self) -> bool {
-        self.fault.as_ref().is_some_and(|fault| fault.contains(", and the cluster's was "))
     }
 
     /// The last state reachable from this backup through `deltas`.
@@ -106,7 +115,9 @@ impl Store {
         let verified = self.read::<Verified>(id, VERIFIED)?.and_then(Result::ok);
         let verified = verified.filter(|verified| !verified.is_inconclusive());
         let fault = verified.as_ref().and_then(|verified| verified.fault.clone());
-        Ok(Some(Backup { id, manifest, verified: verified.filter(|_| fault.is_none()), fault }))
+        let differs_from_cluster = verified.as_ref().is_some_and(Verified::is_mismatch);
+        let verified = verified.filter(|_| fault.is_none());
+        Ok(Some(Backup { id, manifest, verified, fault, differs_from_cluster }))
     }
 
     /// The backups that an earlier build marked as damaged without evidence. They are listed as not
@@ -131,13 +142,13 @@ impl Store {
     ) -> io::Result<Option<Result<T, String>>> {
         let name = format!("{id}{ending}");
         let path = self.folder.join(&name);
-        let told = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
+        let describe = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
         match if_found(self.read_file(&name)) {
             Err(error) if StoreError::caused(&error) => Err(error),
-            Err(error) => Ok(Some(Err(told(&error)))),
+            Err(error) => Ok(Some(Err(describe(&error)))),
             Ok(framed) => Ok(framed.map(|framed| {
                 let content = disk::without_checksum(framed, &path).map_err(|it| it.to_string())?;
-                serde_json::from_slice(&content).map_err(|error| told(&error))
+                serde_json::from_slice(&content).map_err(|error| describe(&error))
             })),
         }
     }

@@ -34,7 +34,7 @@ impl Store {
             let recipients = self.keyring.recipients().to_vec();
             let manifest = Manifest { schema, stored, recipients, ..draft };
             let written = Sequential::new(self.disk.open(&part, Open::Read)?);
-            unpack(written, (&manifest, &self.keyring), None)?;
+            unpack(written, &manifest, &self.keyring, None)?;
             Ok(manifest)
         };
         let packed = packed();
@@ -79,7 +79,7 @@ impl Store {
         let packed = self.reader(&manifest.file_name())?;
         let file = self.disk.open(to, Open::CreateNew)?;
         let written =
-            unpack(packed, (manifest, &self.keyring), Some(&*file)).and_then(|()| file.sync());
+            unpack(packed, manifest, &self.keyring, Some(&*file)).and_then(|()| file.sync());
         drop(file);
         if written.is_err() {
             self.disk.remove_file(to)?;
@@ -92,7 +92,7 @@ impl Store {
     /// # Errors
     /// `InvalidData` if the backup is damaged.
     pub fn check(&self, manifest: &Manifest) -> io::Result<()> {
-        unpack(self.reader(&manifest.file_name())?, (manifest, &self.keyring), None)
+        unpack(self.reader(&manifest.file_name())?, manifest, &self.keyring, None)
     }
 
     /// Deletes a backup. The manifest goes first, so a crash cannot leave a backup without data.

@@ -80,7 +80,7 @@ fn what_was_put_is_listed_and_comes_out_as_it_was_taken() {
     store.note_verified(manifest.id, &verified).unwrap();
     let listed = store.list().unwrap();
     let (id, verified) = (manifest.id, Some(verified));
-    assert_eq!(listed, [Backup { id, manifest: Ok(manifest.clone()), verified, fault: None }]);
+    assert_eq!(listed, [Backup { verified, ..Backup::unverified(manifest.clone()) }]);
     store.unpack(&manifest, "/scratch/out.db".as_ref()).unwrap();
     let read = |path: &str| disk::read(&disk, path.as_ref()).unwrap();
     assert_eq!(read("/scratch/out.db"), read(SNAPSHOT));
@@ -119,8 +119,8 @@ fn damage_is_found(keyring: Keyring) {
     assert!(store.unpack(&manifest, "/scratch/out.db".as_ref()).is_err());
     file.set_len(manifest.stored.bytes - 1).unwrap();
     assert!(store.unpack(&manifest, "/scratch/out.db".as_ref()).is_err());
-    let told = store.list().unwrap().remove(0).manifest.unwrap_err();
-    assert!(told.contains("bytes are there"), "{told}");
+    let error = store.list().unwrap().remove(0).manifest.unwrap_err();
+    assert!(error.contains("bytes are there"), "{error}");
     let path = store.path(&format!("{}{MANIFEST}", manifest.id)).unwrap();
     disk.open(&path, Open::Write).unwrap().write_at(b"x", 90).unwrap();
     assert!(store.list().unwrap()[0].manifest.is_err());

@@ -147,7 +147,7 @@ impl Host {
 
     fn remote(&self) -> Store {
         let bucket = Bucket::new("s3://b".parse().unwrap(), self.memory.clone());
-        let store = Store::remote(Arc::new(self.disk.clone()), &bucket, ("c", "0e88c01b"));
+        let store = Store::remote(Arc::new(self.disk.clone()), &bucket, "c", "0e88c01b");
         store.with_keyring(self.folder.keyring().clone())
     }
 
@@ -194,7 +194,7 @@ impl Host {
         let (last, out) = (i64::try_from(self.history.len()).unwrap() + 1, "/scratch/out".as_ref());
         let [there, here] = [self.remote(), self.folder.clone()].map(|store| {
             let manifest = store.find(from.id).unwrap().unwrap().manifest.unwrap();
-            store.unpack_at(&manifest, (last, History::Kept), out).unwrap();
+            store.unpack_at(&manifest, last, History::Kept, out).unwrap();
             let snapshot = disk::read(&self.disk, out).unwrap();
             self.disk.remove_file(out).unwrap();
             snapshot
@@ -337,7 +337,7 @@ fn where_deletion_is_denied_pruning_is_left_to_the_store_and_wrong_deltas_are_em
     host.state().refusal = Some(Refusal::Denied);
     host.upload(&mut uploader).unwrap();
     let second = host.back_up(8);
-    host.folder.set_deltas_aside((host.first.id, second.id)).unwrap();
+    host.folder.set_deltas_aside(host.first.id, second.id).unwrap();
     host.upload(&mut uploader).unwrap();
     let wrong = host.remote().deltas().unwrap()[0].0;
     assert_eq!(host.remote().read_delta(wrong).unwrap_err().kind(), ErrorKind::InvalidData);
@@ -395,7 +395,7 @@ fn deltas_that_were_found_wrong_leave_the_store() {
     let mut uploader = host.uploader();
     host.upload(&mut uploader).unwrap();
     let second = host.back_up(8);
-    host.folder.set_deltas_aside((host.first.id, second.id)).unwrap();
+    host.folder.set_deltas_aside(host.first.id, second.id).unwrap();
     host.upload(&mut uploader).unwrap();
     assert_eq!(host.remote().deltas().unwrap()[0].0.after, 8);
 }
@@ -431,7 +431,7 @@ fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
 fn what_one_folder_cannot_read_is_sent_from_the_other() {
     for unreadable in [".db.", ".delta"] {
         let host = Host::new(12, 3);
-        let bad = Store::new(Arc::new(host.disk.clone()), "/bad".as_ref(), ("c", "0e88c01b"));
+        let bad = Store::new(Arc::new(host.disk.clone()), "/bad".as_ref(), "c", "0e88c01b");
         host.disk.create_dir_all(bad.folder()).unwrap();
         let names: Vec<String> = host.folder.files().unwrap().into_keys().collect();
         assert!(names.iter().any(|name| name.contains(unreadable)), "{names:?}");

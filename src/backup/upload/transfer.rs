@@ -62,7 +62,8 @@ impl Transfer {
     /// Starts an upload. An upload in the checkpoint is resumed if it is of the same file, and
     /// aborted otherwise. Fails with `InvalidData` if the local file is damaged.
     pub(super) fn begin(
-        (from, to): (&Store, &Store),
+        from: &Store,
+        to: &Store,
         manifest: Manifest,
         checkpoint: &Path,
     ) -> io::Result<Self> {

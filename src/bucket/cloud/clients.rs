@@ -16,7 +16,7 @@ use spec::{StoreService, StoreUrl};
 use url::Url;
 
 use super::{Client, listing::Connector, reason};
-use crate::credentials::{Credentials, Setting};
+use crate::credentials::{ConfigError, Credentials, Setting};
 
 /// Suffixes of settings that this crate handles itself.
 const INSTANCE: &str = "instance_credentials";
@@ -24,44 +24,57 @@ const CA_BUNDLE: &str = "ca_bundle";
 
 /// The alternative sets of settings that a service accepts as credentials, and the usual variable
 /// names for error messages.
-type Needs<'a, K> = (&'a [&'a [K]], &'a str);
+struct Needs<K: 'static> {
+    sets: &'static [&'static [K]],
+    usual: &'static str,
+}
 
-const OF_S3: Needs<'_, S3> = (
-    &[
+const OF_S3: Needs<S3> = Needs {
+    sets: &[
         &[S3::AccessKeyId, S3::SecretAccessKey],
         &[S3::WebIdentityTokenFile, S3::RoleArn],
         &[S3::ContainerCredentialsRelativeUri],
         &[S3::ContainerCredentialsFullUri, S3::ContainerAuthorizationTokenFile],
     ],
-    "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-);
-const OF_GOOGLE: Needs<'_, Google> = (
-    &[&[Google::ServiceAccount], &[Google::ServiceAccountKey], &[Google::ApplicationCredentials]],
-    "GOOGLE_APPLICATION_CREDENTIALS",
-);
-const OF_AZURE: Needs<'_, Azure> = (
-    &[
+    usual: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+};
+const OF_GOOGLE: Needs<Google> = Needs {
+    sets: &[
+        &[Google::ServiceAccount],
+        &[Google::ServiceAccountKey],
+        &[Google::ApplicationCredentials],
+    ],
+    usual: "GOOGLE_APPLICATION_CREDENTIALS",
+};
+const OF_AZURE: Needs<Azure> = Needs {
+    sets: &[
         &[Azure::AccessKey],
         &[Azure::SasKey],
         &[Azure::ClientId, Azure::AuthorityId, Azure::ClientSecret],
         &[Azure::ClientId, Azure::AuthorityId, Azure::FederatedTokenFile],
     ],
-    "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
-);
+    usual: "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
+};
 
-pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn Client>, String> {
+pub(super) fn build(
+    url: &StoreUrl,
+    credentials: &Credentials,
+) -> Result<Arc<dyn Client>, ConfigError> {
     let options = options(credentials)?;
     // Retry only briefly: callers report the error and retry themselves.
     let retry =
         RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(8), ..Default::default() };
-    let wrong = |error| format!("{}: {}", credentials.origin, reason(&error));
+    let wrong = |error| ConfigError::Rejected {
+        origin: credentials.origin.clone(),
+        reason: reason(&error),
+    };
     Ok(match url.service {
         StoreService::S3 => {
             // Some S3-compatible stores do not support bulk deletion.
             let mut builder = AmazonS3Builder::new()
                 .with_client_options(options)
                 .with_config(S3::DisableBulkDelete, "true");
-            for (key, value) in settings(credentials, OF_S3)? {
+            for (key, value) in settings(credentials, &OF_S3)? {
                 builder = builder.with_config(key, value);
             }
             let builder = address_bucket(builder, &url.bucket).with_http_connector(Connector);
@@ -71,7 +84,7 @@ pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn
             let mut builder = GoogleCloudStorageBuilder::new()
                 .with_http_connector(Connector)
                 .with_client_options(options);
-            for (key, value) in settings(credentials, OF_GOOGLE)? {
+            for (key, value) in settings(credentials, &OF_GOOGLE)? {
                 builder = builder.with_config(key, value);
             }
             Arc::new(
@@ -82,7 +95,7 @@ pub(super) fn build(url: &StoreUrl, credentials: &Credentials) -> Result<Arc<dyn
             let mut builder = MicrosoftAzureBuilder::new()
                 .with_http_connector(Connector)
                 .with_client_options(options);
-            for (key, value) in settings(credentials, OF_AZURE)? {
+            for (key, value) in settings(credentials, &OF_AZURE)? {
                 builder = builder.with_config(key, value);
             }
             Arc::new(
@@ -126,34 +139,36 @@ fn address_bucket(builder: AmazonS3Builder, bucket: &str) -> AmazonS3Builder {
 /// misspelled endpoint would send backups to another store.
 fn settings<'a, K: FromStr + PartialEq>(
     credentials: &'a Credentials,
-    (sets, usual): Needs<'_, K>,
-) -> Result<Vec<(K, &'a str)>, String> {
+    needs: &Needs<K>,
+) -> Result<Vec<(K, &'a str)>, ConfigError> {
     let (origin, mut known, mut of_instance) = (&credentials.origin, Vec::new(), false);
     for setting @ Setting { name, value, .. } in &credentials.settings {
         match (name.parse(), setting.location(origin)) {
             (Ok(key), _) => known.push((key, value.as_str())),
             _ if name.ends_with(INSTANCE) => of_instance = value.eq_ignore_ascii_case("true"),
             (Err(_), Some(location)) if !name.ends_with(CA_BUNDLE) => {
-                return Err(format!(
-                    "{location} has an unknown name: correct or remove it (docs/object-stores.md)"
-                ));
+                return Err(ConfigError::UnknownSetting { location });
             }
             (Err(_), _) => {}
         }
     }
     let has = |wanted: &K| known.iter().any(|(key, _)| key == wanted);
-    if of_instance || sets.iter().any(|set| set.iter().all(has)) {
+    if of_instance || needs.sets.iter().any(|set| set.iter().all(has)) {
         return Ok(known);
     }
-    Err(format!("{origin} has no credentials for it, such as {usual} (docs/object-stores.md)"))
+    Err(ConfigError::NoCredentials { origin: origin.clone(), usual: needs.usual })
 }
 
 /// Builds the HTTP options. Plain HTTP is allowed only for an explicit `http://` endpoint.
-fn options(credentials: &Credentials) -> Result<ClientOptions, String> {
+fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
     // Each call has its own timeout, based on its size.
     let mut options = ClientOptions::new().with_timeout_disabled();
     for Setting { name, value, .. } in &credentials.settings {
-        let wrong = |why: &str| format!("{}: {}: {why}", credentials.origin, name.to_uppercase());
+        let wrong = |reason: &str| ConfigError::InvalidSetting {
+            origin: credentials.origin.clone(),
+            name: name.to_uppercase(),
+            reason: reason.to_owned(),
+        };
         let endpoints = ["endpoint_url", "endpoint_url_s3", "storage_endpoint", "base_url"];
         if name.ends_with(CA_BUNDLE) {
             let pem = fs::read(value).map_err(|error| wrong(&error.to_string()))?;
@@ -187,7 +202,7 @@ mod tests {
             ..Setting::new(&name.to_lowercase(), value)
         });
         let credentials = Credentials { origin: "f".to_owned(), settings: settings.collect() };
-        build(&url.parse()?, &credentials).map(drop)
+        build(&url.parse()?, &credentials).map(drop).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -215,7 +230,7 @@ mod tests {
         let account = ("AZURE_STORAGE_ACCOUNT_NAME", "a");
         assert_eq!(built("s3://b", &[id, secret]), Ok(()));
         assert_eq!(built("az://b", &[account, ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")]), Ok(()));
-        for (url, lines, told) in [
+        for (url, lines, expected) in [
             ("s3://b", &[id][..], "no credentials"),
             ("gs://b", &[], "no credentials"),
             ("az://b", &[account, ("AZURE_CLIENT_ID", "c")], "no credentials"),
@@ -224,7 +239,7 @@ mod tests {
             ("s3://b", &[id, secret, ("AWS_CA_BUNDLE", "/dev/null")], "no certificate"),
         ] {
             let why = built(url, lines).unwrap_err();
-            assert!(why.contains(told), "{why}");
+            assert!(why.contains(expected), "{why}");
         }
     }
 }

@@ -16,7 +16,7 @@ const KEYWORDS: [&str; 5] = ["export ", "export\t", "declare -x ", "set ", "$env
 
 /// Why a credentials file cannot be used. No value of a setting is ever shown.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FileError {
+pub enum FileError {
     #[error(transparent)]
     Read(#[from] std::io::Error),
     #[error("it is larger than 1 MiB")]

@@ -26,7 +26,7 @@ const COMPLETE: [&str; 5] = [
 
 /// Why no profile was selected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProfileError {
+pub enum ProfileError {
     #[error("{path}: {1}", path = .0.display())]
     File(PathBuf, FileError),
     #[error("there is no profile {0:?}: set AWS_PROFILE to one of: {1}")]

@@ -96,12 +96,12 @@ impl Source<'_> {
             }
             Self::Backup(chosen) => {
                 // All of its history is compacted afterwards.
-                let target = (chosen.state.revision, History::Dropped);
                 in_scratch(spec, 2 * chosen.bytes, environment, |file| {
                     Ok(known.catalog.unpack_at(
                         &*environment.disk,
                         chosen.manifest,
-                        target,
+                        chosen.state.revision,
+                        History::Dropped,
                         file,
                     )?)
                 })

@@ -82,7 +82,7 @@ pub(super) async fn list(
     }
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     for Source { store, inventory } in &mut sources {
-        let is_own = uuid.as_deref().is_some_and(|uuid| store.is_of((&scope.cluster, uuid)));
+        let is_own = uuid.as_deref().is_some_and(|uuid| store.is_of(&scope.cluster, uuid));
         inventory.recorded = recorded.filter(|_| is_own && store.is_local());
     }
     if stores == StoreListing::Cached {

@@ -300,7 +300,7 @@ impl<'a> Watcher<'a> {
         let is_reached = timeout(PACE, reached).await.is_ok();
         if is_reached {
             let mut buffer = self.buffer.lock();
-            buffer.recording.looked(checkpoint.at_ms);
+            buffer.recording.complete_until(checkpoint.at_ms);
             buffer.complete_ms = Some(checkpoint.at_ms);
         }
         is_reached
