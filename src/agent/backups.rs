@@ -7,6 +7,7 @@ mod copy;
 mod delegate;
 pub(crate) mod delta_state;
 mod deltas;
+mod error;
 mod inspect;
 pub(crate) mod notes;
 mod places;
@@ -38,11 +39,12 @@ use crate::{
     backups::{
         delegate::{Job, delegate},
         deltas::Triggers,
+        error::{BackupError, Failure, Transient},
         places::Places,
         standby::{Duty, Situation, Standby},
         take::Taken,
         upload::await_uploads,
-        verify::Copies,
+        verify::{Copies, verify_and_log},
     },
     cluster::Cluster,
     hosts,
@@ -75,11 +77,11 @@ struct Schedule {
     /// The last backup that this agent has tried to verify, and when.
     verified: Option<(String, Instant)>,
     /// By which record, rules and keys this host's folders are in order.
-    thinned: Option<(BackupRecord, Retention, Keyring)>,
+    maintained_for: Option<(BackupRecord, Retention, Keyring)>,
     /// Whether the last backup is not encrypted as the next would be.
     has_other_keys: bool,
     /// When they could not be brought in order.
-    troubled: Option<Instant>,
+    maintenance_failed: Option<Instant>,
     /// Backups that the deltas need outside the schedule.
     triggers: Triggers,
     /// Backups that an earlier build marked as damaged without evidence.
@@ -94,8 +96,10 @@ impl Schedule {
     fn is_due(
         &self,
         record: &BackupRecord,
-        (epoch, spec): (u64, &BackupSpec),
-        (now, wall): (Instant, SystemTime),
+        epoch: u64,
+        spec: &BackupSpec,
+        now: Instant,
+        wall: SystemTime,
     ) -> bool {
         if self.failed.is_some_and(|(at, pause)| now < at + pause) {
             return false;
@@ -115,9 +119,10 @@ impl Schedule {
         let spec = cluster.spec().ok().flatten();
         let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
         let Some((lineage, wanted)) = state.serving_lineage().zip(wanted) else { return false };
-        let now = (Instant::now(), cluster.host.settings.clock.wall());
+        let (now, wall) = (Instant::now(), cluster.host.settings.clock.wall());
         let record = state.backup.clone().unwrap_or_default();
-        cluster.leader_term().is_some() && self.is_due(&record, (lineage.epoch.get(), wanted), now)
+        cluster.leader_term().is_some()
+            && self.is_due(&record, lineage.epoch.get(), wanted, now, wall)
     }
 
     fn has_failed(&mut self, now: Instant) {
@@ -128,7 +133,7 @@ impl Schedule {
     async fn round(&mut self, places: &Places) {
         let cluster = &places.cluster;
         let record = cluster.control.state().backup.clone().unwrap_or_default();
-        self.bring_in_order(places, &record).await;
+        self.maintain_directories(places, &record).await;
         self.triggers.review(places, &record).await;
         self.reverify.step(places, &record).await;
         let progress = ProgressSender::to_log();
@@ -144,9 +149,9 @@ impl Schedule {
         if self.verify_latest(places, &record).await {
             return;
         }
-        let now = (Instant::now(), cluster.host.settings.clock.wall());
+        let (now, wall) = (Instant::now(), cluster.host.settings.clock.wall());
         let backs_off = self.failed.is_some_and(|(at, pause)| at.elapsed() < pause);
-        if self.is_due(&record, (places.epoch, &places.spec), now)
+        if self.is_due(&record, places.epoch, &places.spec, now, wall)
             || !backs_off && self.triggers.fires(places, &record).await
         {
             let taken = take::take(cluster, false, &progress).await;
@@ -155,7 +160,7 @@ impl Schedule {
                 Ok(_) => self.failed = None,
                 Err(reason) => {
                     self.has_failed(Instant::now());
-                    note_failure(cluster, None, reason).await;
+                    note_failure(cluster, None, &reason).await;
                 }
             }
         }
@@ -166,9 +171,9 @@ impl Schedule {
         let Some(id) = self.next_unverified(record).filter(|_| places.spec.verify) else {
             return false;
         };
-        let (which, progress) = ((id.parse().ok(), Copies::InFolders), ProgressSender::to_log());
-        if let Err(reason) = verify::verify(&places.cluster, which, &progress).await {
-            tracing::warn!("backups: {reason}");
+        match id.parse() {
+            Ok(id) => verify_and_log(&places.cluster, id).await,
+            Err(error) => tracing::warn!("backups: {error}"),
         }
         true
     }
@@ -181,7 +186,7 @@ impl Schedule {
         let rank = hosts.and_then(|hosts| hosts.iter().position(|host| *host == places.host));
         let situation = Situation {
             record,
-            is_due: self.is_due(record, (places.epoch, &places.spec), (now, wall)),
+            is_due: self.is_due(record, places.epoch, &places.spec, now, wall),
             verifies: places.spec.verify,
             rank: rank.and_then(|rank| u32::try_from(rank).ok()).unwrap_or_default(),
         };
@@ -201,28 +206,30 @@ impl Schedule {
     }
 
     /// Thins out the folders, has the last backup in each, and tells what is in the way.
-    async fn bring_in_order(&mut self, places: &Places, record: &BackupRecord) {
+    async fn maintain_directories(&mut self, places: &Places, record: &BackupRecord) {
         let rules = (record.clone(), places.spec.keep.clone(), places.keyring.clone());
-        let is_waiting = self.troubled.is_some_and(|at| at.elapsed() < RETRY_MIN);
-        if is_waiting || self.troubled.is_none() && self.thinned.as_ref() == Some(&rules) {
+        let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
+        if is_waiting
+            || self.maintenance_failed.is_none() && self.maintained_for.as_ref() == Some(&rules)
+        {
             return;
         }
         // A folder may be too full for the copy.
         let mut faults = places.faults.clone();
-        faults.extend(thin_out(places, record).await.err());
+        faults.extend(prune(places, record).await.err().map(|it| it.to_string()));
         match copy::fetch_last(places, record).await {
-            Ok(true) => faults.extend(thin_out(places, record).await.err()),
+            Ok(true) => faults.extend(prune(places, record).await.err().map(|it| it.to_string())),
             Ok(false) => {}
-            Err(why) => faults.push(why),
+            Err(error) => faults.push(error.to_string()),
         }
-        self.troubled = (!faults.is_empty()).then(Instant::now);
-        self.thinned = Some(rules);
+        self.maintenance_failed = (!faults.is_empty()).then(Instant::now);
+        self.maintained_for = Some(rules);
         let kept = places.manifests().await;
         let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
         let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
         self.has_other_keys = last.is_some_and(|it| it.recipients != places.keyring.recipients());
         faults.extend(places.keyring.missing_key(&kept));
-        has_trouble(&places.cluster, (!faults.is_empty()).then(|| faults.join("; ")));
+        set_warning(&places.cluster, (!faults.is_empty()).then(|| faults.join("; ")));
     }
 
     /// The last backup, if nobody has verified it. What fails is told, and tried again once in a while.
@@ -245,7 +252,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         tokio::time::sleep(PACE).await;
         let is_wanted = matches!(cluster.spec(), Ok(Some(spec)) if spec.backup.is_some());
         if !is_wanted {
-            has_trouble(&cluster, None);
+            set_warning(&cluster, None);
             continue;
         }
         let state = cluster.control.state();
@@ -257,11 +264,11 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         match Places::of(&cluster).await {
             Ok(places) => schedule.round(&places).await,
             Err(reason) => {
-                schedule.troubled = Some(Instant::now());
+                schedule.maintenance_failed = Some(Instant::now());
                 if schedule.is_missed(&cluster) {
-                    note_failure(&cluster, None, reason.clone()).await;
+                    note_failure(&cluster, None, &reason).await;
                 }
-                has_trouble(&cluster, Some(reason));
+                set_warning(&cluster, Some(reason.to_string()));
                 tokio::time::sleep(RETRY_MIN).await;
             }
         }
@@ -269,7 +276,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 }
 
 /// What `status` tells of this host; none if all is well.
-fn has_trouble(cluster: &Cluster, trouble: Option<String>) {
+fn set_warning(cluster: &Cluster, trouble: Option<String>) {
     let before = std::mem::replace(&mut *cluster.backups.trouble.lock(), trouble.clone());
     if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
         tracing::warn!("backups: {trouble}");
@@ -284,8 +291,9 @@ fn has_trouble(cluster: &Cluster, trouble: Option<String>) {
 pub(crate) async fn take_first(
     cluster: &Arc<Cluster>,
     progress: &ProgressSender,
-) -> Result<(), String> {
-    let Some(spec) = cluster.spec()?.filter(|spec| spec.backup.is_some()) else { return Ok(()) };
+) -> Result<(), BackupError> {
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
+    let Some(spec) = spec.filter(|spec| spec.backup.is_some()) else { return Ok(()) };
     if cluster.control.state().awaits_restore
         || hosts::observe(cluster, &spec).await.members.known().is_none()
     {
@@ -299,8 +307,7 @@ pub(crate) async fn take_first(
         }
     });
     let taken = taken.await;
-    let taken =
-        taken.unwrap_or_else(|_elapsed| Err(format!("it is not there after {FIRST_MAX:?}")));
+    let taken = taken.unwrap_or_else(|_elapsed| Err(Transient::BackupTimeout(FIRST_MAX).into()));
     progress.note(taken?).await;
     Ok(())
 }
@@ -309,9 +316,9 @@ pub(crate) async fn take_first(
 pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
     cluster.watchdog.extend(FIRST_MAX);
     let uploaded = timeout(FIRST_MAX, await_uploads(cluster, false, progress)).await;
-    let late = |_elapsed| Err(format!("the last backup is not uploaded after {FIRST_MAX:?}"));
+    let late = |_elapsed| Err(Transient::UploadTimeout(FIRST_MAX).into());
     if let Err(why) = uploaded.unwrap_or_else(late) {
-        progress.note(why).await;
+        progress.note(why.to_string()).await;
     }
 }
 
@@ -324,7 +331,7 @@ pub(crate) async fn create(
     let verifies = match Places::of(&cluster).await {
         Ok(places) => places.spec.verify,
         Err(_) if may_delegate && cluster.control.state().serving_lineage().is_some() => false,
-        Err(reason) => return Err(Status::failed_precondition(reason)),
+        Err(error) => return Err(error.into()),
     };
     Ok(in_task(move |progress| async move {
         if let Ok(Some(spec)) = cluster.spec()
@@ -335,17 +342,16 @@ pub(crate) async fn create(
         }
         let taken = match take::take(&cluster, true, &progress).await {
             Err(cause) if may_delegate => {
-                return progress
-                    .finish(delegate(&cluster, Job::Create, cause, &progress).await)
-                    .await;
+                let result = delegate(&cluster, Job::Create, cause, &progress).await;
+                return progress.finish(result.map_err(|error| error.to_string())).await;
             }
             taken => taken.and_then(Taken::everywhere),
         };
         let taken = match taken {
             Ok(text) => text,
             Err(reason) => {
-                note_failure(&cluster, None, reason.clone()).await;
-                return progress.end(Outcome::Failed, reason).await;
+                note_failure(&cluster, None, &reason).await;
+                return progress.end(Outcome::Failed, reason.to_string()).await;
             }
         };
         let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
@@ -353,24 +359,24 @@ pub(crate) async fn create(
             let mut text = taken;
             if let Some((last, _)) = record.filter(|_| verifies) {
                 progress.note(text).await;
-                let which = (last.id.parse().ok(), Copies::InFolders);
-                text = verify::verify(&cluster, which, &progress).await?;
+                text = verify::verify(&cluster, last.id.parse()?, Copies::Local, &progress).await?;
             }
             await_uploads(&cluster, verifies, &progress).await.map(|()| text)
         };
-        progress.finish(done.await).await;
+        progress.finish(done.await.map_err(|error| error.to_string())).await;
     }))
 }
 
 /// Has it on record, unless just that is.
-async fn note_failure(cluster: &Cluster, id: Option<BackupId>, reason: String) {
-    let id = id.map(|id| id.to_string());
+async fn note_failure(cluster: &Cluster, id: Option<BackupId>, error: &BackupError) {
+    let (id, reason) = (id.map(|id| id.to_string()), error.to_string());
+    let is_inconclusive = matches!(error, BackupError::Inconclusive { .. });
     let known = cluster.control.state().backup.clone().and_then(|record| record.failure);
     if known.is_some_and(|known| (known.id, &known.reason) == (id.clone(), &reason)) {
         return;
     }
     tracing::warn!("backups: {reason}");
-    if let Err(error) = note(cluster, BackupEntry::Failed { id, reason }).await {
+    if let Err(error) = note(cluster, BackupEntry::Failed { id, reason, is_inconclusive }).await {
         tracing::warn!("that is not on record: {}", base::ErrorChain(&error));
     }
 }
@@ -380,7 +386,7 @@ async fn note(cluster: &Cluster, entry: BackupEntry) -> Result<(), ControlError>
 }
 
 /// Deletes what no rule keeps on this host, and notes there what was verified elsewhere.
-async fn thin_out(places: &Places, record: &BackupRecord) -> Result<(), String> {
+async fn prune(places: &Places, record: &BackupRecord) -> Result<(), BackupError> {
     let _turn = places.cluster.backups.turn.lock().await;
     let now_s = base::unix_ms(places.cluster.host.settings.clock.wall()) / 1000;
     let mut faults = Vec::new();
@@ -413,7 +419,7 @@ async fn thin_out(places: &Places, record: &BackupRecord) -> Result<(), String> 
         let done = places.work(&folder, work).await;
         faults.extend(done.err().map(|why| format!("{}: {why}", folder.display())));
     }
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
+    if faults.is_empty() { Ok(()) } else { Err(Failure::Directories(faults).into()) }
 }
 
 #[cfg(test)]
@@ -440,7 +446,7 @@ mod tests {
         let (schedule, hourly) = (Schedule::default(), hourly());
         let is_due = |last: &BackupRecord, epoch, half_hours| {
             let wall = UNIX_EPOCH + HOUR / 2 * half_hours;
-            schedule.is_due(last, (epoch, &hourly), (Instant::now(), wall))
+            schedule.is_due(last, epoch, &hourly, Instant::now(), wall)
         };
         assert!(is_due(&BackupRecord::default(), 1, 0), "the first at once");
         let last = taken("20261223T031500Z-e1-r9", 9);
@@ -454,7 +460,7 @@ mod tests {
         let (mut now, mut schedule) = (Instant::now(), Schedule::default());
         let (hourly, mut pauses) = (hourly(), Vec::new());
         let is_due = |schedule: &Schedule, now| {
-            schedule.is_due(&BackupRecord::default(), (1, &hourly), (now, UNIX_EPOCH))
+            schedule.is_due(&BackupRecord::default(), 1, &hourly, now, UNIX_EPOCH)
         };
         for _ in 0..9 {
             schedule.has_failed(now);

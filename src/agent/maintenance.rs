@@ -6,3 +6,8 @@ pub(crate) mod comparison;
 pub(crate) mod slow_leader;
 pub(crate) mod space;
 pub(crate) mod upkeep;
+
+/// Whether the `errors` of a member's status, which are etcd's texts, include the CORRUPT alarm.
+fn has_corrupt_alarm(errors: &[String]) -> bool {
+    errors.iter().any(|error| error.contains("CORRUPT"))
+}

@@ -64,6 +64,9 @@ pub struct StatusReport {
     pub divergent: Vec<String>,
     /// Votes.
     pub quorum: QuorumReport,
+    /// Whether the agents have no quorum. Read it through [`StatusReport::agents_lack_quorum`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub control_quorum_lost: bool,
     /// The agent that answers.
     pub agent: AgentReport,
     /// The agents of all hosts, in the order of the spec; empty for an embedded agent.
@@ -86,6 +89,18 @@ pub struct StatusReport {
     pub advice: Option<Advice>,
     /// The newest journal lines, oldest first.
     pub journal: Vec<JournalReport>,
+}
+
+/// The note by which builds e3bad29 and 23db566 report and recognise that the agents have no quorum.
+/// Do not reword it.
+const LEGACY_NO_QUORUM_NOTE: &str = "the agents have no quorum: nodes run on and are restarted when \
+    they crash, but nothing can be changed until a majority of the agents answers";
+
+impl StatusReport {
+    /// Like `control_quorum_lost`, but also understands the reports of older agents.
+    fn agents_lack_quorum(&self) -> bool {
+        self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
+    }
 }
 
 /// The operator's next step.

@@ -70,7 +70,7 @@ pub(crate) async fn gather_from(
     }
     let uuid = cluster.control.state().formed_lineage().map(|lineage| lineage.uuid.to_string());
     let identity = spec.as_ref().zip(uuid.as_deref()).map(|(spec, uuid)| (&*spec.name, uuid));
-    sources.retain(|source| identity.is_some_and(|identity| source.store.is_of(identity)));
+    sources.retain(|source| identity.is_some_and(|(name, uuid)| source.store.is_of(name, uuid)));
     sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
     Source::merge_shared(&mut sources);
     let with_keys = |it: Source| Source { store: it.store.with_keyring(keys.clone()), ..it };

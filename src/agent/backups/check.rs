@@ -6,6 +6,7 @@ use futures::future::try_join_all;
 use spec::{BackupSpec, ClusterSpec};
 
 use super::{
+    error::{BackupError, Refusal},
     notes,
     places::{Places, is_usable, keyring},
     remote,
@@ -34,7 +35,7 @@ pub(crate) async fn check(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
     is_operator: bool,
-) -> Result<String, String> {
+) -> Result<String, BackupError> {
     let now = cluster.spec().ok().flatten().and_then(|now| now.backup.clone());
     let Some(wanted) = spec.backup.as_ref().filter(|wanted| Some(*wanted) != now.as_ref()) else {
         return Ok(String::new());
@@ -48,34 +49,34 @@ pub(crate) async fn check(
         check_keys(cluster, wanted).await?;
         check_stores(cluster, wanted, now.as_ref()).await
     };
-    checked.await.map_err(|why: String| format!("[backup]: {why}"))
+    checked.await.map_err(|error: BackupError| error.context("[backup]"))
 }
 
 async fn check_stores(
     cluster: &Cluster,
     wanted: &BackupSpec,
     now: Option<&BackupSpec>,
-) -> Result<String, String> {
+) -> Result<String, BackupError> {
     let probes = wanted.new_stores(now).into_iter().map(|url| async move {
         let probed = async { remote::probe(remote::open(cluster, wanted, url).await?.0).await };
-        let caveats = probed.await.map_err(|why| format!("{url}: {why}"))?;
-        Ok::<_, String>(caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
+        let caveats = probed.await.map_err(|error| error.context(url))?;
+        Ok::<_, BackupError>(caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
     });
     Ok(try_join_all(probes).await?.concat())
 }
 
 /// Another key file must open all that the present one does: whoever replaces a file soon deletes it.
-async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), String> {
+async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), BackupError> {
     if wanted.key_file.is_none() {
         return Ok(());
     }
     let keyring = keyring(cluster, wanted).await?;
-    keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
+    keyring.check().map_err(Refusal::Recipients)?;
     let Ok(now) = Places::of(cluster).await else { return Ok(()) };
     let mut kept = now.manifests().await;
     if now.spec.key_file.is_some() && now.keyring != keyring {
         kept.extend(remote::manifests(&now).await);
     }
     kept.retain(|it| now.keyring.opens(&it.recipients).is_ok());
-    keyring.missing_key(&kept).map_or(Ok(()), Err)
+    keyring.missing_key(&kept).map_or(Ok(()), |warning| Err(Refusal::KeyDropped(warning).into()))
 }

@@ -10,7 +10,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use wire::agentpb::{BackupChunk, BackupRequest};
 
-use super::places::Places;
+use super::{
+    error::{BackupError, Failure, Refusal, Transient},
+    places::Places,
+};
 use crate::{cluster::Cluster, group::connection::Target};
 
 /// Longest wait for the beginning of a backup.
@@ -21,7 +24,10 @@ const FIRST_MAX: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Why not everywhere.
-pub(super) async fn fetch_last(places: &Places, record: &BackupRecord) -> Result<bool, String> {
+pub(super) async fn fetch_last(
+    places: &Places,
+    record: &BackupRecord,
+) -> Result<bool, BackupError> {
     let Some((taken, _)) = &record.taken else { return Ok(false) };
     if taken.host == places.cluster.host.name().unwrap_or_default() {
         return Ok(false);
@@ -30,10 +36,10 @@ pub(super) async fn fetch_last(places: &Places, record: &BackupRecord) -> Result
     let _turn = places.cluster.backups.turn.lock().await;
     let (mut is_fetched, mut faults) = (false, Vec::new());
     for store in &places.stores {
-        let (folder, looked) = (store.folder(), store.clone());
-        let fetched = match places.work(folder, move || looked.find(id)).await {
+        let (folder, owned) = (store.folder(), store.clone());
+        let fetched = match places.work(folder, move || owned.find(id)).await {
             Ok(Some(_)) => continue,
-            Ok(None) => fetch(places, (taken, id), store).await,
+            Ok(None) => fetch(places, taken, id, store).await,
             Err(why) => Err(why),
         };
         is_fetched |= fetched.is_ok();
@@ -42,30 +48,31 @@ pub(super) async fn fetch_last(places: &Places, record: &BackupRecord) -> Result
     if faults.is_empty() {
         return Ok(is_fetched);
     }
-    Err(format!("this host has no copy of backup {id} in {}", faults.join("; ")))
+    Err(Failure::NotCopied { id, directories: faults }.into())
 }
 
 async fn fetch(
     places: &Places,
-    (taken, id): (&TakenBackup, BackupId),
+    taken: &TakenBackup,
+    id: BackupId,
     store: &Store,
-) -> Result<(), String> {
+) -> Result<(), BackupError> {
     let cluster = &places.cluster;
-    let group = cluster.group.as_ref().ok_or("this agent is alone")?;
-    let spec = cluster.spec()?;
+    let group = cluster.group.as_ref().ok_or(Refusal::NoGroup)?;
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
     let address = cluster.host.address_of(&taken.host, spec.as_deref());
-    let address = address.ok_or_else(|| format!("where {} is reached is not known", taken.host))?;
+    let address = address.ok_or_else(|| Transient::UnknownAddress(taken.host.clone()))?;
     let number = cluster.control.membership().map_or(0, |(_, group)| group);
     let request = BackupRequest { group: number, id: taken.id.clone() };
     let target = Target { host: &taken.host, address: &address };
-    let mut chunks = group.peers.backup(target, request).await?;
+    let mut chunks = group.peers.backup(target, request).await.map_err(BackupError::peer)?;
     let first = timeout(FIRST_MAX, chunks.message()).await;
-    let first = first.map_err(|_elapsed| format!("{} sends nothing", taken.host))?;
-    let first = first.map_err(|status| status.message().to_owned())?;
+    let first = first.map_err(|_elapsed| Transient::PeerTimeout(taken.host.clone()))?;
+    let first = first.map_err(|status| BackupError::peer(status.message()))?;
     let manifest: Manifest = serde_json::from_str(&first.unwrap_or_default().manifest)
-        .map_err(|error| format!("its manifest is not understood: {error}"))?;
+        .map_err(Failure::InvalidManifest)?;
     if manifest.id != id {
-        return Err(format!("{} sends {}", taken.host, manifest.id));
+        return Err(Failure::WrongBackup { host: taken.host.clone(), id: manifest.id }.into());
     }
     let folder = store.folder();
     let (begun, disk, host) = (store.clone(), places.disk(), places.host.clone());
@@ -104,13 +111,13 @@ pub(crate) async fn chunks(
     cluster: &Arc<Cluster>,
     id: &str,
 ) -> Result<BoxStream<'static, Result<BackupChunk, Status>>, Status> {
-    let places = Places::of(cluster).await.map_err(Status::failed_precondition)?;
-    let id: BackupId = id.parse().map_err(Status::invalid_argument)?;
+    let places = Places::of(cluster).await?;
+    let id = id.parse::<BackupId>().map_err(|error| Status::invalid_argument(error.to_string()))?;
     for store in &places.stores {
-        let looked = store.clone();
+        let owned = store.clone();
         let open = places.work(store.folder(), move || {
-            let found = looked.find(id)?.and_then(|backup| backup.manifest.ok());
-            found.map(|it| Ok((serde_json::to_string(&it)?, looked.open(&it)?))).transpose()
+            let found = owned.find(id)?.and_then(|backup| backup.manifest.ok());
+            found.map(|it| Ok((serde_json::to_string(&it)?, owned.open(&it)?))).transpose()
         });
         let Ok(Some((manifest, file))) = open.await else { continue };
         let first = BackupChunk { manifest, ..BackupChunk::default() };

@@ -6,7 +6,10 @@ use wire::agentpb::{
     progress::{Kind, Outcome},
 };
 
-use super::catalog::{agent_of, describe, other_hosts};
+use super::{
+    catalog::{agent_of, describe, other_hosts},
+    error::{BackupError, Failure},
+};
 use crate::{
     cluster::Cluster,
     progress::{ProgressSender, forwarded},
@@ -26,10 +29,10 @@ pub(super) enum Job<'a> {
 pub(super) async fn delegate(
     cluster: &Cluster,
     job: Job<'_>,
-    cause: String,
+    cause: BackupError,
     progress: &ProgressSender,
-) -> Result<String, String> {
-    let mut causes = vec![cause];
+) -> Result<String, BackupError> {
+    let mut causes = vec![cause.to_string()];
     for host in other_hosts(cluster) {
         let last = causes.last().map_or("", String::as_str);
         progress.note(format!("warning: {last}; trying {host}")).await;
@@ -50,7 +53,7 @@ pub(super) async fn delegate(
         }
     }
     causes.dedup();
-    Err(causes.join("; "))
+    Err(Failure::AllHosts(causes).into())
 }
 
 /// Passes the lines on, and returns the last.

@@ -22,7 +22,11 @@ use self::{
     recorder::{Recorder, is_outdated},
     watcher::Break,
 };
-use super::{PACE, places::Places};
+use super::{
+    PACE,
+    error::{BackupError, Transient},
+    places::Places,
+};
 use crate::{
     backups::delta_state::{Activity, DeltaState, Gap},
     cluster::Cluster,
@@ -76,7 +80,7 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
             Err(reason) => Err(reason),
         };
         if let Err(reason) = recorded {
-            cluster.backups.deltas.lock().fail(reason);
+            cluster.backups.deltas.lock().fail(reason.to_string());
             sleep(RETRY).await;
         }
     }
@@ -111,7 +115,7 @@ impl Broken {
 }
 
 /// Records from the end of the stored files until the settings change.
-async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), String> {
+async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), BackupError> {
     let cluster = &places.cluster;
     let Some(epoch) = prepare(places).await? else {
         sleep(PACE).await;
@@ -130,7 +134,7 @@ async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), String> {
             // Continue from the present, before the backup is taken. Starting from the backup instead could be too late again.
             (None, Some(broken)) if broken.cause.is_same_history() => {
                 let asked_ms = cluster.now_ms();
-                let now = endpoints.connect(None).await.map_err(|it| it.to_string())?.revision;
+                let now = endpoints.connect(None).await.map_err(BackupError::member)?.revision;
                 broken.report(cluster, now.max(broken.revision + 1));
                 (broken.epoch, Recording::unanchored(now, asked_ms))
             }
@@ -140,7 +144,7 @@ async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), String> {
                 sleep(PACE).await;
                 continue;
             }
-            (None, None) => return Err("the latest backup or delta has disappeared".to_owned()),
+            (None, None) => return Err(Transient::FilesDisappeared.into()),
         };
         let recorder = Recorder::new(places, endpoints, epoch, recording);
         let Some(cause) = Box::pin(recorder.run()).await? else { break };
@@ -152,7 +156,7 @@ async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), String> {
 
 /// Brings the directories to the same state and reports a gap that they already have. Returns the epoch to record in, or `None` if a
 /// backup must come first.
-async fn prepare(places: &Places) -> Result<Option<u64>, String> {
+async fn prepare(places: &Places) -> Result<Option<u64>, BackupError> {
     let ends = directories::ends(places).await?;
     let epoch = ends.last().map(|(id, _)| id.epoch).filter(|epoch| *epoch >= places.epoch);
     if let Some(epoch) = epoch {

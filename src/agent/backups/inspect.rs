@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backup::{BackupId, Catalog, FileId, Source};
-use control::BackupFailure;
+
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
@@ -13,6 +13,7 @@ use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
 use super::{
     catalog::{self, Gathered},
     delegate::{Job, delegate},
+    error::{BackupError, Failure},
     places::Places,
     remote,
     repair::{refill, scrub},
@@ -34,7 +35,7 @@ pub(crate) async fn inspect(
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
     let places = match Places::of(&cluster).await {
-        Err(reason) if !may_delegate => return Err(Status::failed_precondition(reason)),
+        Err(error) if !may_delegate => return Err(error.into()),
         places => places,
     };
     let Gathered { catalog, .. } = catalog::gather(&cluster, StoreListing::Fresh).await;
@@ -42,21 +43,23 @@ pub(crate) async fn inspect(
     let id = match ids().max() {
         None => return Err(Status::not_found("there is no backup yet")),
         Some(latest) if name.is_empty() => latest,
-        Some(_) => backup::find(ids(), &name).map_err(Status::not_found)?,
+        Some(_) => {
+            backup::find(ids(), &name).map_err(|error| Status::not_found(error.to_string()))?
+        }
     };
     Ok(in_task(move |progress| async move {
         let name = id.to_string();
         let result = match places {
             Ok(places) => run(&places, &catalog, id, &progress).await,
-            Err(cause) => Err(BackupFailure::could_not_verify(&name, &cause)),
+            Err(cause) => Err(BackupError::Inconclusive { id, cause: cause.to_string() }),
         };
         let result = match result {
-            Err(cause) if may_delegate && BackupFailure::is_inconclusive(&cause) => {
+            Err(cause @ BackupError::Inconclusive { .. }) if may_delegate => {
                 delegate(&cluster, Job::Verify(&name), cause, &progress).await
             }
             result => result,
         };
-        progress.finish(result).await;
+        progress.finish(result.map_err(|error| error.to_string())).await;
     }))
 }
 
@@ -65,7 +68,7 @@ async fn run(
     catalog: &Catalog,
     id: BackupId,
     progress: &ProgressSender,
-) -> Result<String, String> {
+) -> Result<String, BackupError> {
     let cluster = &places.cluster;
     progress.step(format!("reads all copies of backup {id} and of the later deltas")).await;
     let mut errors = Vec::new();
@@ -84,20 +87,20 @@ async fn run(
         }
         errors.extend(checked.errors);
     }
-    let verdict = verify(cluster, (Some(id), Copies::All), progress).await?;
+    let verdict = verify(cluster, id, Copies::All, progress).await?;
     let Gathered { catalog, .. } = catalog::gather(cluster, StoreListing::Fresh).await;
     progress.note(remote::blocking(move || follow_deltas(&catalog, id)).await?).await;
     if errors.is_empty() {
         return Ok(verdict);
     }
-    Err(format!("backup {id} restores, but some copies are not in order: {}", errors.join("; ")))
+    Err(Failure::BadCopies { id, copies: errors }.into())
 }
 
 /// Follows the deltas after a backup, and describes how far they lead.
 ///
 /// # Errors
 /// They end because of damage, or the latest recorded state cannot be restored from any backup.
-fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, String> {
+fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, BackupError> {
     let manifest = catalog.route_of(id).map(|route| route.manifest);
     let start = manifest.and_then(backup::Manifest::position);
     let until = catalog.reach_from(id).revision;
@@ -112,17 +115,18 @@ fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, String> {
     let cause = damaged.map(|delta| format!("{delta} is damaged and has no intact copy"));
     let cause = cause.or_else(|| catalog.faults().first().map(ToString::to_string));
     let later = catalog.route_to(id.epoch, last.revision).map(|route| route.manifest.id);
-    let summary = format!("it leads to revision {reached} only");
     match (cause, later.filter(|later| *later != id)) {
-        (None, Some(later)) => Ok(format!("{summary}; backup {later} leads to the latest state")),
-        (Some(cause), Some(later)) => Err(format!(
-            "backup {id} is intact, but {summary}: {cause}. Backup {later} leads to the latest state"
+        (None, Some(later)) => Ok(format!(
+            "it leads to revision {reached} only; backup {later} leads to the latest state"
         )),
-        (cause, None) => Err(format!(
-            "backup {id} is intact, but {summary}: {}. Revision {} cannot be restored; run `etcd-manager backup create`",
-            cause.as_deref().unwrap_or("no reachable host or store has the next delta"),
-            last.revision
-        )),
+        (Some(cause), Some(later)) => {
+            Err(Failure::ChainBroken { id, reached, cause, later }.into())
+        }
+        (cause, None) => {
+            let cause =
+                cause.unwrap_or_else(|| "no reachable host or store has the next delta".to_owned());
+            Err(Failure::RevisionsLost { id, reached, cause, last: last.revision }.into())
+        }
     }
 }
 
@@ -161,8 +165,11 @@ pub(crate) async fn check_files(
     cluster: &Arc<Cluster>,
     request: &CheckBackupsRequest,
 ) -> Result<CheckBackupsResponse, Status> {
-    let id = request.id.parse().map_err(Status::invalid_argument)?;
-    let places = Places::of(cluster).await.map_err(Status::failed_precondition)?;
+    let id = request
+        .id
+        .parse::<BackupId>()
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let places = Places::of(cluster).await?;
     Ok(check_here(&places, id).await)
 }
 
@@ -181,9 +188,9 @@ async fn check_here(places: &Places, id: BackupId) -> CheckBackupsResponse {
             let (errors, summary) = refill(places, store, &[id].into()).await?;
             let warnings = report.damage.iter().map(|damage| format!("warning: {damage}"));
             response.notes.extend(warnings.chain(summary));
-            Ok::<_, String>(report.unreadable.into_values().chain(errors).collect())
+            Ok::<_, BackupError>(report.unreadable.into_values().chain(errors).collect())
         };
-        let errors: Vec<String> = checked.await.unwrap_or_else(|why| vec![why]);
+        let errors: Vec<String> = checked.await.unwrap_or_else(|why| vec![why.to_string()]);
         let location = format!("{}:{}", places.host, store.folder().display());
         response.errors.extend(errors.iter().map(|why| format!("{location}: {why}")));
     }

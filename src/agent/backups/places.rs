@@ -15,10 +15,11 @@ use futures::future::join_all;
 use spec::BackupSpec;
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::{cluster::Cluster, progress::AWAITS_RESTORE};
+use super::error::{BackupError, Failure, Refusal, Transient};
+use crate::cluster::Cluster;
 
 /// A folder that does not answer for so long is on a machine that does not.
-pub(super) const LOOK_MAX: Duration = Duration::from_secs(5);
+pub(super) const CHECK_MAX: Duration = Duration::from_secs(5);
 /// The longest that work in a folder may take, besides a second for each so many bytes that it reads or writes.
 const WORK_MAX: Duration = Duration::from_secs(2 * 60);
 const BYTES_A_SECOND: u64 = 1 << 20;
@@ -54,13 +55,11 @@ impl Places {
     ///
     /// # Errors
     /// Why there are none: none are wanted, no cluster was formed, no folder can be used, or the key file cannot.
-    pub(super) async fn of(cluster: &Arc<Cluster>) -> Result<Self, String> {
-        let spec = cluster.spec()?;
-        let spec = spec.ok_or("no spec was applied yet: etcd-manager apply cluster.toml")?;
-        let none = "the spec has no [backup]: add it with `to`, a folder on each host, and apply (docs/backups.md)";
-        let wanted = spec.backup.clone().ok_or(none)?;
+    pub(super) async fn of(cluster: &Arc<Cluster>) -> Result<Self, BackupError> {
+        let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
+        let wanted = spec.backup.clone().ok_or(Refusal::NotConfigured)?;
         let state = cluster.control.state();
-        let none = if state.awaits_restore { AWAITS_RESTORE } else { "no cluster was formed yet" };
+        let none = if state.awaits_restore { Refusal::AwaitsRestore } else { Refusal::NoCluster };
         let lineage = state.serving_lineage().ok_or(none)?;
         let (uuid, disk) = (lineage.uuid.to_string(), &cluster.host.settings.disk);
         let keyring = keyring(cluster, &wanted).await?;
@@ -76,10 +75,10 @@ impl Places {
         for folder in join_all(judged).await {
             match folder {
                 Ok(folder) => folders.push(folder),
-                Err(fault) => faults.push(fault),
+                Err(fault) => faults.push(fault.to_string()),
             }
         }
-        let (first, _) = folders.first().ok_or_else(|| faults.join("; "))?;
+        let (first, _) = folders.first().ok_or_else(|| Failure::Directories(faults.clone()))?;
         let scratch = wanted.scratch.clone().unwrap_or_else(|| first.join(SCRATCH));
         is_usable(cluster, &scratch, None).await?;
         Ok(Self {
@@ -105,27 +104,28 @@ impl Places {
         &self,
         folder: &Path,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
-        self.work_on((folder, 0), work).await
+    ) -> Result<T, BackupError> {
+        self.work_on(folder, 0, work).await
     }
 
     /// The same on so many bytes.
     pub(super) async fn work_on<T: Send + 'static>(
         &self,
-        (folder, bytes): (&Path, u64),
+        folder: &Path,
+        bytes: u64,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, BackupError> {
         let limit = WORK_MAX + Duration::from_secs(bytes / BYTES_A_SECOND);
-        in_folder(&self.cluster, (folder, limit), work).await
+        in_folder(&self.cluster, folder, limit, work).await
     }
 
     /// The manifests of the backups in its folders, the latest state first. A folder that fails is told by who writes to it.
     pub(super) async fn manifests(&self) -> Vec<Manifest> {
-        let looks = self.stores.iter().map(|store| {
-            let looked = store.clone();
-            self.work(store.folder(), move || looked.list())
+        let results = self.stores.iter().map(|store| {
+            let owned = store.clone();
+            self.work(store.folder(), move || owned.list())
         });
-        let all = join_all(looks).await.into_iter().flatten().flatten();
+        let all = join_all(results).await.into_iter().flatten().flatten();
         let mut all: Vec<Manifest> = all.filter_map(|backup| backup.whole().cloned()).collect();
         all.sort_by_key(|manifest| std::cmp::Reverse(manifest.id));
         all
@@ -138,7 +138,7 @@ impl Places {
     }
 
     /// Removes all that an earlier try has left; whoever calls it has its turn.
-    pub(super) async fn clear_temporary(&self) -> Result<(), String> {
+    pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
         let files = ["snapshot.db", "verified.db"].map(|name| self.temporary(name));
         let (disk, member) = (self.disk(), self.temporary("verified"));
         self.work(&self.scratch, move || {
@@ -180,64 +180,72 @@ pub(super) async fn is_usable(
     cluster: &Arc<Cluster>,
     folder: &Path,
     backups: Option<&Path>,
-) -> Result<(), String> {
+) -> Result<(), BackupError> {
     let (host, to, backups) =
         (cluster.host.clone(), folder.to_owned(), backups.map(Path::to_owned));
-    let look = move || {
+    let work = move || {
         if let Err(why) = host.wanted.permits_backup(&to) {
-            return Ok(Err(why));
+            return Ok(Err(BackupError::not_allowed(why)));
         }
         let settings = &host.settings;
         let known = known(&*settings.disk, &settings.state_dir.join(KNOWN))?;
-        let gone = backups.filter(|it| known.contains(it) && !it.exists()).map(|it| {
-            let it = it.display();
-            format!("{it} is gone, with the backups in it: is its disk mounted? To begin anew: mkdir {it}")
-        });
-        Ok(gone.or_else(|| disk::not_writable(&to)).map_or(Ok(()), Err))
+        let gone = backups.filter(|it| known.contains(it) && !it.exists());
+        let failure = gone
+            .map(Failure::DirectoryGone)
+            .or_else(|| disk::not_writable(&to).map(Failure::NotWritable));
+        Ok(failure.map_or(Ok(()), |failure| Err(failure.into())))
     };
-    in_folder(cluster, (folder, LOOK_MAX), look).await?
+    in_folder(cluster, folder, CHECK_MAX, work).await?
 }
 
 /// The keys as their file has them now; none if backups are not encrypted.
-pub(super) async fn keyring(cluster: &Cluster, wanted: &BackupSpec) -> Result<Keyring, String> {
+pub(super) async fn keyring(
+    cluster: &Cluster,
+    wanted: &BackupSpec,
+) -> Result<Keyring, BackupError> {
     let Some(file) = &wanted.key_file else { return Ok(Keyring::default()) };
     let recipients = wanted.recipients.clone();
-    read_secret(cluster, file, move |disk, file| Keyring::load(disk, file, &recipients)).await
+    read_secret(cluster, file, move |disk, file| {
+        Ok(Keyring::load(disk, file, &recipients).map_err(Refusal::KeyFile)?)
+    })
+    .await
 }
 
 /// Reads a file that the spec names, if this host allows it.
 pub(super) async fn read_secret<T: Send + 'static>(
     cluster: &Cluster,
     file: &Path,
-    read: impl FnOnce(&dyn Disk, &Path) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    read: impl FnOnce(&dyn Disk, &Path) -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
     let (host, path) = (cluster.host.clone(), file.to_owned());
-    let look = move || {
-        Ok(host.wanted.permits_read(&path).and_then(|()| read(&*host.settings.disk, &path)))
+    let work = move || {
+        let allowed = host.wanted.permits_read(&path).map_err(BackupError::not_allowed);
+        Ok(allowed.and_then(|()| read(&*host.settings.disk, &path)))
     };
-    in_folder(cluster, (file, LOOK_MAX), look).await?
+    in_folder(cluster, file, CHECK_MAX, work).await?
 }
 
 /// Works in a folder on a thread of its own. What takes longer than it may goes on there, and nobody waits for it.
 pub(super) async fn in_folder<T: Send + 'static>(
     cluster: &Cluster,
-    (folder, limit): (&Path, Duration),
+    folder: &Path,
+    limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let place = {
+) -> Result<T, BackupError> {
+    let slots = {
         let mut folders = cluster.backups.folders.lock();
-        let place = folders.entry(folder.to_owned());
-        place.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
+        let entry = folders.entry(folder.to_owned());
+        entry.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
     };
     let done = async {
-        let permit = place.acquire_owned().await.map_err(|error| error.to_string())?;
+        let permit = slots.acquire_owned().await.map_err(io::Error::other)?;
         let done = tokio::task::spawn_blocking(move || {
             let done = work();
             drop(permit);
             done
         });
-        done.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        done.await.map_err(io::Error::other)?
     };
-    let late = |_elapsed| Err(format!("{} gives no answer within {limit:?}", folder.display()));
-    timeout(limit, done).await.unwrap_or_else(late)
+    let late = |_elapsed| Transient::PathTimeout { path: folder.to_owned(), limit };
+    Ok(timeout(limit, done).await.map_err(late)??)
 }

@@ -5,7 +5,10 @@ use bucket::{Bucket, Caveat, Credentials};
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 
-use super::places::{Places, read_secret};
+use super::{
+    error::{BackupError, Failure},
+    places::{Places, read_secret},
+};
 use crate::cluster::Cluster;
 
 /// As their file has them now.
@@ -13,13 +16,13 @@ pub(super) async fn credentials(
     cluster: &Cluster,
     wanted: &BackupSpec,
     url: &StoreUrl,
-) -> Result<Credentials, String> {
+) -> Result<Credentials, BackupError> {
     let (url, variables) = (url.clone(), cluster.backups.variables.clone());
     let Some(file) = &wanted.credentials_file else {
-        return Credentials::load(&url, &*cluster.host.settings.disk, None, &variables);
+        return Ok(Credentials::load(&url, &*cluster.host.settings.disk, None, &variables)?);
     };
     read_secret(cluster, file, move |disk, file| {
-        Credentials::load(&url, disk, Some(file), &variables)
+        Ok(Credentials::load(&url, disk, Some(file), &variables)?)
     })
     .await
 }
@@ -29,13 +32,13 @@ pub(super) async fn open(
     cluster: &Cluster,
     wanted: &BackupSpec,
     url: &StoreUrl,
-) -> Result<(Bucket, Credentials), String> {
+) -> Result<(Bucket, Credentials), BackupError> {
     let (credentials, url) = (credentials(cluster, wanted, url).await?, url.clone());
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await
 }
 
-pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, String> {
-    blocking(move || bucket.probe().map_err(|error| error.to_string())).await
+pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, BackupError> {
+    blocking(move || Ok(bucket.probe().map_err(Failure::Probe)?)).await
 }
 
 /// This cluster's backups there.
@@ -58,14 +61,14 @@ pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
 
 /// The manifests of the backups in all stores that answer.
 pub(super) async fn manifests(places: &Places) -> Vec<Manifest> {
-    let list = |store: Store| blocking(move || store.list().map_err(|error| error.to_string()));
+    let list = |store: Store| blocking(move || Ok(store.list()?));
     let listed = join_all(stores(places).await.0.into_iter().map(list)).await;
     listed.iter().flatten().flatten().filter_map(|backup| backup.whole().cloned()).collect()
 }
 
 /// On a thread of its own. Calls to a store bound their own time.
 pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
+    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
 }

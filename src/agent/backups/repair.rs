@@ -15,11 +15,12 @@ use wire::agentpb::StoreListing;
 
 use super::{
     catalog,
+    error::BackupError,
     places::Places,
     scrub::{Scrub, stamps},
-    verify::{Copies, verify},
+    verify::verify_and_log,
 };
-use crate::{cluster::Cluster, progress::ProgressSender};
+use crate::cluster::Cluster;
 
 /// The interval at which the directories are listed.
 const PACE: Duration = Duration::from_secs(3);
@@ -61,7 +62,7 @@ pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
         if let Some(places) = &places {
             for store in &places.stores {
                 let directory = directories.entry(store.folder().to_owned()).or_default();
-                let failure = directory.round(places, store).await.err();
+                let failure = directory.round(places, store).await.err().map(|it| it.to_string());
                 let (unreadable, loss) =
                     (directory.unreadable.values().take(1), directory.loss_warning());
                 let all = failure
@@ -100,7 +101,7 @@ impl Directory {
         ))
     }
 
-    async fn round(&mut self, places: &Places, store: &Store) -> Result<(), String> {
+    async fn round(&mut self, places: &Places, store: &Store) -> Result<(), BackupError> {
         let recorded = recorded(places);
         let listed = store.clone();
         let listing = places.work(store.folder(), move || {
@@ -108,7 +109,7 @@ impl Directory {
             Ok((stamps(&source)?, source))
         });
         let (stamps, source) =
-            listing.await.map_err(|why| format!("cannot check the backup files: {why}"))?;
+            listing.await.map_err(|error| error.context("cannot check the backup files"))?;
         self.track_losses(places, &source);
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());
@@ -149,12 +150,12 @@ pub(super) async fn scrub(
     places: &Places,
     source: &Source,
     files: Vec<FileId>,
-) -> Result<ScrubReport, String> {
+) -> Result<ScrubReport, BackupError> {
     if files.is_empty() {
         return Ok(ScrubReport::default());
     }
     let (read, now_ms) = (source.clone(), places.cluster.now_ms());
-    let report = places.work_on((source.store.folder(), total_bytes(source)), move || {
+    let report = places.work_on(source.store.folder(), total_bytes(source), move || {
         let mut report = ScrubReport::default();
         for file in files {
             match read.scrub(file, now_ms) {
@@ -186,7 +187,7 @@ pub(super) async fn refill(
     places: &Places,
     store: &Store,
     had: &BTreeSet<BackupId>,
-) -> Result<(Vec<String>, Option<String>), String> {
+) -> Result<(Vec<String>, Option<String>), BackupError> {
     let cluster = &places.cluster;
     let catalog = Arc::new(catalog::gather(cluster, StoreListing::Cached).await.catalog);
     if !with_refill(places, store, &catalog, |refill| refill.has_work()).await? {
@@ -223,12 +224,12 @@ async fn with_refill<T: Send + 'static>(
     store: &Store,
     catalog: &Arc<Catalog>,
     work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, BackupError> {
     let (listed, catalog, host) = (store.clone(), catalog.clone(), places.host.clone());
     let (rules, recorded) = (places.spec.for_folders(), recorded(places));
     let now_s = places.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
-    let done = places.work_on((store.folder(), bytes), move || {
+    let done = places.work_on(store.folder(), bytes, move || {
         let target = Source::list(listed)?;
         Ok(work(&Refill {
             target: &target,
@@ -239,7 +240,7 @@ async fn with_refill<T: Send + 'static>(
             now_s,
         }))
     });
-    done.await.map_err(|why| format!("cannot refill the backup files: {why}"))
+    done.await.map_err(|error| error.context("cannot refill the backup files"))
 }
 
 /// Withdraws the recorder's warning about a gap whose revisions have all arrived.
@@ -262,11 +263,8 @@ async fn forget_filled_gap(places: &Places, store: &Store, refilled: &[DeltaId])
 async fn verify_replaced(places: &Places, copied: &[BackupId]) {
     let record = places.cluster.control.state().backup.clone().unwrap_or_default();
     let failed = record.failure.and_then(|failure| failure.id?.parse().ok());
-    if let Some(id) = failed.filter(|id| copied.contains(id))
-        && let Err(reason) =
-            verify(&places.cluster, (Some(id), Copies::InFolders), &ProgressSender::to_log()).await
-    {
-        tracing::warn!("backups: {reason}");
+    if let Some(id) = failed.filter(|id| copied.contains(id)) {
+        verify_and_log(&places.cluster, id).await;
     }
 }
 

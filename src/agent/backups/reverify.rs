@@ -5,11 +5,7 @@ use std::collections::BTreeSet;
 use backup::BackupId;
 use control::BackupRecord;
 
-use super::{
-    places::Places,
-    verify::{Copies, verify},
-};
-use crate::progress::ProgressSender;
+use super::{places::Places, verify::verify_and_log};
 
 /// Such backups in this host's directories. Each is tried once per start of the agent.
 #[derive(Debug, Default)]
@@ -34,11 +30,7 @@ impl Queue {
         if inconclusive(places).await.is_some_and(|now| !now.contains(&id)) {
             return;
         }
-        let progress = ProgressSender::to_log();
-        if let Err(reason) = verify(&places.cluster, (Some(id), Copies::InFolders), &progress).await
-        {
-            tracing::warn!("backups: {reason}");
-        }
+        verify_and_log(&places.cluster, id).await;
     }
 }
 

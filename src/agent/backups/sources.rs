@@ -3,13 +3,12 @@
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::Launch;
 
+use super::error::{BackupError, Refusal};
 use crate::{cluster::Cluster, hosts};
 
-pub(super) const NO_SOURCE: &str = "no node is healthy";
-
 /// Healthy ones: followers first, for it costs some work, and this host's own before others.
-pub(super) async fn sources(cluster: &Cluster) -> Result<Vec<(String, Launch)>, String> {
-    let spec = cluster.spec()?.ok_or("no spec is in force")?;
+pub(super) async fn sources(cluster: &Cluster) -> Result<Vec<(String, Launch)>, BackupError> {
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
     let observation = hosts::observe(cluster, &spec).await;
     let mut nodes: Vec<(&NodeObservation, Role, &Launch)> =
         observation.nodes.iter().filter_map(source).collect();

@@ -6,7 +6,7 @@ use disk::{Disk, Open};
 use tonic::Status;
 use wire::agentpb::{StageSnapshotRequest, StageSnapshotResponse};
 
-use super::remote::blocking;
+use super::{error::BackupError, remote::blocking};
 use crate::cluster::Cluster;
 
 /// Answers `StageSnapshot`. The first piece removes the files of earlier uploads.
@@ -25,7 +25,7 @@ pub(crate) async fn stage(
     let path = file.display().to_string();
     let written = blocking(move || {
         if is_configured {
-            host.wanted.permits_backup(&directory)?;
+            host.wanted.permits_backup(&directory).map_err(BackupError::not_allowed)?;
         }
         let disk = &*host.settings.disk;
         let write = || {
@@ -40,9 +40,11 @@ pub(crate) async fn stage(
             let mode = if request.offset == 0 { Open::CreateNew } else { Open::Write };
             disk.open(&file, mode)?.write_at(&request.content, request.offset)
         };
-        write().map_err(|error| format!("cannot write {}: {error}", file.display()))
+        write().map_err(|error| {
+            BackupError::from(error).context(format!("cannot write {}", file.display()))
+        })
     });
-    written.await.map_err(Status::failed_precondition)?;
+    written.await?;
     Ok(StageSnapshotResponse { path })
 }
 

@@ -47,8 +47,8 @@ impl Standby {
                 return None;
             }
             // A damaged copy is replaced and verified by its own host.
-            Some(BackupFailure { id, reason, .. }) if *id == latest => {
-                (BackupFailure::is_inconclusive(reason).then_some(Duty::Verify)?, AFTER_FAILURE)
+            Some(failure) if failure.id == latest => {
+                (failure.is_inconclusive().then_some(Duty::Verify)?, AFTER_FAILURE)
             }
             _ => (Duty::Verify, AFTER_SILENCE),
         };
@@ -71,6 +71,7 @@ mod tests {
             id: id.map(str::to_owned),
             reason,
             at_ms: 0,
+            is_inconclusive: false,
         });
         let record = BackupRecord { taken: Some((taken, 0)), verified: None, failure };
         let situation = Situation { record: &record, is_due, verifies: true, rank: 2 };

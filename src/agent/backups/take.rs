@@ -7,13 +7,11 @@ use std::{
     time::Duration,
 };
 
-use backup::{
-    BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, no_room, read_snapshot, room,
-};
+use backup::{BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, read_snapshot, room};
 use base::{ErrorChain, Revision, shown_bytes};
 use bytes::Bytes;
 use client::{Client, ClientOptions};
-use control::{BackupEntry, TakenBackup};
+use control::{BackupEntry, ControlError, TakenBackup};
 use futures::{StreamExt as _, future::join_all};
 use spec::Launch;
 use tokio::time::Instant;
@@ -22,9 +20,10 @@ use wire::etcdserverpb::SnapshotResponse;
 
 use super::{
     deltas::last_recorded,
+    error::{BackupError, Failure, Transient},
     note,
     places::Places,
-    sources::{NO_SOURCE, sources},
+    sources::sources,
 };
 use crate::{
     cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
@@ -33,7 +32,7 @@ use crate::{
 /// Longest wait for the answer to a call; a hash of many keys takes its time.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// So often is told how far it is.
-const TOLD: u64 = 32 * 1024 * 1024;
+const REPORT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A snapshot in the scratch folder.
 struct Received {
@@ -63,8 +62,12 @@ impl Taken {
     ///
     /// # Errors
     /// Where it is not though it should be.
-    pub(super) fn everywhere(self) -> Result<String, String> {
-        if self.faults.is_empty() { Ok(self.text) } else { Err(self.somewhere()) }
+    pub(super) fn everywhere(self) -> Result<String, BackupError> {
+        if self.faults.is_empty() {
+            Ok(self.text)
+        } else {
+            Err(Failure::Incomplete(self.somewhere()).into())
+        }
     }
 
     /// What it is, and where it is not.
@@ -86,7 +89,7 @@ pub(super) async fn take(
     cluster: &Arc<Cluster>,
     by_hand: bool,
     progress: &ProgressSender,
-) -> Result<Taken, String> {
+) -> Result<Taken, BackupError> {
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     places.clear_temporary().await?;
@@ -96,27 +99,32 @@ pub(super) async fn take(
     let last = last.max(last_recorded(&places).await);
     let taken = async {
         let received = receive_from_any(&places, progress).await?;
-        store(&places, (received, last, by_hand), progress).await
+        store(&places, received, last, by_hand, progress).await
     };
     let taken = taken.await;
     places.clear_temporary().await?;
-    let host = cluster.host.name().map(|host| format!("on host {host}: ")).unwrap_or_default();
-    let (manifest, faults) = taken.map_err(|reason| format!("{host}{reason}"))?;
+    let (manifest, faults) = taken.map_err(|error| match cluster.host.name() {
+        Some(host) => error.context(format!("on host {host}")),
+        None => error,
+    })?;
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
     let text = format!("backup {id} is taken: revision {revision}, {}", shown_bytes(bytes));
     Ok(Taken { text, faults })
 }
 
 /// From the first node that gives its snapshot.
-async fn receive_from_any(places: &Places, progress: &ProgressSender) -> Result<Received, String> {
-    let mut last = NO_SOURCE.to_owned();
+async fn receive_from_any(
+    places: &Places,
+    progress: &ProgressSender,
+) -> Result<Received, BackupError> {
+    let mut last = BackupError::from(Transient::NoHealthyNode);
     for (node, launch) in sources(&places.cluster).await? {
         progress.step(format!("{node} sends its snapshot")).await;
-        match receive(places, (&node, &launch), progress).await {
+        match receive(places, &node, &launch, progress).await {
             Ok(received) => return Ok(received),
-            Err(reason) => {
-                last = format!("{node}: {reason}");
-                progress.note(last.clone()).await;
+            Err(error) => {
+                last = error.context(&node);
+                progress.note(last.to_string()).await;
             }
         }
     }
@@ -125,39 +133,44 @@ async fn receive_from_any(places: &Places, progress: &ProgressSender) -> Result<
 
 async fn receive(
     places: &Places,
-    (node, launch): (&str, &Launch),
+    node: &str,
+    launch: &Launch,
     progress: &ProgressSender,
-) -> Result<Received, String> {
+) -> Result<Received, BackupError> {
     let cluster = &places.cluster;
     let client = client(cluster, launch)?;
     let (disk, scratch) = (places.disk(), places.scratch.clone());
     let room = places.work(&places.scratch, move || room(&*disk, &scratch)).await?;
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
-    let messages = client.snapshot().await.map_err(|error| error.to_string())?;
-    let mut reception = Reception::new((&places.scratch, room), places.spec.rate);
+    let messages = client.snapshot().await.map_err(BackupError::member)?;
+    let mut reception = Reception::new(&places.scratch, room, places.spec.rate);
     let pieces = messages.then(|message| {
         let counted = reception.count(message);
-        if let Ok((_, _, Some(told))) = &counted {
-            progress.waiting(format!("{node} sends its snapshot: {told}"));
+        if let Ok((_, _, Some(report))) = &counted {
+            progress.waiting(format!("{node} sends its snapshot: {report}"));
         }
         async move {
-            let (piece, pause, _) = counted?;
+            let (piece, pause, _) = counted.map_err(|error| error.to_string())?;
             tokio::time::sleep(pause).await;
             Ok(piece)
         }
     });
     let (disk, file) = (places.disk(), places.temporary("snapshot.db"));
-    host::write_pieces(disk.clone(), file.clone(), Box::pin(pieces), None).await?;
+    host::write_pieces(disk.clone(), file.clone(), Box::pin(pieces), None)
+        .await
+        .map_err(std::io::Error::other)?;
     let path = file.clone();
-    let scratch = (&*places.scratch, reception.bytes);
-    let read = places.work_on(scratch, move || read_snapshot(&*disk, &path)).await;
-    let (facts, content) = read.map_err(|error| format!("its snapshot is not whole: {error}"))?;
+
+    let read = places
+        .work_on(&places.scratch, reception.bytes, move || read_snapshot(&*disk, &path))
+        .await;
+    let (facts, content) = read.map_err(|error| error.context("its snapshot is not whole"))?;
     let (keys, hash) = match ask(&client, facts.revision).await {
         (Some(keys), Some(hash)) => (Some(keys), Some(hash)),
         partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
     };
     let confirmed = Box::pin(confirm_source(cluster, node, facts.revision)).await;
-    let confirmed_by = confirmed.map_err(|error| error.to_string())?;
+    let confirmed_by = confirmed.map_err(BackupError::member)?;
     // A member that answers a linearizable read has all that was written before it.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
@@ -192,9 +205,10 @@ async fn ask_others(
     None
 }
 
-fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, String> {
+fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, std::slice::from_ref(launch), options)
+        .map_err(BackupError::member)
 }
 
 /// How far it is.
@@ -205,44 +219,46 @@ struct Reception<'a> {
     room: u64,
     folder: &'a Path,
     rate: Option<u64>,
-    told: u64,
+    reported: u64,
 }
 
 impl<'a> Reception<'a> {
-    fn new((folder, room): (&'a Path, u64), rate: Option<u64>) -> Self {
-        Self { begun: Instant::now(), bytes: 0, room, folder, rate, told: 0 }
+    fn new(folder: &'a Path, room: u64, rate: Option<u64>) -> Self {
+        Self { begun: Instant::now(), bytes: 0, room, folder, rate, reported: 0 }
     }
 
     /// A piece, how long the next one is waited with, and what is to be told.
     fn count(
         &mut self,
         message: Result<SnapshotResponse, Status>,
-    ) -> Result<(Bytes, Duration, Option<String>), String> {
-        let message = message.map_err(|status| status.message().to_owned())?;
+    ) -> Result<(Bytes, Duration, Option<String>), BackupError> {
+        let message = message.map_err(|status| BackupError::member(status.message()))?;
         self.bytes += u64::try_from(message.blob.len()).unwrap_or(u64::MAX);
         let total = self.bytes.saturating_add(message.remaining_bytes);
         if total > self.room {
-            return Err(no_room(self.folder, total));
+            return Err(Failure::NoSpace { path: self.folder.to_owned(), bytes: total }.into());
         }
-        let is_told = self.bytes >= self.told + TOLD;
-        let told = is_told.then(|| {
-            self.told = self.bytes;
+        let is_due = self.bytes >= self.reported + REPORT_BYTES;
+        let report = is_due.then(|| {
+            self.reported = self.bytes;
             format!("{} of {}", shown_bytes(self.bytes), shown_bytes(total))
         });
         let due = self.rate.map(|rate| Duration::from_secs(self.bytes / rate));
         let pause = due.map_or(Duration::ZERO, |due| due.saturating_sub(self.begun.elapsed()));
-        Ok((message.blob, pause, told))
+        Ok((message.blob, pause, report))
     }
 }
 
 /// Packs it into every folder; returns its manifest, and where it is not.
 async fn store(
     places: &Places,
-    (received, last, by_hand): (Received, Option<BackupId>, bool),
+    received: Received,
+    last: Option<BackupId>,
+    by_hand: bool,
     progress: &ProgressSender,
-) -> Result<(Manifest, Vec<String>), String> {
+) -> Result<(Manifest, Vec<String>), BackupError> {
     let Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now } = received;
-    let epoch = epoch(last, (places.epoch, now));
+    let epoch = epoch(last, places.epoch, now);
     let mut id = BackupId { epoch, revision: facts.revision, at_s };
     // The second one within a second, and nothing has changed.
     while is_taken(places, id).await {
@@ -270,7 +286,7 @@ async fn store(
         progress.step(format!("packs it into {}", folder.display())).await;
         let (file, draft, disk) = (file.clone(), draft.clone(), places.disk());
         let (to, host) = (store.clone(), places.host.clone());
-        let put = places.work_on((folder, draft.snapshot.bytes), move || {
+        let put = places.work_on(folder, draft.snapshot.bytes, move || {
             // What an earlier try has left is gone then.
             to.begin(draft.id, &host)?;
             has_room(&*disk, to.folder(), draft.snapshot.bytes)?;
@@ -279,7 +295,10 @@ async fn store(
         match put.await {
             Ok(manifest) => {
                 if stored.is_none() {
-                    faults.extend(record(places, &manifest).await.err());
+                    let error = record(places, &manifest).await.err();
+                    faults.extend(
+                        error.map(|it| format!("it is not on record: {}", ErrorChain(&it))),
+                    );
                 }
                 stored = Some(manifest);
                 places.remember(store).await;
@@ -289,34 +308,33 @@ async fn store(
     }
     match stored {
         Some(manifest) => Ok((manifest, faults)),
-        None => Err(faults.join("; ")),
+        None => Err(Failure::Directories(faults).into()),
     }
 }
 
 /// Has it on record as soon as it is in one folder: others fetch their copies, and the next one is due, by that.
-async fn record(places: &Places, manifest: &Manifest) -> Result<(), String> {
+async fn record(places: &Places, manifest: &Manifest) -> Result<(), ControlError> {
     let Manifest { id, facts, stored, .. } = manifest;
     let host = places.cluster.host.name().unwrap_or_default().to_owned();
     let (revision, bytes) = (facts.revision, stored.bytes);
     let backup = TakenBackup { id: id.to_string(), host, revision, bytes };
-    let noted = note(&places.cluster, BackupEntry::Taken(backup)).await;
-    noted.map_err(|error| format!("it is not on record: {}", ErrorChain(&error)))
+    note(&places.cluster, BackupEntry::Taken(backup)).await
 }
 
 /// The epoch in a backup's name. Where the members were put back by hand, in the same lineage, it is a new one too: of two names the greater
 /// one is the later state.
-fn epoch(last: Option<BackupId>, (lineage, now): (u64, Option<i64>)) -> u64 {
+fn epoch(last: Option<BackupId>, lineage: u64, now: Option<i64>) -> u64 {
     let Some(last) = last else { return lineage };
     let went_back = last.epoch >= lineage && now.is_some_and(|now| now < last.revision);
     lineage.max(last.epoch + u64::from(went_back))
 }
 
 async fn is_taken(places: &Places, id: BackupId) -> bool {
-    let looks = places.stores.iter().map(|store| {
-        let looked = store.clone();
-        places.work(store.folder(), move || looked.find(id))
+    let results = places.stores.iter().map(|store| {
+        let owned = store.clone();
+        places.work(store.folder(), move || owned.find(id))
     });
-    join_all(looks).await.iter().any(|found| matches!(found, Ok(Some(_))))
+    join_all(results).await.iter().any(|found| matches!(found, Ok(Some(_))))
 }
 
 #[cfg(test)]
@@ -331,22 +349,25 @@ mod tests {
     #[test]
     fn after_a_restore_by_hand_the_next_backup_is_the_later_one() {
         let last = |epoch| Some(BackupId { epoch, revision: 50, at_s: 1 });
-        assert_eq!(epoch(None, (1, Some(9))), 1);
-        assert_eq!(epoch(last(1), (1, Some(50))), 1);
-        assert_eq!(epoch(last(1), (1, None)), 1, "nobody says");
-        assert_eq!(epoch(last(1), (1, Some(49))), 2);
-        assert_eq!(epoch(last(2), (1, Some(60))), 2, "and so it stays");
-        assert_eq!(epoch(last(2), (3, Some(9))), 3);
+        assert_eq!(epoch(None, 1, Some(9)), 1);
+        assert_eq!(epoch(last(1), 1, Some(50)), 1);
+        assert_eq!(epoch(last(1), 1, None), 1, "nobody says");
+        assert_eq!(epoch(last(1), 1, Some(49)), 2);
+        assert_eq!(epoch(last(2), 1, Some(60)), 2, "and so it stays");
+        assert_eq!(epoch(last(2), 3, Some(9)), 3);
     }
 
     #[tokio::test]
     async fn no_more_is_taken_than_finds_room_and_no_faster_than_it_may() {
-        let mut reception = Reception::new((Path::new("/s"), 20_000), Some(1000));
+        let mut reception = Reception::new(Path::new("/s"), 20_000, Some(1000));
         let (_, first, _) = reception.count(piece(5000, 15_000)).unwrap();
         let (_, second, _) = reception.count(piece(5000, 10_000)).unwrap();
         assert!(first > Duration::from_secs(4) && second > Duration::from_secs(9), "{second:?}");
-        let mut refused = Reception::new((Path::new("/s"), 20_000), None);
+        let mut refused = Reception::new(Path::new("/s"), 20_000, None);
         let refused = refused.count(piece(5000, 15_001)).unwrap_err();
-        assert!(refused.contains("19.5 KiB"), "{refused}");
+        assert!(
+            matches!(refused, BackupError::Failed(Failure::NoSpace { bytes: 20_001, .. })),
+            "{refused}"
+        );
     }
 }

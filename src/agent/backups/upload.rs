@@ -11,13 +11,18 @@ use spec::{BackupSpec, StoreUrl};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{PACE, places::Places, remote};
+use super::{
+    PACE,
+    error::{BackupError, Transient},
+    places::Places,
+    remote,
+};
 use crate::{backups::upload_reports::uploads, cluster::Cluster, hosts, progress::ProgressSender};
 
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// So often a store is listed although nothing has happened, and probed by an agent that does not lead.
-const LOOKS_AGAIN: Duration = Duration::from_secs(60 * 60);
+const RECHECK: Duration = Duration::from_secs(60 * 60);
 /// Reading a folder has no limit of its own.
 const STEP_MAX: Duration = Duration::from_secs(30 * 60);
 /// Who waits for an upload gives up on a store that has failed for so long, and on one of which nothing new is told.
@@ -64,7 +69,10 @@ impl Task {
     async fn run(self) {
         loop {
             if let Err(why) = self.serve().await {
-                self.tell(UploadReport { failure: Some(why), ..UploadReport::default() });
+                self.publish(UploadReport {
+                    failure: Some(why.to_string()),
+                    ..UploadReport::default()
+                });
             }
             self.publish_listing(None);
             sleep(PACE).await;
@@ -78,16 +86,16 @@ impl Task {
         listings.extend(source.map(|source| (self.url.clone(), source)));
     }
 
-    async fn serve(&self) -> Result<(), String> {
+    async fn serve(&self) -> Result<(), BackupError> {
         let places = Places::of(&self.cluster).await?;
         let (bucket, credentials) = remote::open(&self.cluster, &places.spec, &self.url).await?;
         let setup = Setup { places, credentials, term: self.cluster.leader_term() };
         if setup.term.is_some() {
             return self.lead(&setup, &bucket).await;
         }
-        let failure = remote::probe(bucket).await.err();
-        let pause = if failure.is_some() { PAUSE_MAX } else { LOOKS_AGAIN };
-        self.tell(UploadReport { failure, ..UploadReport::default() });
+        let failure = remote::probe(bucket).await.err().map(|error| error.to_string());
+        let pause = if failure.is_some() { PAUSE_MAX } else { RECHECK };
+        self.publish(UploadReport { failure, ..UploadReport::default() });
         let until = Instant::now() + pause;
         while Instant::now() < until && self.unchanged(&setup).await.is_some() {
             sleep(PACE).await;
@@ -95,7 +103,7 @@ impl Task {
         Ok(())
     }
 
-    async fn lead(&self, setup: &Setup, bucket: &Bucket) -> Result<(), String> {
+    async fn lead(&self, setup: &Setup, bucket: &Bucket) -> Result<(), BackupError> {
         let (cluster, wanted) = (&self.cluster, &setup.places.spec);
         let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
         let checkpoint = cluster.host.settings.state_dir.join(name);
@@ -108,7 +116,7 @@ impl Task {
             let (begun, record) =
                 (Instant::now(), (cluster.control.state().backup.clone(), checks));
             // Somebody may wait for the backup that is new, or have found a copy damaged.
-            if record != listed.1 || begun > listed.0 + LOOKS_AGAIN {
+            if record != listed.1 || begun > listed.0 + RECHECK {
                 uploader.refresh();
                 listed = (begun, record);
                 due = if pause.is_some() { begun } else { due };
@@ -125,9 +133,8 @@ impl Task {
             let step;
             let work =
                 remote::blocking(move || Ok((uploader.step(&places.stores, now_s), uploader)));
-            (step, uploader) = timeout(STEP_MAX, work)
-                .await
-                .map_err(|_elapsed| "a folder or the store hangs")??;
+            (step, uploader) =
+                timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
             pause = step.is_err().then(|| pause.map_or(PACE, |last| PAUSE_MAX.min(last * 2)));
             due = match &step {
                 Ok(step) => begun + least_time(*step, wanted.rate),
@@ -146,7 +153,7 @@ impl Task {
                 .map(|it| it.at_s.saturating_sub(u64::from(has.reach != has.backup)) * 1000);
             uploaded_ms =
                 uploaded_ms.max(reach_ms).max(until_ms.filter(|_| has_all && step.is_ok()));
-            self.tell(UploadReport {
+            self.publish(UploadReport {
                 backup: has.backup.map(String::from),
                 verified: has.verified.map(String::from),
                 uploaded_ms,
@@ -171,7 +178,7 @@ impl Task {
         is_same.then_some(now)
     }
 
-    fn tell(&self, report: UploadReport) {
+    fn publish(&self, report: UploadReport) {
         let report = UploadReport { url: self.url.to_string(), ..report };
         let before = self.cluster.backups.uploads.lock().insert(self.url.clone(), report.clone());
         let before = before.unwrap_or_default();
@@ -199,10 +206,10 @@ pub(super) async fn await_uploads(
     cluster: &Cluster,
     verified: bool,
     progress: &ProgressSender,
-) -> Result<(), String> {
+) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
-    let (Some((taken, _)), Some(spec), Some(wanted)) = (record, cluster.spec()?, wanted(cluster))
-    else {
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
+    let (Some((taken, _)), Some(spec), Some(wanted)) = (record, spec, wanted(cluster)) else {
         return Ok(());
     };
     let (id, mut faults) = (taken.id.parse::<BackupId>()?, Vec::new());
@@ -234,7 +241,7 @@ pub(super) async fn await_uploads(
     if faults.is_empty() {
         return Ok(());
     }
-    Err(format!("backup {id} is in the folders, but not yet in {}", faults.join("; ")))
+    Err(Transient::NotUploaded { id, stores: faults }.into())
 }
 
 #[cfg(test)]

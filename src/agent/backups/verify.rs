@@ -5,11 +5,17 @@ use std::{io, sync::Arc, time::Duration};
 use backup::{BackupId, History, Manifest, Store, Verified, chain_bytes, has_room};
 use base::Revision;
 use client::KvHash;
-use control::{BackupEntry, BackupFailure};
+use control::BackupEntry;
 use host::Restored;
 use tokio::time::Instant;
 
-use super::{PACE, note, note_failure, places::Places, remote};
+use super::{
+    PACE,
+    error::{BackupError, Failure, Refusal, Transient},
+    note, note_failure,
+    places::Places,
+    remote,
+};
 use crate::{cluster::Cluster, maintenance::comparison::confirm, progress::ProgressSender};
 
 /// Longest wait for the deltas up to a backup that was just taken.
@@ -22,7 +28,7 @@ const NOT_COMPACTED: i64 = -1;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Copies {
     /// Those of this host. One that is uploaded is read back anyway.
-    InFolders,
+    Local,
     /// Those in object stores too.
     All,
 }
@@ -31,9 +37,16 @@ impl Copies {
     /// The object stores that are meant, and why some cannot be opened.
     async fn remote(self, places: &Places) -> (Vec<Store>, Vec<String>) {
         match self {
-            Self::InFolders => Default::default(),
+            Self::Local => Default::default(),
             Self::All => remote::stores(places).await,
         }
+    }
+}
+
+/// Verifies this host's copies of a backup, and logs the result.
+pub(super) async fn verify_and_log(cluster: &Arc<Cluster>, id: BackupId) {
+    if let Err(error) = verify(cluster, id, Copies::Local, &ProgressSender::to_log()).await {
+        tracing::warn!("backups: {error}");
     }
 }
 
@@ -43,23 +56,24 @@ impl Copies {
 /// It does not restore, or that cannot be tried here now.
 pub(super) async fn verify(
     cluster: &Arc<Cluster>,
-    (id, copies): (Option<BackupId>, Copies),
+    id: BackupId,
+    copies: Copies,
     progress: &ProgressSender,
-) -> Result<String, String> {
-    let id = id.ok_or("its name is not understood")?;
+) -> Result<String, BackupError> {
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
     let (mut served, mut damage, mut has_compared_keys) = (None, Vec::new(), false);
     let (remote, mut faults) = copies.remote(&places).await;
+    let mut needs_new_backup = false;
     for store in places.stores.iter().chain(&remote) {
-        let (folder, looked) = (store.folder(), store.clone());
-        let found = match places.work(folder, move || looked.find(id)).await {
+        let (folder, owned) = (store.folder(), store.clone());
+        let found = match places.work(folder, move || owned.find(id)).await {
             Ok(None) => {
                 progress.note(format!("{} has no copy of it", folder.display())).await;
                 continue;
             }
-            Ok(Some(found)) => found.manifest.map_err(Fault::OfBackup),
+            Ok(Some(found)) => found.manifest.map_err(Fault::damaged),
             Err(why) => Err(Fault::OfHost(why)),
         };
         progress.step(format!("verifies backup {id} in {}", folder.display())).await;
@@ -67,11 +81,11 @@ pub(super) async fn verify(
             // Another copy of what serves.
             Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
                 let read = store.clone();
-                let place = (folder, manifest.snapshot.bytes);
-                whole(places.work_on(place, move || Ok(read.check(&manifest))).await)
+                let bytes = manifest.snapshot.bytes;
+                classify(places.work_on(folder, bytes, move || Ok(read.check(&manifest))).await)
             }
             Ok(manifest) => {
-                let done = compare(&places, (store, &manifest), progress).await;
+                let done = compare(&places, store, &manifest, progress).await;
                 done.map(|compared| {
                     has_compared_keys |= compared;
                     served = Some(manifest.snapshot);
@@ -89,32 +103,56 @@ pub(super) async fn verify(
         };
         match tried {
             Ok(()) => {}
-            Err(Fault::OfBackup(why)) => {
-                damage.push(format!("{}: {why}", folder.display()));
-                let (noted, fault) = (store.clone(), Verified::damaged(at_ms, why));
-                let note = move || match noted.find(id)? {
-                    Some(_) => noted.note_verified(id, &fault),
-                    None => Ok(()),
-                };
-                let noted = places.work(folder, note).await;
+            Err(Fault::OfBackup { reason, differs_from_cluster }) => {
+                damage.push(format!("{}: {reason}", folder.display()));
+                let result = Verified { differs_from_cluster, ..Verified::damaged(at_ms, reason) };
+                let noted = mark_damaged(&places, store, id, result).await;
                 faults.extend(noted.err().map(|why| format!("{}: {why}", folder.display())));
             }
-            Err(Fault::OfHost(why)) => faults.push(format!("{}: {why}", folder.display())),
+            Err(Fault::OfHost(fault)) => {
+                needs_new_backup = matches!(fault, BackupError::Refused(Refusal::Unconfirmed(_)));
+                faults.push(format!("{}: {fault}", folder.display()));
+            }
         }
     }
     if !damage.is_empty() {
-        let reason = format!("backup {id} does not restore: {}", damage.join("; "));
-        note_failure(cluster, Some(id), reason.clone()).await;
-        return Err(reason);
+        return Err(recorded_failure(
+            cluster,
+            Some(id),
+            Failure::Unrestorable { id, damage }.into(),
+        )
+        .await);
     }
     if served.is_none() || !faults.is_empty() {
         let why =
             if faults.is_empty() { "this host has no copy of it" } else { &faults.join("; ") };
-        return Err(note_inconclusive(cluster, id, why).await);
+        return Err(note_inconclusive(cluster, id, why, needs_new_backup).await);
     }
     note_verified(cluster, id).await?;
     verify_deltas(&places, id, progress).await?;
     Ok(verdict(id, has_compared_keys))
+}
+
+/// Stores a failed result, unless the copy was pruned during the verification.
+async fn mark_damaged(
+    places: &Places,
+    store: &Store,
+    id: BackupId,
+    result: Verified,
+) -> Result<(), BackupError> {
+    let marked = store.clone();
+    let mark = move || marked.find(id)?.map_or(Ok(()), |_| marked.note_verified(id, &result));
+    places.work(store.folder(), mark).await
+}
+
+/// Records an error in the control log, and returns it.
+async fn recorded_failure(
+    cluster: &Cluster,
+    id: Option<BackupId>,
+    error: BackupError,
+) -> BackupError {
+    note_failure(cluster, id, &error).await;
+    error
 }
 
 fn verdict(id: BackupId, has_compared_keys: bool) -> String {
@@ -128,33 +166,38 @@ fn verdict(id: BackupId, has_compared_keys: bool) -> String {
 
 /// Returns the error of a verification that could not run. For the latest backup it is also recorded
 /// as a failure, unless that backup was verified before.
-async fn note_inconclusive(cluster: &Cluster, id: BackupId, cause: &str) -> String {
+async fn note_inconclusive(
+    cluster: &Cluster,
+    id: BackupId,
+    cause: &str,
+    needs_new_backup: bool,
+) -> BackupError {
     let name = id.to_string();
-    let cause = if cause.ends_with(confirm::TAKE_ANOTHER) {
+    let cause = if needs_new_backup {
         cause.to_owned()
     } else {
         format!("{cause}. Fix the cause, then run `etcd-manager backup verify {id}`")
     };
-    let reason = BackupFailure::could_not_verify(&name, &cause);
+    let error = BackupError::Inconclusive { id, cause };
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let is_latest = record.taken.is_some_and(|(taken, _)| taken.id == name);
     let is_verified = record.verified.is_some_and(|(verified, _)| verified == name);
     if is_latest && !is_verified {
-        note_failure(cluster, Some(id), reason.clone()).await;
+        note_failure(cluster, Some(id), &error).await;
     }
-    reason
+    error
 }
 
 /// Puts on record that a backup is verified. An earlier one does not take the place of a later one, except to clear the
 /// warning of a backup that does not restore.
-async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), String> {
+async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let last = record.verified.and_then(|(last, _)| last.parse::<BackupId>().ok());
     if last.is_some_and(|last| last > id) && record.failure.is_none_or(|it| it.id.is_none()) {
         return Ok(());
     }
     let noted = note(cluster, BackupEntry::Verified { id: id.to_string() }).await;
-    noted.map_err(|error| format!("backup {id} is verified, and that is not on record: {error}"))
+    noted.map_err(|cause| Transient::VerificationNotRecorded { id, cause }.into())
 }
 
 /// Whether the backup before this one and the deltas between them lead to what this one has.
@@ -162,23 +205,23 @@ async fn verify_deltas(
     places: &Places,
     id: BackupId,
     progress: &ProgressSender,
-) -> Result<(), String> {
+) -> Result<(), BackupError> {
     let (cluster, mut found) = (&places.cluster, None);
     if places.spec.deltas.is_none() {
         return Ok(());
     }
     recorded(cluster, id.revision).await;
     for store in &places.stores {
-        let looked = store.clone();
+        let owned = store.clone();
         let pair = places.work(store.folder(), move || {
-            let deltas: Vec<_> = looked.deltas()?.into_iter().map(|(id, _)| id).collect();
-            let this = looked.find(id)?.and_then(|backup| backup.manifest.ok());
-            let mut earlier = looked.list()?.into_iter().filter(|it| {
+            let deltas: Vec<_> = owned.deltas()?.into_iter().map(|(id, _)| id).collect();
+            let this = owned.find(id)?.and_then(|backup| backup.manifest.ok());
+            let mut earlier = owned.list()?.into_iter().filter(|it| {
                 it.id.epoch == id.epoch && it.id.revision < id.revision && it.verified.is_some()
             });
             let before = earlier.next().filter(|it| it.reach(&deltas).revision >= id.revision);
             let before = before.and_then(|before| before.manifest.ok());
-            Ok(this.zip(before.filter(|it| looked.keyring().opens(&it.recipients).is_ok())))
+            Ok(this.zip(before.filter(|it| owned.keyring().opens(&it.recipients).is_ok())))
         });
         if let Some(pair) = pair.await? {
             found = Some((store, pair));
@@ -188,29 +231,24 @@ async fn verify_deltas(
     let Some((store, (this, base))) = found else { return Ok(()) };
     progress.step(format!("verifies the deltas from backup {} to {id}", base.id)).await;
     let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
-    let restored = restored(places, (store, &base), (id.revision, compacted)).await;
-    let why = match restored.map(|restored| difference(&this, &restored, false)) {
+    let restored = restored(places, store, &base, id.revision, compacted).await;
+    let cause = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
             for store in &places.stores {
-                let (wrong, between) = (store.clone(), (base.id, id));
-                places.work(store.folder(), move || wrong.set_deltas_aside(between)).await?;
+                let (wrong, base) = (store.clone(), base.id);
+                places.work(store.folder(), move || wrong.set_deltas_aside(base, id)).await?;
             }
             why
         }
-        Err(Fault::OfBackup(why)) => why,
-        Err(Fault::OfHost(why)) => {
-            let reason = format!("the deltas before {id} are not verified: {why}");
-            note_failure(cluster, None, reason.clone()).await;
-            return Err(reason);
+        Err(Fault::OfBackup { reason, .. }) => reason,
+        Err(Fault::OfHost(cause)) => {
+            let error = cause.context(format!("the deltas before {id} are not verified"));
+            return Err(recorded_failure(cluster, None, error).await);
         }
     };
-    let reason = format!(
-        "backup {id} is verified, but the deltas after backup {} do not lead to it: {why}",
-        base.id
-    );
-    note_failure(&places.cluster, None, reason.clone()).await;
-    Err(reason)
+    let error = Failure::DeltasDiffer { id, base: base.id, cause };
+    Err(recorded_failure(cluster, None, error.into()).await)
 }
 
 /// Waits for what was written up to a revision to be recorded; not for long.
@@ -228,64 +266,72 @@ async fn recorded(cluster: &Cluster, revision: i64) {
 
 /// Why a backup is not verified.
 enum Fault {
-    /// It is damaged, or is not what was taken.
-    OfBackup(String),
-    /// It could not be tried.
-    OfHost(String),
+    /// The copy is damaged, or its snapshot does not match the cluster.
+    OfBackup { reason: String, differs_from_cluster: bool },
+    /// The test could not run.
+    OfHost(BackupError),
+}
+
+impl Fault {
+    const fn damaged(reason: String) -> Self {
+        Self::OfBackup { reason, differs_from_cluster: false }
+    }
 }
 
 /// Damage is the backup's, all else the host's.
-fn whole(read: Result<io::Result<()>, String>) -> Result<(), Fault> {
+fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
     read.map_err(Fault::OfHost)?.map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => Fault::OfBackup(error.to_string()),
-        _ => Fault::OfHost(error.to_string()),
+        io::ErrorKind::InvalidData => Fault::damaged(error.to_string()),
+        _ => Fault::OfHost(error.into()),
     })
 }
 
 /// Compares a member restored from the backup with its manifest. Returns whether the hash of the keys could be compared too.
 async fn compare(
     places: &Places,
-    (store, manifest): (&Store, &Manifest),
+    store: &Store,
+    manifest: &Manifest,
     progress: &ProgressSender,
 ) -> Result<bool, Fault> {
     // A test restore only shows that a backup matches its source, which may itself be corrupt.
     if let Some(doubt) = confirm::doubt(manifest, &places.cluster.control.state()) {
-        return Err(Fault::OfHost(doubt));
+        return Err(Fault::OfHost(Refusal::Unconfirmed(doubt).into()));
     }
     let restored =
-        restored(places, (store, manifest), (manifest.facts.revision, NOT_COMPACTED)).await?;
+        restored(places, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
         // Who the manager is may have changed since.
         progress.note(format!("its keys are not compared: {error}")).await;
     }
     match difference(manifest, &restored, true) {
         None => Ok(restored.keys.as_ref().is_ok_and(|(_, hash)| is_comparable(manifest, hash))),
-        Some(difference) => Err(Fault::OfBackup(difference)),
+        Some(reason) => Err(Fault::OfBackup { reason, differs_from_cluster: true }),
     }
 }
 
 /// Makes a member of a backup and the deltas up to a revision, and asks it for its keys there, by this compaction.
 async fn restored(
     places: &Places,
-    (store, manifest): (&Store, &Manifest),
-    (revision, compacted): (i64, i64),
+    store: &Store,
+    manifest: &Manifest,
+    revision: i64,
+    compacted: i64,
 ) -> Result<Restored, Fault> {
     places.clear_temporary().await.map_err(Fault::OfHost)?;
     let (file, folder) = (places.temporary("verified.db"), places.temporary("verified"));
     let (packed, what, to) = (store.clone(), manifest.clone(), file.clone());
     let (disk, scratch) = (places.disk(), places.scratch.clone());
-    let place = (&*places.scratch, manifest.snapshot.bytes);
-    let unpack = places.work_on(place, move || {
+    let unpack = places.work_on(&places.scratch, manifest.snapshot.bytes, move || {
         let deltas = chain_bytes(what.id, &packed.deltas()?, revision);
         has_room(&*disk, &scratch, host::rebuild_bytes(what.snapshot.bytes + deltas))?;
         Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
-    whole(unpack.await)?;
+    classify(unpack.await)?;
     let asked = (Revision::from(revision), compacted);
     let restored = host::try_backup(&places.cluster.host, (file, folder), asked).await;
     places.clear_temporary().await.map_err(Fault::OfHost)?;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
-    restored.map_err(|error| Fault::OfHost(error.to_string()))
+    restored.map_err(|error| Fault::OfHost(BackupError::member(error)))
 }
 
 /// The same keys have different hashes after different compactions.

@@ -2,6 +2,7 @@
 //! is cured. It keeps to itself what it does: the next agent that leads looks anew. Each host has a ballast besides (`ballast`).
 
 pub(crate) mod ballast;
+mod error;
 mod members;
 mod work;
 
@@ -16,8 +17,9 @@ use wire::agentpb::{DefragmentRequest, progress::Outcome};
 use crate::{
     cluster::Cluster,
     maintenance::space::{
+        error::{QuotaFull, SpaceError},
         members::Member,
-        work::{Uncured, Work},
+        work::Work,
     },
     progress::{AWAITS_RESTORE, ProgressSender, ProgressStream, in_task},
 };
@@ -41,7 +43,7 @@ struct Memory {
     /// When a cure was last cut short, and the pause after it.
     failed: Option<(Instant, Duration)>,
     /// The last cure that found the quota full of keys.
-    incurable: Option<Incurable>,
+    full_of_keys: Option<FullOfKeys>,
 }
 
 #[derive(Debug)]
@@ -53,14 +55,14 @@ struct Rest {
 
 /// A quota that is full of keys. The same is only done again where it may help by now.
 #[derive(Debug)]
-struct Incurable {
+struct FullOfKeys {
     since: Instant,
     /// When the keys were counted last.
     counted: Instant,
     revision: Revision,
     keys: u64,
     quotas: Vec<Option<u64>>,
-    why: String,
+    cause: QuotaFull,
 }
 
 /// Does what is due, for the agent's life.
@@ -94,17 +96,17 @@ impl Memory {
     async fn round(&mut self, cluster: &Arc<Cluster>, spec: &ClusterSpec) -> Option<String> {
         let before = || cluster.space.trouble.lock().clone();
         let Ok(_turn) = cluster.space.turn.try_lock() else { return before() };
-        let members = members::look(cluster, spec).await;
+        let members = members::observe(cluster, spec).await;
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());
         let work = Work { cluster, spec, progress: &progress, term };
         if members.iter().any(Member::is_full) {
             if self.failed.is_some_and(|(at, pause)| at.elapsed() < pause) {
                 return before();
             }
-            let uncured = self.cure(&work, &members).await.err();
-            return uncured.map(|why| format!("the full space quota is not cured: {why}"));
+            let error = self.clear_full_quota(&work, &members).await.err();
+            return error.map(|why| format!("the full space quota is not cured: {why}"));
         }
-        (self.failed, self.incurable) = (None, None);
+        (self.failed, self.full_of_keys) = (None, None);
         let now = Instant::now();
         self.resting.retain(|_, rest| rest.until > now);
         if closed_until(&spec.running.windows, cluster.host.settings.clock.wall()).is_none() {
@@ -120,43 +122,47 @@ impl Memory {
         let next = next.map(|member| member.name.clone());
         let before = std::mem::replace(&mut self.next, next.clone());
         let Some(next) = next.filter(|next| before.as_ref() == Some(next)) else { return };
-        let why = work.defragment(&next).await.err();
+        let why = work.defragment(&next).await.err().map(|error| error.to_string());
         // One that cannot be done keeps no other waiting.
         let pause = if why.is_some() { RETRY.1 } else { REST };
         self.resting.insert(next, Rest { until: Instant::now() + pause, why });
     }
 
-    async fn cure(&mut self, work: &Work<'_>, members: &[Member]) -> Result<(), String> {
+    async fn clear_full_quota(
+        &mut self,
+        work: &Work<'_>,
+        members: &[Member],
+    ) -> Result<(), SpaceError> {
         let quotas: Vec<Option<u64>> = members.iter().map(|member| member.quota).collect();
-        if let Some(known) = &mut self.incurable
-            && !known.may_be_over(work, (members, &quotas)).await?
+        if let Some(known) = &mut self.full_of_keys
+            && !known.may_be_over(work, members, &quotas).await?
         {
-            return Err(known.why.clone());
+            return Err(SpaceError::QuotaFull(known.cause.clone()));
         }
-        self.incurable = None;
-        let (why, is_over) = match work.cure(members).await {
-            Ok(()) => return Ok(()),
-            Err(Uncured::NotNow(why)) => (why, false),
-            Err(Uncured::FullOfKeys(why)) => (why, true),
-        };
-        if is_over {
+        self.full_of_keys = None;
+        let Err(error) = work.clear_full_quota(members).await else { return Ok(()) };
+        if let SpaceError::QuotaFull(cause) = &error {
             let (revision, keys) = work.keys(members).await?;
-            let (since, why) = (Instant::now(), why.clone());
-            self.incurable = Some(Incurable { since, counted: since, revision, keys, quotas, why });
+            let (since, cause) = (Instant::now(), cause.clone());
+            self.full_of_keys =
+                Some(FullOfKeys { since, counted: since, revision, keys, quotas, cause });
+            self.failed = None;
+        } else {
+            let pause = self.failed.map_or(RETRY.0, |(_, pause)| (pause * 2).min(RETRY.1));
+            self.failed = Some((Instant::now(), pause));
         }
-        let pause = self.failed.map_or(RETRY.0, |(_, pause)| (pause * 2).min(RETRY.1));
-        self.failed = (!is_over).then(|| (Instant::now(), pause));
-        Err(why)
+        Err(error)
     }
 }
 
-impl Incurable {
+impl FullOfKeys {
     /// Whether a quota is another, or enough keys were deleted.
     async fn may_be_over(
         &mut self,
         work: &Work<'_>,
-        (members, quotas): (&[Member], &[Option<u64>]),
-    ) -> Result<bool, String> {
+        members: &[Member],
+        quotas: &[Option<u64>],
+    ) -> Result<bool, SpaceError> {
         if self.quotas != quotas {
             return Ok(true);
         }
@@ -195,7 +201,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
         let work = Work { cluster: &cluster, spec: &spec, progress: &progress, term };
         match work.defragment_all(request.compact).await {
             Ok(text) => progress.end(Outcome::Converged, text).await,
-            Err(reason) => progress.end(Outcome::Failed, reason).await,
+            Err(error) => progress.end(Outcome::Failed, error.to_string()).await,
         }
     })
 }
@@ -232,8 +238,9 @@ mod tests {
     #[test]
     fn a_quota_full_of_keys_is_worked_on_again_only_after_deletions() {
         let (since, revision, later) = (Instant::now(), Revision::new(7), Revision::new(8));
-        let (quotas, why) = (Vec::new(), String::new());
-        let full = Incurable { since, counted: since, revision, keys: 100, quotas, why };
+        let cause = QuotaFull { member: String::new(), bytes: 9, quota: 9, is_compacted: true };
+        let full =
+            FullOfKeys { since, counted: since, revision, keys: 100, quotas: Vec::new(), cause };
         assert!(!full.has_shrunk(revision, 100, since + REST), "nothing was deleted");
         assert!(!full.has_shrunk(later, 99, since + COUNT));
         assert!(full.has_shrunk(later, 99, since + REST));

@@ -5,7 +5,6 @@ use plan::{Action, DataDir, Fact, Observation, Plan, Process};
 use spec::{ClusterSpec, RecoveryMode};
 
 use crate::{
-    group_membership::current::NO_QUORUM,
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
     status::{Advice, StatusReport, space::is_quota_full},
@@ -46,7 +45,9 @@ impl Situation {
     pub(super) fn of(
         state: &ControlState,
         spec: &ClusterSpec,
-        (answers, observation, plan): (&[HostAnswer], &Observation, &Plan),
+        answers: &[HostAnswer],
+        observation: &Observation,
+        plan: &Plan,
         now_ms: u64,
     ) -> Self {
         let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
@@ -106,7 +107,7 @@ pub(super) fn next_step(
 ) -> Option<Advice> {
     let unreachable = report.hosts.iter().filter(|host| !host.answers);
     let unreachable = unreachable.map(|host| host.host.as_str()).collect::<Vec<_>>().join(", ");
-    if report.notes.iter().any(|note| note == NO_QUORUM) {
+    if report.agents_lack_quorum() {
         return Some(without_control_group(&unreachable));
     }
     if !is_current || report.converged || situation.is_handled {

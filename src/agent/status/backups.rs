@@ -78,7 +78,8 @@ pub(crate) fn recorder_warnings(answers: &[HostAnswer]) -> Vec<String> {
 
 /// Object stores that fail or are behind, and hosts that could not upload if they led.
 pub(crate) fn upload_warnings(
-    (backup, spec): (&BackupReport, &BackupSpec),
+    backup: &BackupReport,
+    spec: &BackupSpec,
     answers: &[HostAnswer],
     now_ms: u64,
 ) -> Vec<String> {
@@ -144,7 +145,7 @@ mod tests {
             let store = UploadReport { backup: id(0), ..UploadReport::default() };
             let report = backup_report(&BackupRecord::default(), None, vec![store]);
             let report = BackupReport { id: id(now_s), at_ms: Some(now_s * 1000), ..report };
-            assert_eq!(upload_warnings((&report, &every("5m")), &[], now_s * 1000).len(), warnings);
+            assert_eq!(upload_warnings(&report, &every("5m"), &[], now_s * 1000).len(), warnings);
         }
     }
 
@@ -155,7 +156,7 @@ mod tests {
                 (minutes * 60_000, UploadReport { url: "s3://b".into(), ..store });
             let report = backup_report(&BackupRecord::default(), Some(now_ms), vec![store]);
             let report = BackupReport { id: Some("a".into()), at_ms: Some(0), ..report };
-            upload_warnings((&report, &every("1h")), &[], now_ms).concat()
+            upload_warnings(&report, &every("1h"), &[], now_ms).concat()
         };
         let empty = UploadReport::default;
         let has = || UploadReport { backup: Some("a".into()), uploaded_ms: Some(0), ..empty() };
@@ -182,7 +183,7 @@ mod tests {
         let late = backup_warnings(&record, &spec, at(130));
         assert_eq!(late, ["the last backup is a, and the next was due at 1970-01-01T01:00:00Z"]);
         let reason = "no room".to_owned();
-        record.failure = Some(BackupFailure { id: None, reason, at_ms: 1 });
+        record.failure = Some(BackupFailure { id: None, reason, at_ms: 1, is_inconclusive: false });
         assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: no room"]);
     }
 }

@@ -58,7 +58,7 @@ async fn add_backups(
     let mut told = backup_report(&record, recorded_ms, uploads(wanted, answers));
     let restorable = add_restorable(&mut told, &record, &found.catalog, revision, is_complete);
     let now = cluster.host.settings.clock.wall();
-    report.warnings.extend(upload_warnings((&told, wanted), answers, base::unix_ms(now)));
+    report.warnings.extend(upload_warnings(&told, wanted, answers, base::unix_ms(now)));
     report.warnings.extend(backup_warnings(&record, wanted, now));
     report.warnings.extend(restorable);
     report.warnings.extend(recorder_warnings(answers));
@@ -123,7 +123,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.notes.extend(answers.iter().flat_map(agent_notes));
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
     report.notes.extend(cluster.clock_complaints());
-    report.notes.splice(0..0, recovery_note(&state, &spec, (&observation, now_ms)));
+    report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     if let Some(wanted) = &spec.backup {
@@ -134,7 +134,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));
     add_comparison(&mut report, &state, &spec, &answers);
     mark_full_quota(&mut report);
-    let situation = advice::Situation::of(&state, &spec, (&answers, &observation, &plan), now_ms);
+    let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
     report.advice = advice::next_step(&report, &situation, is_current);
     report
 }
@@ -183,6 +183,7 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         backup: None,
         comparison: None,
         divergent: Vec::new(),
+        control_quorum_lost: false,
         quorum: QuorumReport { voters: 0, healthy: 0, tolerance: -1 },
         agent: AgentReport {
             pid: std::process::id(),
@@ -405,7 +406,8 @@ fn several_builds(hosts: &[HostReport]) -> Option<String> {
 fn recovery_note(
     state: &ControlState,
     spec: &ClusterSpec,
-    (observation, now_ms): (&Observation, u64),
+    observation: &Observation,
+    now_ms: u64,
 ) -> Option<String> {
     if let Some(recovery) = &state.recovery {
         let last = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();

@@ -8,10 +8,7 @@ use std::{
 use base::shown_bytes;
 use host::MemberReport;
 
-use crate::{
-    group_membership::current::NO_QUORUM,
-    status::{Advice, BackupReport, StatusReport, TrialReport, space::is_quota_full},
-};
+use crate::status::{Advice, BackupReport, StatusReport, TrialReport, space::is_quota_full};
 
 const COLUMNS: [&str; 12] = [
     "MEMBER", "ID", "STATE", "ROLE", "HEALTH", "TERM", "INDEX", "LAG", "DB SIZE", "VERSION", "PID",
@@ -75,7 +72,7 @@ fn cluster_lines(report: &StatusReport) -> String {
         let (all, there) =
             (report.hosts.len(), report.hosts.iter().filter(|it| it.answers).count());
         // Who led when they last had a quorum leads nobody now.
-        let is_led = !report.notes.iter().any(|note| note == NO_QUORUM);
+        let is_led = !report.agents_lack_quorum();
         let leads = if is_led {
             format!("; {} leads them", leader.host)
         } else {

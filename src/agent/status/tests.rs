@@ -96,6 +96,7 @@ pub(crate) fn report() -> StatusReport {
         awaits_restore: false,
         comparison: Some(ComparisonReport::default()),
         divergent: Vec::new(),
+        control_quorum_lost: false,
         unmanaged: Vec::new(),
         advice: None,
         spec_revision: 1,
@@ -197,6 +198,14 @@ fn every_cause_of_an_end_is_documented() {
         };
         assert!(page.contains(&format!("`{word}`")), "docs/status-json.md lacks `{word}`");
     }
+}
+
+#[test]
+fn a_lost_control_quorum_is_recognised_by_its_field_or_the_note_of_older_agents() {
+    let note = "the agents have no quorum: nodes run on and are restarted when they crash, but nothing can be changed until a majority of the agents answers";
+    assert!(!report().agents_lack_quorum());
+    assert!(StatusReport { control_quorum_lost: true, ..report() }.agents_lack_quorum());
+    assert!(StatusReport { notes: vec![note.to_owned()], ..report() }.agents_lack_quorum());
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     agent_certificates(&mut page, &report, now);
     clocks(&mut page, &report);
     requests(&mut page, &report, &state);
-    backups(&mut page, &report);
+    backups(&mut page, &report, &state);
     events(&mut page, &state);
     if let Ok(Some(spec)) = cluster.spec() {
         // A folder may be large; the other tasks of this thread go on.
@@ -238,8 +238,9 @@ fn duration(state: &ControlState) -> Option<f64> {
     Some(took.as_secs_f64())
 }
 
-fn backups(page: &mut Page, report: &StatusReport) {
+fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
     let Some(backup) = &report.backup else { return };
+    let failure = state.backup.as_ref().and_then(|record| record.failure.as_ref());
     let seconds = |at_ms: Option<u64>| at_ms.unwrap_or(0) / 1000;
     page.gauge(
         "backup_timestamp_seconds",
@@ -275,7 +276,7 @@ fn backups(page: &mut Page, report: &StatusReport) {
     page.gauge(
         "backup_unverifiable",
         "Whether the verification of the last backup could not run.",
-        u8::from(backup.failure.as_deref().is_some_and(control::BackupFailure::is_inconclusive)),
+        u8::from(failure.is_some_and(control::BackupFailure::is_inconclusive)),
     );
     if backup.uploads.is_empty() {
         return;

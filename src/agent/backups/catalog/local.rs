@@ -16,7 +16,8 @@ use wire::agentpb::{BackupDirectories, ReadBackupFileRequest, StoreListing};
 
 use crate::{
     backups::{
-        places::{LOOK_MAX, in_folder},
+        error::BackupError,
+        places::{CHECK_MAX, in_folder},
         remote,
     },
     cluster::Cluster,
@@ -91,9 +92,13 @@ pub(super) async fn list(
     (sources, problems)
 }
 
-async fn list_directory(cluster: &Cluster, to: &Path, name: &str) -> Result<Vec<Source>, String> {
+async fn list_directory(
+    cluster: &Cluster,
+    to: &Path,
+    name: &str,
+) -> Result<Vec<Source>, BackupError> {
     let (host, directory, name) = (cluster.host.clone(), to.to_owned(), name.to_owned());
-    in_folder(cluster, (to, LOOK_MAX), move || {
+    in_folder(cluster, to, CHECK_MAX, move || {
         host.wanted.permits_backup(&directory).map_err(io::Error::other)?;
         match stores_in(&host.settings.disk, &directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -108,12 +113,12 @@ async fn list_store(
     wanted: &BackupSpec,
     url: &StoreUrl,
     name: &str,
-) -> Result<Vec<Source>, String> {
+) -> Result<Vec<Source>, BackupError> {
     let (bucket, _) = remote::open(cluster, wanted, url).await?;
     let (disk, name) = (cluster.host.settings.disk.clone(), name.to_owned());
     remote::blocking(move || {
         let listed = stores_at(&disk, &bucket).and_then(|(stores, _)| list_named(stores, &name));
-        listed.map_err(|error| error.to_string())
+        Ok(listed?)
     })
     .await
 }
@@ -130,13 +135,15 @@ pub(super) async fn read(
     let ReadBackupFileRequest { location, name, offset, directories, .. } = request;
     let (store, to) = find(cluster, &location, directories.as_ref()).await?;
     let (host, directory) = (cluster.host.clone(), to.clone());
-    let read = in_folder(cluster, (&to, READ_MAX), move || {
+    let read = in_folder(cluster, &to, READ_MAX, move || {
         if store.is_local() {
             host.wanted.permits_backup(&directory).map_err(io::Error::other)?;
         }
         Ok(store.read_piece(&name, offset))
     });
-    read.await.map_err(Status::unavailable)?.map_err(|error| match error.kind() {
+    read.await.map_err(|error| Status::unavailable(error.to_string()))?.map_err(|error| match error
+        .kind()
+    {
         ErrorKind::NotFound => Status::not_found(error.to_string()),
         // Only this file is affected.
         _ => Status::failed_precondition(error.to_string()),
@@ -152,11 +159,11 @@ async fn find(
     let unknown = || Status::invalid_argument(format!("{location:?} is not in `[backup] to`"));
     let scope = Scope::of(cluster, given).ok_or_else(unknown)?;
     let digits = location.trim_end_matches('/').rsplit('-').next().unwrap_or_default();
-    let (identity, disk) = ((&*scope.cluster, digits), &cluster.host.settings.disk);
+    let disk = &cluster.host.settings.disk;
     let is_meant =
         |store: &Store| store.folder() == Path::new(location) && store.is_named(&scope.cluster);
     for to in &scope.directories {
-        let store = Store::new(disk.clone(), to, identity);
+        let store = Store::new(disk.clone(), to, &scope.cluster, digits);
         if is_meant(&store) {
             return Ok((store, to.clone()));
         }
@@ -165,8 +172,10 @@ async fn find(
         if !location.starts_with(&url.to_string()) {
             continue;
         }
-        let (bucket, _) = remote::open(cluster, wanted, url).await.map_err(Status::unavailable)?;
-        let store = Store::remote(disk.clone(), &bucket, identity);
+        let (bucket, _) = remote::open(cluster, wanted, url)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let store = Store::remote(disk.clone(), &bucket, &scope.cluster, digits);
         if is_meant(&store) {
             return Ok((store, url.to_string().into()));
         }

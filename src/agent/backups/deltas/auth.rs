@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::endpoints::{Endpoints, client_of};
 use crate::{
-    backups::{PACE, delta_state::Failure},
+    backups::{PACE, delta_state::Failure, error::BackupError},
     cluster::Cluster,
 };
 
@@ -59,8 +59,8 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
             _ => client_of(cluster, launch),
         };
         let observed = match &client {
-            Ok(client) => observe(client, launch, last).await.map_err(|error| error.to_string()),
-            Err(reason) => Err(reason.clone()),
+            Ok(client) => observe(client, launch, last).await.map_err(BackupError::member),
+            Err(error) => Err(BackupError::member(error)),
         };
         let pause = if observed.is_ok() {
             member = client.ok().map(|client| (launch.clone(), client));
@@ -74,7 +74,7 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
     }
 }
 
-fn publish(cluster: &Cluster, observed: Result<Observed, String>) {
+fn publish(cluster: &Cluster, observed: Result<Observed, BackupError>) {
     let mut state = cluster.backups.deltas.lock();
     let reason = match observed {
         Ok(observed) => {
@@ -82,7 +82,7 @@ fn publish(cluster: &Cluster, observed: Result<Observed, String>) {
             // Users and roles have no effect until authentication is enabled, which triggers a backup.
             observed.limitation.filter(|_| observed.state.enabled)
         }
-        Err(reason) => Some(reason),
+        Err(error) => Some(error.to_string()),
     };
     let since_ms = state.auth_failure.as_ref().map_or_else(|| cluster.now_ms(), |it| it.since_ms);
     state.auth_failure = reason.map(|reason| Failure { since_ms, reason });

@@ -5,7 +5,10 @@ use std::io;
 use backup::{BackupId, Delta, Manifest, Position, Store, has_room};
 use futures::future::join_all;
 
-use crate::backups::places::Places;
+use crate::backups::{
+    error::{BackupError, Failure},
+    places::Places,
+};
 
 /// The latest backup of a directory, and the deltas after it.
 pub(super) struct Coverage {
@@ -23,7 +26,9 @@ pub(super) async fn coverage(places: &Places) -> Option<Coverage> {
 }
 
 /// The coverage of each directory, or the reason why it cannot be listed.
-pub(super) async fn coverage_of_each(places: &Places) -> Vec<Result<Option<Coverage>, String>> {
+pub(super) async fn coverage_of_each(
+    places: &Places,
+) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = places.stores.iter().map(|store| {
         let listed = store.clone();
         places.work(store.folder(), move || {
@@ -48,16 +53,16 @@ pub(super) async fn add_to_all(places: &Places, delta: &Delta, epoch: u64) -> Ve
 }
 
 /// Where what was recorded ends, in the folder that has the most.
-pub(super) async fn ends(places: &Places) -> Result<Vec<(BackupId, Position)>, String> {
-    let looks = places.stores.iter().map(|store| {
-        let looked = store.clone();
-        places.work(store.folder(), move || looked.ends())
+pub(super) async fn ends(places: &Places) -> Result<Vec<(BackupId, Position)>, BackupError> {
+    let results = places.stores.iter().map(|store| {
+        let owned = store.clone();
+        places.work(store.folder(), move || owned.ends())
     });
     let (known, faults): (Vec<_>, Vec<_>) =
-        join_all(looks).await.into_iter().partition(Result::is_ok);
+        join_all(results).await.into_iter().partition(Result::is_ok);
     let furthest = known.into_iter().flatten().max_by_key(|ends| ends.last().map(|(id, _)| *id));
-    furthest
-        .ok_or_else(|| faults.into_iter().filter_map(Result::err).collect::<Vec<_>>().join("; "))
+    let faults = faults.into_iter().filter_map(Result::err).map(|error| error.to_string());
+    furthest.ok_or_else(|| Failure::Directories(faults.collect()).into())
 }
 
 /// Gives each folder what others have beyond it: it may have been away.
@@ -65,27 +70,27 @@ pub(super) async fn even_out(places: &Places, epoch: u64) {
     for store in &places.stores {
         let (cleared, host) = (store.clone(), places.host.clone());
         let cleared = places.work(store.folder(), move || cleared.clear_deltas(&host)).await;
-        if let Err(why) = cleared.and(fill(places, store, (epoch, i64::MAX)).await) {
+        if let Err(why) = cleared.and(fill(places, store, epoch, i64::MAX).await) {
             tracing::info!("{} lacks deltas: {why}", store.folder().display());
         }
     }
 }
 
 /// Copies what other folders have and this one lacks. One of them that hangs holds up itself alone.
-async fn fill(places: &Places, store: &Store, until: (u64, i64)) -> Result<(), String> {
+async fn fill(places: &Places, store: &Store, epoch: u64, until: i64) -> Result<(), BackupError> {
     for other in places.stores.iter().filter(|it| it.folder() != store.folder()) {
         let (from, to, host) = (other.clone(), store.clone(), places.host.clone());
-        let filled = places.work(other.folder(), move || to.fill_from(&from, until, &host));
+        let filled = places.work(other.folder(), move || to.fill_from(&from, epoch, until, &host));
         filled.await?;
     }
     Ok(())
 }
 
 /// Adds a delta to a folder, after those that it lacks.
-async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Result<(), String> {
-    let (looked, before) = (store.clone(), (epoch, delta.after.revision));
-    if places.work(store.folder(), move || looked.lacks_deltas(before)).await? {
-        fill(places, store, before).await?;
+async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Result<(), BackupError> {
+    let (owned, before) = (store.clone(), delta.after.revision);
+    if places.work(store.folder(), move || owned.lacks_deltas(epoch, before)).await? {
+        fill(places, store, epoch, before).await?;
     }
     let (to, new, host, disk) = (store.clone(), delta.clone(), places.host.clone(), places.disk());
     // The next backup must find room, too: without it no delta may go.
@@ -109,8 +114,8 @@ async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Resul
 pub(in crate::backups) async fn last_recorded(places: &Places) -> Option<BackupId> {
     let mut last = None;
     for store in &places.stores {
-        let looked = store.clone();
-        let deltas = places.work(store.folder(), move || looked.deltas()).await;
+        let owned = store.clone();
+        let deltas = places.work(store.folder(), move || owned.deltas()).await;
         last = last.max(deltas.ok().and_then(|deltas| Some(deltas.last()?.0.end)));
     }
     last

@@ -15,7 +15,8 @@ use tokio::{
 use crate::{
     backups::{
         PACE,
-        sources::{NO_SOURCE, sources},
+        error::{BackupError, Transient},
+        sources::sources,
     },
     cluster::Cluster,
 };
@@ -51,7 +52,7 @@ pub(super) struct Connection {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
-    #[error("{NO_SOURCE}")]
+    #[error("{}", Transient::NoHealthyNode)]
     NoEndpoint,
     #[error("{node}: {reason}")]
     Settings { node: String, reason: String },
@@ -120,7 +121,7 @@ impl Endpoints {
         let node = endpoint.node.clone();
         let client = match client_of(&self.cluster, &endpoint.launch) {
             Ok(client) => client,
-            Err(reason) => return Err(ConnectError::Settings { node, reason }),
+            Err(error) => return Err(ConnectError::Settings { node, reason: error.to_string() }),
         };
         match client.revision().await {
             Ok(revision) => Ok(Connection { endpoint, client, revision: revision.get() }),
@@ -162,7 +163,8 @@ impl Endpoints {
 }
 
 /// A client of one member, with the recorder's deadline.
-pub(super) fn client_of(cluster: &Cluster, launch: &Launch) -> Result<Client, String> {
+pub(super) fn client_of(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, std::slice::from_ref(launch), options)
+        .map_err(BackupError::member)
 }

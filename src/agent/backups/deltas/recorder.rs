@@ -13,7 +13,11 @@ use super::{
     leases::{LeaseTable, look_up},
     watcher::{Break, Watcher},
 };
-use crate::backups::{PACE, places::Places};
+use crate::backups::{
+    PACE,
+    error::{BackupError, Failure},
+    places::Places,
+};
 
 /// A delta is stored with unknown TTLs after no lookup has succeeded for this long. An election takes less.
 const LEASES_MAX: Duration = Duration::from_secs(4);
@@ -54,7 +58,7 @@ impl<'a> Recorder<'a> {
     ///
     /// # Errors
     /// No directory took the last delta.
-    pub(super) async fn run(&self) -> Result<Option<Break>, String> {
+    pub(super) async fn run(&self) -> Result<Option<Break>, BackupError> {
         let receive = async {
             let cause = tokio::select! {
                 cause = Box::pin(self.watcher.follow()) => Some(cause),
@@ -107,7 +111,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    async fn store(&self) -> Result<(), String> {
+    async fn store(&self) -> Result<(), BackupError> {
         loop {
             // The timeout covers a watch that is too far behind to signal that a delta is due.
             let due = timeout(self.every + 2 * PACE, self.watcher.flush.notified());
@@ -120,7 +124,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    async fn store_buffer(&self) -> Result<(), String> {
+    async fn store_buffer(&self) -> Result<(), BackupError> {
         let (delta, leases, complete_ms) = {
             let mut buffer = self.watcher.buffer.lock();
             (buffer.recording.take(), std::mem::take(&mut buffer.leases), buffer.complete_ms.take())
@@ -159,7 +163,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Tries until at least one directory has the delta, or the recorder stops.
-    async fn store_delta(&self, delta: &Delta) -> Result<(), String> {
+    async fn store_delta(&self, delta: &Delta) -> Result<(), BackupError> {
         let state = &self.places.cluster.backups.deltas;
         loop {
             let errors = directories::add_to_all(self.places, delta, self.epoch).await;
@@ -169,7 +173,7 @@ impl<'a> Recorder<'a> {
                 return Ok(());
             }
             if self.stopped.is_cancelled() {
-                return Err(reason);
+                return Err(Failure::Directories(errors).into());
             }
             state.lock().fail(reason);
             self.stopped.run_until_cancelled(sleep(STORE_RETRY)).await;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use backup::Recording;
+use backup::{Recording, RecordingError};
 use client::{Client, ClientError, WATCH_RESPONSE_BYTES_MAX, Watch};
 use parking_lot::Mutex;
 use tokio::{
@@ -47,8 +47,8 @@ pub(super) enum Break {
     TooLarge,
     #[error("the cluster went back to revision {0}")]
     WentBack(i64),
-    #[error("{0}")]
-    Mismatch(String),
+    #[error(transparent)]
+    Mismatch(RecordingError),
 }
 
 impl Break {
@@ -235,7 +235,7 @@ impl<'a> Watcher<'a> {
         self.buffer.lock().recording.bytes() > BUFFER_BYTES_MAX
     }
 
-    fn add(&self, events: Vec<Event>) -> Result<(), String> {
+    fn add(&self, events: Vec<Event>) -> Result<(), RecordingError> {
         let mut buffer = self.buffer.lock();
         if buffer.leases.note(&events) {
             self.new_leases.notify_one();

@@ -13,9 +13,15 @@ use crate::{cluster::Cluster, hosts};
 const ATTEMPTS: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Ends every [`doubt`]: verifying the same backup again cannot help.
-pub(crate) const TAKE_ANOTHER: &str =
-    "Resolve the other warnings of `etcd-manager status`, then run `etcd-manager backup create`";
+/// Why a backup can never be verified, whatever a test restore shows.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it was taken from {node}, and {cause}. Resolve the other warnings of `etcd-manager status`, then run `etcd-manager backup create`"
+)]
+pub(crate) struct Unconfirmed {
+    node: String,
+    cause: &'static str,
+}
 
 /// The snapshot must be discarded, and another member asked.
 #[derive(Debug, thiserror::Error)]
@@ -79,14 +85,14 @@ fn confirmations(node: &str, comparison: &Comparison) -> Result<Vec<String>, Not
 }
 
 /// Why this backup must not be called verified, whatever a test restore shows.
-pub(crate) fn doubt(manifest: &Manifest, state: &ControlState) -> Option<String> {
+pub(crate) fn doubt(manifest: &Manifest, state: &ControlState) -> Option<Unconfirmed> {
     let node = &manifest.node;
     let cause = match &manifest.confirmed_by {
         Some(others) if others.is_empty() => "no second member confirmed its data",
         None if state.divergence(node).is_some() => "its data differs from the majority's",
         Some(_) | None => return None,
     };
-    Some(format!("it was taken from {node}, and {cause}. {TAKE_ANOTHER}"))
+    Some(Unconfirmed { node: node.clone(), cause })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use super::{
     decide::{Record, Scene, Standing},
     poll::{Voters, answering},
 };
+use crate::maintenance::has_corrupt_alarm;
 use crate::recovery::suspicion::lost_beside_a_quorum;
 
 pub(super) fn scene(
@@ -34,7 +35,7 @@ pub(super) fn scene(
     Scene {
         voters: voters.count,
         nodes: voters.nodes.iter().map(of).collect(),
-        reports_alarm: reports.iter().flat_map(|it| &it.errors).any(|it| it.contains("CORRUPT")),
+        reports_alarm: reports.iter().any(|it| has_corrupt_alarm(&it.errors)),
         has_learner: observation.members.known().into_iter().flatten().any(|it| it.learner),
     }
 }

@@ -42,7 +42,7 @@ enum Step {
 }
 
 /// `there`: the size of the one that is there; 0 if there is none.
-fn judge((free, there): (u64, u64), wanted: u64) -> Step {
+fn next_step(free: u64, there: u64, wanted: u64) -> Step {
     match there {
         0 if wanted == 0 => Step::Keep,
         // Else it would be given up again at once.
@@ -72,9 +72,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         tokio::time::sleep(PACE).await;
         let Ok(spec) = cluster.spec() else { continue };
         let may_make = failed.is_none_or(|at| at.elapsed() > RETRY);
-        let looked = cluster.clone();
-        let look = move || look(&looked, spec.as_deref(), may_make);
-        let found = tokio::task::spawn_blocking(look).await;
+        let shared = cluster.clone();
+        let check = move || check_disks(&shared, spec.as_deref(), may_make);
+        let found = tokio::task::spawn_blocking(check).await;
         let found = match found {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => Found { missing: vec![error.to_string()], ..Found::default() },
@@ -92,8 +92,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             tracing::warn!("{text}");
             start_again(&cluster).await;
             let (node, restarts, ended_run) = (String::new(), 0, None);
-            let told = cluster.control.commit(Entry::Happened { node, text, restarts, ended_run });
-            if let Err(error) = told.await {
+            let committed =
+                cluster.control.commit(Entry::Happened { node, text, restarts, ended_run });
+            if let Err(error) = committed.await {
                 tracing::warn!("that is not on record: {}", base::ErrorChain(&error));
             }
         }
@@ -110,7 +111,7 @@ async fn start_again(cluster: &Cluster) {
     }
 }
 
-fn look(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) -> io::Result<Found> {
+fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) -> io::Result<Found> {
     let settings = &cluster.host.settings;
     let disk = &*settings.disk;
     let size = spec.map_or(0, |spec| spec.space.ballast);
@@ -123,7 +124,7 @@ fn look(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) -> io::Re
     // First: on a full disk nothing else can be written either.
     for file in &known {
         let size = size_of(disk, file);
-        drop(size.and_then(|size| tend(disk, (file, size, false), &mut found)));
+        drop(size.and_then(|size| tend(disk, file, size, false, &mut found)));
     }
     let wanted: BTreeMap<PathBuf, u64> = match spec {
         Some(spec) if size > 0 => places(cluster, spec)?.map(|place| (place, size)).collect(),
@@ -137,7 +138,7 @@ fn look(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) -> io::Re
     for file in all {
         let size = wanted.get(&file).copied().unwrap_or(0);
         // One disk that fails keeps no other from getting its room.
-        let tended = tend(disk, (&file, size, may_make), &mut found);
+        let tended = tend(disk, &file, size, may_make, &mut found);
         if let Err(error) = &tended {
             found.missing.push(format!("the ballast {}: {error}", file.display()));
             found.has_failed = true;
@@ -182,7 +183,9 @@ fn size_of(disk: &dyn Disk, file: &Path) -> io::Result<u64> {
 
 fn tend(
     disk: &dyn Disk,
-    (file, size, may_make): (&Path, u64, bool),
+    file: &Path,
+    size: u64,
+    may_make: bool,
     found: &mut Found,
 ) -> io::Result<()> {
     let folder = file.parent().unwrap_or(file);
@@ -192,7 +195,7 @@ fn tend(
     };
     let there = size_of(disk, file)?;
     let place = folder.display();
-    match judge((free, there), size) {
+    match next_step(free, there, size) {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
             "the disk of {place} has {} left, and no ballast of {}: make room (docs/operations/disks.md)",
@@ -237,21 +240,21 @@ mod tests {
             (576, 0, Step::Make),
             (1000, 100, Step::Remove),
         ] {
-            let judged = judge((free * MIB, there * MIB), wanted);
+            let judged = next_step(free * MIB, there * MIB, wanted);
             assert_eq!(judged, step, "{free} MiB free, {there} MiB there");
         }
-        assert_eq!(judge((MIB, 0), 0), Step::Keep, "none is wanted");
-        assert_eq!(judge((1000 * MIB, 5 * MIB), 0), Step::Remove);
+        assert_eq!(next_step(MIB, 0, 0), Step::Keep, "none is wanted");
+        assert_eq!(next_step(1000 * MIB, 5 * MIB, 0), Step::Remove);
     }
 
     #[test]
     fn it_takes_its_room_and_gives_it_back() {
         let folder = tempfile::tempdir().unwrap();
         let (file, mut found) = (folder.path().join(NAME), Found::default());
-        tend(&disk::RealDisk, (&file, MIB, true), &mut found).unwrap();
+        tend(&disk::RealDisk, &file, MIB, true, &mut found).unwrap();
         let taken = disk::RealDisk.open(&file, Open::Read).unwrap();
         assert_eq!((taken.len().unwrap(), taken.allocated_bytes().unwrap()), (MIB, MIB));
-        tend(&disk::RealDisk, (&file, 0, true), &mut found).unwrap();
+        tend(&disk::RealDisk, &file, 0, true, &mut found).unwrap();
         assert!(!file.exists());
         assert!(found.given_up.is_empty() && found.missing.is_empty(), "{found:?}");
     }

@@ -26,7 +26,7 @@ pub(super) struct Member {
     pub(super) role: Role,
     pub(super) is_healthy: bool,
     /// Whether it goes on serving while it is defragmented.
-    pub(super) serves_on: bool,
+    pub(super) defragments_online: bool,
     /// What its database takes.
     pub(super) bytes: u64,
     /// Of these in use.
@@ -38,7 +38,7 @@ pub(super) struct Member {
     /// Restarts after ends that nobody asked for.
     pub(super) restarts: u64,
     /// What it complains about.
-    pub(super) complaints: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 impl Member {
@@ -48,12 +48,7 @@ impl Member {
 
     /// Whether it says that the quota of some member is full.
     pub(super) fn is_full(&self) -> bool {
-        tells_full_quota(&self.complaints)
-    }
-
-    /// Whether it says that the data of some member differs from the others'.
-    pub(super) fn tells_corruption(&self) -> bool {
-        self.complaints.iter().any(|complaint| complaint.contains("CORRUPT"))
+        tells_full_quota(&self.errors)
     }
 
     fn free(&self) -> u64 {
@@ -67,7 +62,7 @@ impl Member {
 }
 
 /// All voters that answer, followers first.
-pub(super) async fn look(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member> {
+pub(super) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let manager = &cluster.host.settings.manager;
     let observation = hosts::merge_answers(&answers, manager, spec);
@@ -78,7 +73,7 @@ pub(super) async fn look(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member> {
         member(seen, report, &own)
     };
     let members = observation.nodes.iter().filter_map(member);
-    let asked = members.map(|member| async { asked(cluster, member).await });
+    let asked = members.map(|member| async { refreshed(cluster, member).await });
     let mut members = join_all(asked).await;
     members.sort_by_key(Member::leads);
     members
@@ -96,7 +91,7 @@ pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<Stri
 }
 
 /// With what it says itself now: a look at a host may be a second old, which is long after a defragmentation.
-async fn asked(cluster: &Cluster, member: Member) -> Member {
+async fn refreshed(cluster: &Cluster, member: Member) -> Member {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let launch = std::slice::from_ref(&member.launch);
     let Ok(client) = host::client_of(&cluster.host, launch, options) else { return member };
@@ -106,7 +101,7 @@ async fn asked(cluster: &Cluster, member: Member) -> Member {
             role: if status.leader == Some(member.id) { Role::Leader } else { Role::Follower },
             bytes: status.db_bytes,
             in_use: status.db_in_use_bytes,
-            complaints: status.errors,
+            errors: status.errors,
             ..member
         },
         Err(_) => member,
@@ -125,13 +120,13 @@ fn member(seen: &NodeObservation, report: &MemberReport, own: &Path) -> Option<M
         launch: running.launch.clone(),
         role: status.role,
         is_healthy: seen.is_healthy(),
-        serves_on: running.launch.binary == own,
+        defragments_online: running.launch.binary == own,
         bytes: report.db_bytes?,
         in_use: report.db_in_use_bytes?,
         quota: given.or(report.quota_bytes),
         disk_free: report.disk_free_bytes,
         restarts: report.restarts,
-        complaints: report.errors.clone(),
+        errors: report.errors.clone(),
     })
 }
 
@@ -154,20 +149,20 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn member(name: &str, leads: bool, (bytes, in_use): (u64, u64)) -> Member {
+    fn member(name: &str, leads: bool, bytes: u64, in_use: u64) -> Member {
         Member {
             name: name.to_owned(),
             id: MemberId::new(1),
             launch: Launch { binary: "/etcd".into(), user: None, environment: [].into() },
             role: if leads { Role::Leader } else { Role::Follower },
             is_healthy: true,
-            serves_on: true,
+            defragments_online: true,
             bytes: bytes * MIB,
             in_use: in_use * MIB,
             quota: Some(1000 * MIB),
             disk_free: None,
             restarts: 0,
-            complaints: Vec::new(),
+            errors: Vec::new(),
         }
     }
 
@@ -176,11 +171,11 @@ mod tests {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
         let spec = spec::parse("/c.toml".as_ref(), text).unwrap().spec.space;
         let mut members = vec![
-            member("leads", true, (900, 100)),
-            member("small", false, (150, 60)),
-            member("dense", false, (900, 600)),
-            member("some", false, (400, 200)),
-            member("most", false, (800, 200)),
+            member("leads", true, 900, 100),
+            member("small", false, 150, 60),
+            member("dense", false, 900, 600),
+            member("some", false, 400, 200),
+            member("most", false, 800, 200),
         ];
         let mut order = Vec::new();
         while let Some(next) = next(members.iter(), &spec) {
@@ -190,12 +185,12 @@ mod tests {
         assert_eq!(order, ["most", "some", "leads"]);
         let all = SpaceSpec { defrag_bytes: 0, defrag_percent: 1, ..spec };
         assert_eq!(next(members.iter(), &all).unwrap().name, "dense");
-        assert!(next([member("full", false, (9, 9))].iter(), &all).is_none());
+        assert!(next([member("full", false, 9, 9)].iter(), &all).is_none());
     }
 
     #[test]
     fn a_tenth_of_the_quota_is_left() {
-        let full = member("n1", false, (900, 1));
+        let full = member("n1", false, 900, 1);
         assert!(!full.fits(full.bytes) && full.fits(899 * MIB));
         assert!(Member { quota: Some(0), ..full }.fits(u64::MAX));
     }

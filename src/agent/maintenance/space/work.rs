@@ -11,9 +11,10 @@ use tokio::time::{Duration, Instant};
 
 use super::{
     busy,
+    error::{QuotaFull, SpaceError},
     members::{self, Member},
 };
-use crate::{cluster::Cluster, progress::ProgressSender};
+use crate::{cluster::Cluster, maintenance::has_corrupt_alarm, progress::ProgressSender};
 
 /// Longest wait for a call that does not depend on the size of a database.
 const CALL_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +30,6 @@ const COMPACTED_PAUSE: Duration = Duration::from_secs(1);
 const RECORDED: Duration = Duration::from_secs(3);
 /// What a copy leaves of its disk, for the log.
 const SPARE: u64 = 64 << 20;
-const PAGE: &str = "docs/operations/full-quota.md";
 
 /// What it works with.
 pub(super) struct Work<'a> {
@@ -38,28 +38,6 @@ pub(super) struct Work<'a> {
     pub(super) progress: &'a ProgressSender,
     /// The term in which this agent leads: in a later one another does the work.
     pub(super) term: Option<u64>,
-}
-
-/// Why the quota is full still.
-#[derive(Debug)]
-pub(super) enum Uncured {
-    /// Something was in the way.
-    NotNow(String),
-    /// All was done that makes room.
-    FullOfKeys(String),
-}
-
-impl From<String> for Uncured {
-    fn from(why: String) -> Self {
-        Self::NotNow(why)
-    }
-}
-
-impl Uncured {
-    fn why(self) -> String {
-        let (Self::NotNow(why) | Self::FullOfKeys(why)) = self;
-        why
-    }
 }
 
 /// While it lives no other member is stopped.
@@ -77,37 +55,37 @@ impl Work<'_> {
     ///
     /// # Errors
     /// What was not done, and why.
-    pub(super) async fn defragment_all(&self, compact: bool) -> Result<String, String> {
-        self.may_go_on()?;
-        let members = members::look(self.cluster, self.spec).await;
+    pub(super) async fn defragment_all(&self, compact: bool) -> Result<String, SpaceError> {
+        self.check_may_continue()?;
+        let members = members::observe(self.cluster, self.spec).await;
         if members.is_empty() {
-            return Err("no member answers".to_owned());
+            return Err(SpaceError::NoMembers);
         }
-        are_sound(&members)?;
+        check_not_corrupt(&members)?;
         let is_full = members.iter().any(Member::is_full);
         if is_full {
-            all_quotas(&members)?;
+            check_quotas_known(&members)?;
         }
         if compact {
             self.compact(&members).await?;
         }
         let mut failed = Vec::new();
         for member in &members {
-            if let Err(why) = self.defragment(&member.name).await {
-                self.progress.note(why.clone()).await;
-                failed.push(why);
+            if let Err(error) = self.defragment(&member.name).await {
+                self.progress.note(error.to_string()).await;
+                failed.push(error.to_string());
             }
             // Somebody wants something else by now.
-            self.may_go_on()?;
+            self.check_may_continue()?;
         }
         let left_out = |name| format!("{name} was left out: it does not run, or has no vote yet");
         failed.extend(self.missing(&members).map(left_out));
         match if is_full { self.disarm(compact).await } else { Ok(()) } {
             // The quota may be full for want of that.
-            Ok(()) | Err(Uncured::FullOfKeys(_)) if !failed.is_empty() => {
-                Err(format!("not all members are defragmented: {}", failed.join("; ")))
+            Ok(()) | Err(SpaceError::QuotaFull(_)) if !failed.is_empty() => {
+                Err(SpaceError::Incomplete(failed))
             }
-            Err(uncured) => Err(uncured.why()),
+            Err(error) => Err(error),
             Ok(()) if is_full => {
                 Ok("all members are defragmented; the cluster takes writes again".to_owned())
             }
@@ -119,13 +97,13 @@ impl Work<'_> {
     ///
     /// # Errors
     /// Why the cluster takes no writes still.
-    pub(super) async fn cure(&self, members: &[Member]) -> Result<(), Uncured> {
-        are_sound(members)?;
-        all_quotas(members)?;
+    pub(super) async fn clear_full_quota(&self, members: &[Member]) -> Result<(), SpaceError> {
+        check_not_corrupt(members)?;
+        check_quotas_known(members)?;
         let crowded: Vec<&Member> = members.iter().filter(|it| !it.fits(it.bytes)).collect();
         // What cannot be brought to its end must not cost the history.
         for member in &crowded {
-            self.is_possible(member, members)?;
+            self.check_can_defragment(member, members)?;
         }
         let has_history = crowded.iter().any(|member| !member.fits(member.in_use));
         if has_history {
@@ -135,7 +113,7 @@ impl Work<'_> {
             self.defragment(&member.name).await?;
         }
         match self.disarm(has_history).await {
-            Err(Uncured::FullOfKeys(_)) if !has_history => {}
+            Err(SpaceError::QuotaFull(_)) if !has_history => {}
             done => return done,
         }
         // What is in use fitted by a hair, and what it takes does not.
@@ -147,41 +125,41 @@ impl Work<'_> {
     }
 
     /// The revision of the key space, and how many keys it has.
-    pub(super) async fn keys(&self, members: &[Member]) -> Result<(Revision, u64), String> {
+    pub(super) async fn keys(&self, members: &[Member]) -> Result<(Revision, u64), SpaceError> {
         let client = self.client(members.iter(), CALL_MAX)?;
-        let told = |error: ClientError| error.to_string();
-        let revision = client.revision().await.map_err(told)?;
-        Ok((revision, client.count_keys(revision).await.map_err(told)?))
+
+        let revision = client.revision().await?;
+        Ok((revision, client.count_keys(revision).await?))
     }
 
     /// Drops all history before now.
-    async fn compact(&self, members: &[Member]) -> Result<(), String> {
+    async fn compact(&self, members: &[Member]) -> Result<(), SpaceError> {
         self.progress.step("drops old revisions".to_owned()).await;
         let (revision, _) = self.keys(members).await?;
         if self.spec.backup.as_ref().is_some_and(|backup| backup.deltas.is_some()) {
             tokio::time::sleep(RECORDED).await;
         }
-        self.may_go_on()?;
+        self.check_may_continue()?;
         let biggest = members.iter().map(|member| member.bytes).max().unwrap_or(0);
         let client = self.client(members.iter(), long_call(biggest))?;
         match client.compact(revision, true).await {
             Ok(()) => {}
             // Nothing was written since.
-            Err(ClientError::Refused { message, .. }) if message.contains("been compacted") => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) if is_already_compacted(&error) => {}
+            Err(error) => return Err(error.into()),
         }
         let begun = Instant::now();
         let mut before = u64::MAX;
         while begun.elapsed() < COMPACTED_MAX {
             tokio::time::sleep(COMPACTED_PAUSE).await;
-            let members = members::look(self.cluster, self.spec).await;
+            let members = members::observe(self.cluster, self.spec).await;
             let in_use = members.iter().map(|member| member.in_use).sum();
             if in_use >= before {
                 break;
             }
             before = in_use;
         }
-        self.tell(None, format!("old revisions up to {revision} are dropped")).await;
+        self.report(None, format!("old revisions up to {revision} are dropped")).await;
         Ok(())
     }
 
@@ -189,7 +167,7 @@ impl Work<'_> {
     ///
     /// # Errors
     /// Why it is as it was.
-    pub(super) async fn defragment(&self, name: &str) -> Result<(), String> {
+    pub(super) async fn defragment(&self, name: &str) -> Result<(), SpaceError> {
         if self.cluster.backups.turn.try_lock().is_err() {
             self.progress.waiting("waiting for the end of a backup".to_owned());
         }
@@ -197,34 +175,37 @@ impl Work<'_> {
         *self.cluster.space.defragmenting.lock() = Some(name.to_owned());
         let _hold = Hold(self.cluster);
         // Whatever is asked for from here on sees the hold.
-        self.may_go_on()?;
+        self.check_may_continue()?;
         self.await_readers(name).await?;
-        let members = members::look(self.cluster, self.spec).await;
+        let members = members::observe(self.cluster, self.spec).await;
         let member = members.iter().find(|it| it.name == name);
-        let member = member.ok_or_else(|| format!("{name} does not answer"))?;
-        self.is_possible(member, &members)?;
+        let member = member.ok_or_else(|| SpaceError::Unreachable(name.to_owned()))?;
+        self.check_can_defragment(member, &members)?;
         self.progress.step(format!("defragments {name}")).await;
-        if member.leads() && !member.serves_on {
+        if member.leads() && !member.defragments_online {
             self.hand_over(member, &members).await;
         }
         let begun = Instant::now();
         let client = self.client([member].into_iter(), long_call(member.bytes))?;
         let done = client.defragment().await;
         let now = self.await_healthy(name).await?;
-        done.map_err(|error| format!("{name}: {error}"))?;
+        done.map_err(|error| SpaceError::Defragment {
+            member: name.to_owned(),
+            cause: error.into(),
+        })?;
         let (before, took) = (shown_bytes(member.bytes), begun.elapsed().as_secs_f64());
         let now = shown_bytes(now.bytes);
         let text = format!("defragmented in {took:.1} s: {before} before, {now} now");
-        self.tell(Some(member), text).await;
+        self.report(Some(member), text).await;
         Ok(())
     }
 
     /// Agents of other hosts take backups too.
-    async fn await_readers(&self, name: &str) -> Result<(), String> {
+    async fn await_readers(&self, name: &str) -> Result<(), SpaceError> {
         let deadline = Instant::now() + LONG_CALL_MAX;
         while let Some(host) = members::reader(self.cluster, self.spec).await {
             if Instant::now() >= deadline {
-                return Err(format!("{name} is not defragmented: {host} takes a backup"));
+                return Err(SpaceError::BackupRunning { member: name.to_owned(), host });
             }
             self.progress.waiting(format!("waiting for the end of a backup on {host}"));
             tokio::time::sleep(PAUSE).await;
@@ -233,22 +214,17 @@ impl Work<'_> {
     }
 
     /// Whether there is room for the copy, and the cluster can do without the member for a while.
-    fn is_possible(&self, member: &Member, all: &[Member]) -> Result<(), String> {
+    fn check_can_defragment(&self, member: &Member, all: &[Member]) -> Result<(), SpaceError> {
         let (name, needed) = (&member.name, member.in_use + SPARE);
         if let Some(free) = member.disk_free.filter(|free| *free < needed) {
-            return Err(format!(
-                "{name} is not defragmented: that takes {} of its disk for a while, and {} are free; make room, or drop old revisions with `etcd-manager defrag --compact`",
-                shown_bytes(needed),
-                shown_bytes(free)
-            ));
+            return Err(SpaceError::DiskFull { member: name.clone(), needed, free });
         }
         let is_up = |node: &str| all.iter().any(|it| it.name == node && it.is_healthy);
         let mut others = self.spec.nodes.iter().filter(|node| node.name != *name);
-        match others.find(|node| !member.serves_on && !is_up(&node.name)) {
-            Some(down) => Err(format!(
-                "{name} is not defragmented: it stands still meanwhile, and {} is not healthy",
-                down.name
-            )),
+        match others.find(|node| !member.defragments_online && !is_up(&node.name)) {
+            Some(down) => {
+                Err(SpaceError::OtherUnhealthy { member: name.clone(), other: down.name.clone() })
+            }
             None => Ok(()),
         }
     }
@@ -263,57 +239,55 @@ impl Work<'_> {
         }
     }
 
-    async fn await_healthy(&self, name: &str) -> Result<Member, String> {
+    async fn await_healthy(&self, name: &str) -> Result<Member, SpaceError> {
         let deadline = Instant::now() + self.spec.supervise.ready_timeout;
         loop {
-            let members = members::look(self.cluster, self.spec).await;
+            let members = members::observe(self.cluster, self.spec).await;
             if let Some(member) = members.into_iter().find(|it| it.name == name && it.is_healthy) {
                 return Ok(member);
             }
             if Instant::now() >= deadline {
-                return Err(format!("{name} is not healthy since it was defragmented"));
+                return Err(SpaceError::Unhealthy(name.to_owned()));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Lowers the alarm of each member if all have room, and tries a write on each. `compacted`: there is no history any more.
-    async fn disarm(&self, compacted: bool) -> Result<(), Uncured> {
-        self.may_go_on()?;
-        let members = members::look(self.cluster, self.spec).await;
-        all_quotas(&members)?;
+    async fn disarm(&self, compacted: bool) -> Result<(), SpaceError> {
+        self.check_may_continue()?;
+        let members = members::observe(self.cluster, self.spec).await;
+        check_quotas_known(&members)?;
         if let Some(full) = members.iter().find(|member| !member.fits(member.bytes)) {
-            let (bytes, quota) = (shown_bytes(full.bytes), shown_bytes(full.quota.unwrap_or(0)));
-            let remedy = if compacted {
-                "keys alone fill it: delete those that nobody needs, or raise that limit in the spec and apply it"
-            } else {
-                "old revisions may fill it, which `etcd-manager defrag --compact` drops"
-            };
-            return Err(Uncured::FullOfKeys(format!(
-                "the database of {} has {bytes}, and `quota-backend-bytes` is {quota}; {remedy} ({PAGE})",
-                full.name
-            )));
+            return Err(SpaceError::QuotaFull(QuotaFull {
+                member: full.name.clone(),
+                bytes: full.bytes,
+                quota: full.quota.unwrap_or(0),
+                is_compacted: compacted,
+            }));
         }
         let client = self.client(members.iter(), CALL_MAX)?;
-        let alarms = client.alarms().await.map_err(|error| error.to_string())?;
+        let alarms = client.alarms().await?;
         let full = alarms.into_iter().filter(|alarm| alarm.kind == AlarmKind::Nospace);
         for alarm in full {
             let is_seen = members.iter().any(|member| member.id == alarm.member);
             // Else it was of a member that has left.
             if let Some(silent) = self.missing(&members).next().filter(|_| !is_seen) {
-                let why = format!("whether {silent} has room is not known: it does not answer");
-                return Err(why.into());
+                return Err(SpaceError::UsageUnknown(silent.to_owned()));
             }
-            client.disarm(alarm).await.map_err(|error| error.to_string())?;
+            client.disarm(alarm).await?;
         }
         for member in &members {
             let tried = self.client([member].into_iter(), CALL_MAX)?.try_write().await;
-            tried.map_err(|error| format!("{} takes no write: {error}", member.name))?;
+            tried.map_err(|error| SpaceError::Write {
+                member: member.name.clone(),
+                cause: error.into(),
+            })?;
         }
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let text =
             format!("the space quota has room again, and writes work on {}", names.join(", "));
-        self.tell(None, text).await;
+        self.report(None, text).await;
         Ok(())
     }
 
@@ -324,25 +298,26 @@ impl Work<'_> {
     }
 
     /// Whether this agent leads still, and nobody wants anything else of the members.
-    fn may_go_on(&self) -> Result<(), String> {
+    fn check_may_continue(&self) -> Result<(), SpaceError> {
         if self.cluster.leader_term() != self.term || self.term.is_none() {
-            return Err("this agent does not lead any more: ask again".to_owned());
+            return Err(SpaceError::NotLeader);
         }
-        busy(self.cluster).map_or(Ok(()), Err)
+        busy(self.cluster).map_or(Ok(()), |reason| Err(SpaceError::Busy(reason)))
     }
 
     fn client<'a>(
         &self,
         members: impl Iterator<Item = &'a Member>,
         request_timeout: Duration,
-    ) -> Result<Client, String> {
+    ) -> Result<Client, SpaceError> {
         let launches: Vec<Launch> = members.map(|member| member.launch.clone()).collect();
         let options = ClientOptions { request_timeout, ..ClientOptions::default() };
         host::client_of(&self.cluster.host, &launches, options)
+            .map_err(|error| SpaceError::NoClient(error.to_string()))
     }
 
     /// For the events, and for whoever listens.
-    async fn tell(&self, member: Option<&Member>, text: String) {
+    async fn report(&self, member: Option<&Member>, text: String) {
         note(self.cluster, member, text.clone()).await;
         let whose = member.map(|member| format!("{}: ", member.name)).unwrap_or_default();
         self.progress.step_done(whose + &text).await;
@@ -359,21 +334,25 @@ pub(super) async fn note(cluster: &Cluster, member: Option<&Member>, text: Strin
     }
 }
 
+/// Recognises etcd's "mvcc: required revision has been compacted".
+fn is_already_compacted(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { message, .. } if message.contains("been compacted"))
+}
+
 fn long_call(bytes: u64) -> Duration {
     LONG_CALL_MAX + Duration::from_secs(bytes / BYTES_A_SECOND)
 }
 
 /// A real etcd that is told that its quota has room forgets that it is to take no writes for the sake of a corrupt member.
-fn are_sound(members: &[Member]) -> Result<(), String> {
-    if !members.iter().any(Member::tells_corruption) {
+fn check_not_corrupt(members: &[Member]) -> Result<(), SpaceError> {
+    if !members.iter().any(|member| has_corrupt_alarm(&member.errors)) {
         return Ok(());
     }
-    Err("the alarm CORRUPT is raised: resolve that first; `etcd-manager status` names the member whose data differs"
-        .to_owned())
+    Err(SpaceError::Corrupt)
 }
 
 /// Without them nobody can say what is full.
-fn all_quotas(members: &[Member]) -> Result<(), String> {
+fn check_quotas_known(members: &[Member]) -> Result<(), SpaceError> {
     let unknown = members.iter().find(|member| member.quota.is_none());
-    unknown.map_or(Ok(()), |it| Err(format!("the quota of {} is not known yet", it.name)))
+    unknown.map_or(Ok(()), |it| Err(SpaceError::QuotaUnknown(it.name.clone())))
 }

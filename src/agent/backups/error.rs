@@ -1,0 +1,188 @@
+//! The errors of backup operations, grouped by what can resolve them.
+
+use std::{fmt::Display, io, path::PathBuf, time::Duration};
+
+use backup::{BackupId, IdError, KeyFileError};
+use base::ErrorChain;
+use bucket::{ConfigError, ProbeError};
+use control::{BackupFailure, ControlError};
+
+use crate::{maintenance::comparison::confirm::Unconfirmed, progress::AWAITS_RESTORE};
+
+/// Why a backup operation did not complete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error(transparent)]
+    Transient(#[from] Transient),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    /// A verification could not run. That is no evidence of damage, and another host may succeed.
+    #[error("{}", BackupFailure::could_not_verify(&id.to_string(), cause))]
+    Inconclusive { id: BackupId, cause: String },
+    #[error("{context}: {cause}")]
+    Context { context: String, cause: Box<Self> },
+}
+
+/// A condition that may pass without any action by the operator, so a retry can succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Transient {
+    #[error("no node is healthy")]
+    NoHealthyNode,
+    /// A call to an etcd member failed.
+    #[error("{0}")]
+    Member(String),
+    /// A call to another host's agent failed.
+    #[error("{0}")]
+    Peer(String),
+    #[error("where {0} is reached is not known")]
+    UnknownAddress(String),
+    #[error("{0} sends nothing")]
+    PeerTimeout(String),
+    #[error("{} gives no answer within {limit:?}", path.display())]
+    PathTimeout { path: PathBuf, limit: Duration },
+    #[error("it is not there after {0:?}")]
+    BackupTimeout(Duration),
+    #[error("the last backup is not uploaded after {0:?}")]
+    UploadTimeout(Duration),
+    #[error("a folder or the store hangs")]
+    UploadHangs,
+    #[error("backup {id} is in the folders, but not yet in {}", stores.join("; "))]
+    NotUploaded { id: BackupId, stores: Vec<String> },
+    #[error("backup {id} is verified, and that is not on record: {}", ErrorChain(cause))]
+    VerificationNotRecorded { id: BackupId, cause: ControlError },
+    #[error("the latest backup or delta has disappeared")]
+    FilesDisappeared,
+}
+
+/// The request, the configuration or the cluster's state rules the operation out.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}")]
+    InvalidSpec(String),
+    #[error("no spec was applied yet: etcd-manager apply cluster.toml")]
+    NoSpec,
+    #[error(
+        "the spec has no [backup]: add it with `to`, a folder on each host, and apply (docs/backups.md)"
+    )]
+    NotConfigured,
+    #[error("no cluster was formed yet")]
+    NoCluster,
+    #[error("{AWAITS_RESTORE}")]
+    AwaitsRestore,
+    #[error("this agent is alone")]
+    NoGroup,
+    /// This host's agent.toml does not allow a path.
+    #[error("{0}")]
+    NotAllowed(String),
+    #[error(transparent)]
+    Id(IdError),
+    #[error(transparent)]
+    KeyFile(KeyFileError),
+    #[error("`recipients`: {0}")]
+    Recipients(io::Error),
+    /// A new key file cannot decrypt an existing backup.
+    #[error("{0}")]
+    KeyDropped(String),
+    #[error(transparent)]
+    StoreConfig(ConfigError),
+    /// Only a new backup helps: verifying this one again cannot.
+    #[error(transparent)]
+    Unconfirmed(Unconfirmed),
+}
+
+/// The operation was attempted and failed. Lists hold one message per location or host.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Io(io::Error),
+    #[error(transparent)]
+    Probe(ProbeError),
+    #[error("{}", backup::no_room(path, *bytes))]
+    NoSpace { path: PathBuf, bytes: u64 },
+    #[error("{0}")]
+    NotWritable(String),
+    #[error(
+        "{path} is gone, with the backups in it: is its disk mounted? To begin anew: mkdir {path}",
+        path = .0.display()
+    )]
+    DirectoryGone(PathBuf),
+    #[error("{}", .0.join("; "))]
+    Directories(Vec<String>),
+    #[error("{}", .0.join("; "))]
+    AllHosts(Vec<String>),
+    /// The backup exists, but some directories lack it or it is not in the control log.
+    #[error("{0}")]
+    Incomplete(String),
+    #[error("this host has no copy of backup {id} in {}", directories.join("; "))]
+    NotCopied { id: BackupId, directories: Vec<String> },
+    #[error("its manifest is not understood: {0}")]
+    InvalidManifest(serde_json::Error),
+    #[error("{host} sends {id}")]
+    WrongBackup { host: String, id: BackupId },
+    #[error("backup {id} does not restore: {}", damage.join("; "))]
+    Unrestorable { id: BackupId, damage: Vec<String> },
+    #[error("backup {id} restores, but some copies are not in order: {}", copies.join("; "))]
+    BadCopies { id: BackupId, copies: Vec<String> },
+    #[error(
+        "backup {id} is verified, but the deltas after backup {base} do not lead to it: {cause}"
+    )]
+    DeltasDiffer { id: BackupId, base: BackupId, cause: String },
+    #[error(
+        "backup {id} is intact, but it leads to revision {reached} only: {cause}. Backup {later} leads to the latest state"
+    )]
+    ChainBroken { id: BackupId, reached: i64, cause: String, later: BackupId },
+    #[error(
+        "backup {id} is intact, but it leads to revision {reached} only: {cause}. Revision {last} cannot be restored; run `etcd-manager backup create`"
+    )]
+    RevisionsLost { id: BackupId, reached: i64, cause: String, last: i64 },
+}
+
+impl BackupError {
+    /// Prefixes the message with an operation or a location.
+    pub(super) fn context(self, context: impl Display) -> Self {
+        Self::Context { context: context.to_string(), cause: Box::new(self) }
+    }
+
+    pub(super) fn invalid_spec(cause: impl Display) -> Self {
+        Refusal::InvalidSpec(cause.to_string()).into()
+    }
+
+    pub(super) fn not_allowed(cause: impl Display) -> Self {
+        Refusal::NotAllowed(cause.to_string()).into()
+    }
+
+    pub(super) fn member(cause: impl Display) -> Self {
+        Transient::Member(cause.to_string()).into()
+    }
+
+    pub(super) fn peer(cause: impl Display) -> Self {
+        Transient::Peer(cause.to_string()).into()
+    }
+}
+
+impl From<io::Error> for BackupError {
+    fn from(error: io::Error) -> Self {
+        Failure::Io(error).into()
+    }
+}
+
+impl From<IdError> for BackupError {
+    fn from(error: IdError) -> Self {
+        Refusal::Id(error).into()
+    }
+}
+
+impl From<ConfigError> for BackupError {
+    fn from(error: ConfigError) -> Self {
+        Refusal::StoreConfig(error).into()
+    }
+}
+
+/// The status for an operation that could not start.
+impl From<BackupError> for tonic::Status {
+    fn from(error: BackupError) -> Self {
+        Self::failed_precondition(error.to_string())
+    }
+}
