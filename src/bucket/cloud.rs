@@ -245,7 +245,7 @@ fn run<T: Send + 'static>(
         }
         Err(mpsc::RecvTimeoutError::Disconnected) => Err(StoreError::io(
             ErrorKind::InvalidInput,
-            "no request can be made of these credentials: look for a stray character in them",
+            "cannot build a request with these credentials; check them for stray characters",
         )),
     }
 }
@@ -297,7 +297,7 @@ fn reason(error: &(dyn Error + 'static)) -> String {
         (Some(code), None) => code.to_owned(),
         (None, _) if text.contains("UnknownIssuer") => {
             format!(
-                "{text}: name the file of its CA in AWS_CA_BUNDLE, GOOGLE_CA_BUNDLE or AZURE_CA_BUNDLE"
+                "{text}; set AWS_CA_BUNDLE, GOOGLE_CA_BUNDLE or AZURE_CA_BUNDLE to the store's CA file"
             )
         }
         (None, _) => text.split_whitespace().collect::<Vec<_>>().join(" "),

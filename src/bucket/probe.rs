@@ -47,11 +47,13 @@ pub enum ProbeError {
     #[error("cannot {0} objects: {1}")]
     Call(&'static str, io::Error),
     /// The content or the range is wrong.
-    #[error("an object was read back with other content: the store must support range requests")]
+    #[error(
+        "the test object was read back with different content: the store must support range requests"
+    )]
     ReadBack,
     /// Requests for objects and for the listing reach different places.
     #[error(
-        "an object that was put does not appear in the bucket's listing: check that the endpoint names the service alone, without a bucket or path"
+        "the test object does not appear in the bucket's listing: check that the endpoint names only the service, without a bucket or path"
     )]
     NotListed,
 }

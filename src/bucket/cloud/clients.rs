@@ -173,7 +173,7 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
         if name.ends_with(CA_BUNDLE) {
             let pem = fs::read(value).map_err(|error| wrong(&error.to_string()))?;
             let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
-            let roots = roots.ok_or_else(|| wrong("it has no certificate in PEM"))?;
+            let roots = roots.ok_or_else(|| wrong("the file has no certificate in PEM format"))?;
             options = roots.into_iter().fold(options, ClientOptions::with_root_certificate);
         } else if endpoints.iter().any(|end| name.ends_with(end))
             || ["endpoint", "aws_endpoint", "azure_endpoint"].contains(&name.as_str())
@@ -184,7 +184,7 @@ fn options(credentials: &Credentials) -> Result<ClientOptions, ConfigError> {
                 Some(("http", _)) => {
                     options = options.with_allow_http(true).with_no_system_certificates(true);
                 }
-                _ => return Err(wrong("write it as https://HOST or https://HOST:PORT")),
+                _ => return Err(wrong("expected https://HOST or https://HOST:PORT")),
             }
         }
     }
@@ -234,7 +234,7 @@ mod tests {
             ("s3://b", &[id][..], "no credentials"),
             ("gs://b", &[], "no credentials"),
             ("az://b", &[account, ("AZURE_CLIENT_ID", "c")], "no credentials"),
-            ("s3://b", &[id, secret, ("AWS_ENDPONT_URL", "x")], "line 3 has an unknown name"),
+            ("s3://b", &[id, secret, ("AWS_ENDPONT_URL", "x")], "line 3 has an unknown setting"),
             ("s3://b", &[id, secret, ("AWS_ENDPOINT_URL", "minio:9000")], "https://HOST"),
             ("s3://b", &[id, secret, ("AWS_CA_BUNDLE", "/dev/null")], "no certificate"),
         ] {

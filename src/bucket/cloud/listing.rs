@@ -49,7 +49,7 @@ impl HttpService for Filter {
         let (parts, body) = response.into_parts();
         let body = body.bytes().await?;
         let (xml, keys) = filter(&String::from_utf8_lossy(&body)).map_err(|error| {
-            let text = format!("the answer is no listing, so check the endpoint: {error}");
+            let text = format!("the response is not a bucket listing; check the endpoint: {error}");
             HttpError::new(HttpErrorKind::Decode, io::Error::other(text))
         })?;
         removed.0.lock().extend(keys);

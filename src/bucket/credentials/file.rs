@@ -21,7 +21,7 @@ pub enum FileError {
     Read(#[from] std::io::Error),
     #[error("it is larger than 1 MiB")]
     TooLarge,
-    #[error("it is not UTF-8: save it so")]
+    #[error("it is not UTF-8 text; save it as UTF-8")]
     Encoding,
     #[error("line {0} is not NAME=VALUE")]
     Syntax(usize),
@@ -29,7 +29,7 @@ pub enum FileError {
     Url(usize, &'static str),
     #[error("line {0} assigns several variables: put each on its own line")]
     SeveralVariables(usize),
-    #[error("it is not valid JSON, from line {0} on")]
+    #[error("it is not valid JSON (line {0})")]
     Json(usize),
 }
 

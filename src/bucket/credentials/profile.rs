@@ -32,7 +32,7 @@ pub enum ProfileError {
     #[error("there is no profile {0:?}: set AWS_PROFILE to one of: {1}")]
     Unknown(String, String),
     #[error(
-        "there is no profile {0:?}: name the file that has it in AWS_SHARED_CREDENTIALS_FILE, or remove AWS_PROFILE"
+        "there is no profile {0:?}: set AWS_SHARED_CREDENTIALS_FILE to the file that defines it, or unset AWS_PROFILE"
     )]
     NoProfiles(String),
 }
