@@ -1,5 +1,5 @@
-//! What the agents know of the cluster's backups: the last that was taken, the last that was verified, and what went wrong since. The
-//! backups themselves are in their folders.
+//! The control group's record of backups: the last one taken, the last one verified and the latest
+//! failure. The backup files are stored elsewhere.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,20 +7,18 @@ use serde::{Deserialize, Serialize};
 /// when it writes a snapshot of the control state, so this text must not be reworded.
 const COULD_NOT_VERIFY: &str = "could not verify backup ";
 
-/// What became of a backup.
+/// The result of taking or verifying a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "backup", rename_all = "kebab-case")]
 pub enum BackupEntry {
-    /// One was taken.
     Taken(TakenBackup),
-    /// A member was made of one, and served what the cluster had.
+    /// The backup passed a test restore.
     Verified {
-        /// Its name.
         id: String,
     },
-    /// None could be taken, or one does not restore.
+    /// A backup could not be taken, or did not pass its verification.
     Failed {
-        /// The name of the one that does not restore.
+        /// The backup that did not pass; `None` if the failure concerns no particular backup.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<String>,
         reason: String,
@@ -30,38 +28,33 @@ pub enum BackupEntry {
     },
 }
 
-/// A backup that was taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenBackup {
-    /// Its name.
     pub id: String,
-    /// The host that has it; empty where one agent has all nodes.
+    /// The host that took the backup; empty for an embedded agent.
     pub host: String,
-    /// Revision of the key space in it.
     pub revision: i64,
-    /// Bytes that it takes.
+    /// The stored size.
     pub bytes: u64,
 }
 
-/// All that was told of backups, as far as it still matters.
+/// All that was has_failure_after of backups, as far as it still matters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    /// The last one, and when it was taken, in milliseconds since 1970.
+    /// The last backup and its time.
     pub taken: Option<(TakenBackup, u64)>,
-    /// The name of the last one that was verified, and when.
+    /// The ID of the last verified backup and the time of its verification.
     pub verified: Option<(String, u64)>,
-    /// What went wrong last, unless it went well since.
+    /// The latest failure, until the same operation succeeds.
     pub failure: Option<BackupFailure>,
 }
 
-/// That no backup could be taken, or that one does not restore.
+/// A recorded [`BackupEntry::Failed`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailure {
-    /// The name of the one that does not restore; none if none could be taken.
+    /// The backup that did not pass its verification, if any.
     pub id: Option<String>,
-    /// Why, in a sentence.
     pub reason: String,
-    /// When, in milliseconds since 1970.
     pub at_ms: u64,
     /// As in [`BackupEntry::Failed`]. Read it through [`BackupFailure::is_inconclusive`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -103,7 +96,7 @@ impl BackupRecord {
 }
 
 impl BackupEntry {
-    /// What is told of it among the events: kind, occurrence and outcome.
+    /// What is has_failure_after of it among the events: kind, occurrence and outcome.
     pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
         let (what, outcome) = match self {
             Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),
@@ -126,7 +119,7 @@ mod tests {
     use crate::entry::{ENTRY_VERSION, Entry, Envelope};
 
     #[test]
-    fn a_failure_is_told_until_the_same_thing_goes_well() {
+    fn a_failure_is_kept_until_the_same_operation_succeeds() {
         let taken = |id: &str| {
             let (id, host) = (id.to_owned(), "h1".to_owned());
             BackupEntry::Taken(TakenBackup { id, host, revision: 7, bytes: 9 })
@@ -137,7 +130,7 @@ mod tests {
             is_inconclusive: false,
         };
         let mut record = BackupRecord::default();
-        let mut told = |entry: BackupEntry| {
+        let mut has_failure_after = |entry: BackupEntry| {
             let (version, proposal, process_nonce, leader_term) = (ENTRY_VERSION, 1, 1, None);
             let envelope = Envelope {
                 version,
@@ -152,14 +145,14 @@ mod tests {
             record.apply(5, &entry);
             record.failure.is_some()
         };
-        assert!(told(failed(None)));
-        assert!(!told(taken("a")));
-        assert!(told(failed(Some("a"))));
-        assert!(told(taken("b")), "b may not restore either");
-        assert!(!told(BackupEntry::Verified { id: "b".to_owned() }));
-        assert!(told(failed(Some("a"))));
-        assert!(!told(BackupEntry::Verified { id: "b".to_owned() }));
-        assert!(told(failed(Some("b"))), "it was damaged since");
+        assert!(has_failure_after(failed(None)));
+        assert!(!has_failure_after(taken("a")));
+        assert!(has_failure_after(failed(Some("a"))));
+        assert!(has_failure_after(taken("b")), "b may not restore either");
+        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned() }));
+        assert!(has_failure_after(failed(Some("a"))));
+        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned() }));
+        assert!(has_failure_after(failed(Some("b"))), "it was damaged since");
         assert_eq!(record.verified, None);
     }
 
