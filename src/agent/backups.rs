@@ -377,7 +377,7 @@ async fn note_failure(cluster: &Cluster, id: Option<BackupId>, error: &BackupErr
     }
     tracing::warn!("backups: {reason}");
     if let Err(error) = note(cluster, BackupEntry::Failed { id, reason, is_inconclusive }).await {
-        tracing::warn!("that is not on record: {}", base::ErrorChain(&error));
+        tracing::warn!("cannot record the backup failure: {}", base::ErrorChain(&error));
     }
 }
 
@@ -409,7 +409,7 @@ async fn prune(places: &Places, record: &BackupRecord) -> Result<(), BackupError
             let judged = backup::judge(&listed, &deltas, &wanted, now_s);
             for (candidate, verdict) in judged.backups {
                 if let Verdict::Delete(reason) = verdict {
-                    tracing::info!("deletes backup {}: {reason}", candidate.id);
+                    tracing::info!("deleting backup {}: {reason}", candidate.id);
                     store.remove(candidate.id)?;
                 }
             }
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_due_when_its_time_has_come_and_whenever_that_cannot_be_told() {
+    fn a_backup_is_due_on_schedule_after_a_clock_reset_and_after_a_recovery() {
         let (schedule, hourly) = (Schedule::default(), hourly());
         let is_due = |last: &BackupRecord, epoch, half_hours| {
             let wall = UNIX_EPOCH + HOUR / 2 * half_hours;
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_tried_ever_more_rarely() {
+    fn failed_backups_are_retried_with_exponential_back_off() {
         let (mut now, mut schedule) = (Instant::now(), Schedule::default());
         let (hourly, mut pauses) = (hourly(), Vec::new());
         let is_due = |schedule: &Schedule, now| {

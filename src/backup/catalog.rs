@@ -301,9 +301,9 @@ impl fmt::Display for StateRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, last } = self;
         let time = |state: &BackupId| humantime::format_rfc3339_seconds(state.taken());
-        write!(f, "epoch {}, revision {} of {}", first.epoch, first.revision, time(first))?;
+        write!(f, "epoch {}, revision {} at {}", first.epoch, first.revision, time(first))?;
         if last.revision > first.revision {
-            write!(f, " up to revision {} of {}", last.revision, time(last))?;
+            write!(f, " up to revision {} at {}", last.revision, time(last))?;
         }
         Ok(())
     }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_begins_anywhere_and_ends_where_a_delta_is_missing() {
+    fn a_chain_starts_at_any_revision_and_ends_at_a_gap() {
         let other = DeltaId { end: BackupId { epoch: 2, ..delta(60, 90).end }, ..delta(60, 90) };
         let all = [delta(1, 20), delta(20, 25), delta(20, 40), delta(40, 60), delta(61, 80), other];
         assert_eq!(chain(backup(10), &all, i64::MAX), [all[0], all[2], all[3]]);
@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_goes_by_revisions_wherever_the_files_end() {
+    fn missing_deltas_are_found_by_revision_not_by_file() {
         let local = [delta(1, 15), delta(15, 25), delta(25, 35), delta(35, 40), delta(40, 50)];
         let remote = [delta(1, 10), delta(10, 20), delta(30, 40)];
         assert_eq!(missing(&local, &remote), [(local[1], 20), (local[2], 25), (local[4], 40)]);
     }
 
     #[test]
-    fn small_ones_without_a_gap_become_one_and_large_ones_stay() {
+    fn only_small_consecutive_deltas_are_merged() {
         let mut all: Vec<_> = (1..60).map(|at| (delta(at, at + 1), 9)).collect();
         assert_eq!(to_merge(&all), []);
         all.push((delta(60, 61), 9));

@@ -83,8 +83,9 @@ impl Catalog {
             let path = beside(to);
             let composed = || {
                 let position = manifest.position();
-                let position = position
-                    .ok_or_else(|| damaged(format!("{id} is of a build without deltas")))?;
+                let position = position.ok_or_else(|| {
+                    damaged(format!("backup {id} was taken by a build that did not support deltas"))
+                })?;
                 if_found(disk.remove_file(&path))?;
                 self.read_snapshot(id, Some(&*disk.open(&path, Open::CreateNew)?))?;
                 let base = Base { file: &path, epoch: id.epoch, position };
@@ -210,7 +211,7 @@ impl Catalog {
 
 /// The deltas end before the requested revision.
 #[derive(Debug, thiserror::Error)]
-#[error("the deltas lead to revision {reached} only: {cause}")]
+#[error("the deltas end at revision {reached}: {cause}")]
 struct ChainEnd {
     reached: i64,
     cause: io::Error,
@@ -376,12 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn deltas_of_another_history_are_refused_and_so_is_a_gap() {
+    fn a_different_history_and_a_gap_are_refused() {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(40), 10, 4);
         let out = Path::new("/scratch/out");
         let refused = store.unpack_at(&manifest, 90, History::Kept, out).unwrap_err().to_string();
-        assert!(refused.contains("lead to revision 41"), "{refused}");
+        assert!(refused.contains("end at revision 41"), "{refused}");
         // Simulate a manual restore followed by different writes.
         let mut other = manifest.clone();
         other.facts.puts = Some(7);
@@ -390,7 +391,7 @@ mod tests {
         let (id, _) = store.deltas().unwrap()[3];
         store.remove_delta(id).unwrap();
         let refused = store.unpack_at(&manifest, 41, History::Kept, out).unwrap_err().to_string();
-        assert!(refused.contains(&format!("lead to revision {}", id.after)), "{refused}");
+        assert!(refused.contains(&format!("end at revision {}", id.after)), "{refused}");
         assert!(!disk.exists(out).unwrap() && !disk.exists(&beside(out)).unwrap());
     }
 
@@ -426,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_to_be_wrong_leads_nowhere() {
+    fn deltas_that_were_set_aside_end_the_chain() {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(40), 5, 5);
         let end = |revision| BackupId { epoch: 1, revision, at_s: 0 };
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn small_deltas_become_one_and_say_the_same() {
+    fn merged_deltas_restore_the_same_snapshot() {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(150), 5, 1);
         let before = store.deltas().unwrap();
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_that_missed_some_are_filled_and_two_writers_write_nothing_twice() {
+    fn missing_deltas_are_filled_and_two_writers_store_no_duplicates() {
         let disk = SimDisk::new();
         let (store, _) = recorded(&disk, &puts(60), 5, 10);
         let other = Store::new(Arc::new(disk), "/other".as_ref(), "c", "0e88c01b-0ee3");

@@ -205,7 +205,7 @@ impl Delta {
             content.len().checked_sub(DIGEST_BYTES).ok_or_else(|| wrong("it is too short"))?;
         let (body, digest) = content.split_at(body);
         if Sha256::digest(body)[..] != *digest {
-            return Err(wrong("the digest at its end is not that of what is before"));
+            return Err(wrong("its checksum does not match"));
         }
         let message = backuppb::Delta::decode(body).map_err(|error| wrong(&error.to_string()))?;
         let after = Position { revision: id.after, puts: message.previous };
@@ -217,11 +217,15 @@ impl Delta {
         for event in delta.events() {
             let revision = revision_of(event);
             if revision != last && Some(revision) != last.checked_add(1) || revision == id.after {
-                return Err(wrong(&format!("after revision {last} comes {revision}")));
+                return Err(wrong(&format!("revision {revision} follows revision {last}")));
             }
             last = revision;
         }
-        if last == id.end.revision { Ok(delta) } else { Err(wrong("it is not what its name says")) }
+        if last == id.end.revision {
+            Ok(delta)
+        } else {
+            Err(wrong("its last revision does not match its name"))
+        }
     }
 }
 
@@ -242,9 +246,9 @@ fn memory_of(event: &Event) -> usize {
 /// Why watch events do not continue a [`Recording`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordingError {
-    #[error("the cluster has another revision {0} than was recorded")]
+    #[error("the cluster's revision {0} differs from the recorded one")]
     DifferentHistory(i64),
-    #[error("after revision {last} comes {revision}")]
+    #[error("the watch sent revision {revision} after revision {last}")]
     OutOfOrder { last: i64, revision: i64 },
 }
 

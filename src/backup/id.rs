@@ -24,11 +24,11 @@ pub struct BackupId {
 /// Why a text does not identify a backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    #[error("{0:?} is no name of a backup, as 20261223T031500Z-e1-r12345")]
+    #[error("{0:?} is not a backup ID, such as 20261223T031500Z-e1-r12345")]
     Malformed(String),
     #[error("there is no backup {0:?}")]
     NotFound(String),
-    #[error("{count} backups begin with {prefix:?}")]
+    #[error("{count} backup IDs start with {prefix:?}")]
     Ambiguous { prefix: String, count: usize },
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_was_written_and_in_no_other_spelling() {
+    fn only_the_canonical_spelling_is_parsed() {
         let id = BackupId { epoch: 3, revision: 12_345, at_s: 1_798_000_500 };
         let text = id.to_string();
         assert_eq!(text, "20261223T043500Z-e3-r12345");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_later_state_is_the_greater_one_whatever_the_clock_said() {
+    fn ids_are_ordered_by_state_before_time() {
         let id = |epoch, revision, at_s| BackupId { epoch, revision, at_s };
         assert!(id(1, 20, 100) > id(1, 10, 900));
         assert!(id(2, 1, 100) > id(1, 10, 900));

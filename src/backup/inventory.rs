@@ -91,9 +91,9 @@ impl Source {
         let has_all_keys = encrypted.peek().is_some()
             && encrypted.all(|it| self.store.keyring().opens(&it.recipients).is_ok());
         match file {
-            FileId::Delta(id) if error.kind() == NO_KEY && has_all_keys => {
-                damaged(format!("{id} is damaged: the keys of its backups do not open it"))
-            }
+            FileId::Delta(id) if error.kind() == NO_KEY && has_all_keys => damaged(format!(
+                "{id} is damaged: the keys that decrypt the backups cannot decrypt it"
+            )),
             _ => error,
         }
     }

@@ -54,15 +54,15 @@ pub(crate) enum KeyFileFault {
     Read(#[from] io::Error),
     #[error("it is larger than 1 MiB")]
     TooLarge,
-    #[error("line {0} is no private key of age (AGE-SECRET-KEY-…)")]
+    #[error("line {0} is not an age private key (AGE-SECRET-KEY-…)")]
     NotAKey(usize),
-    #[error("it has no key: `etcd-manager backup keygen` makes one")]
+    #[error("it contains no key; create one with `etcd-manager backup keygen`")]
     Empty,
 }
 
 /// A file is encrypted only to keys that the keyring lacks.
 #[derive(Debug, thiserror::Error)]
-#[error("it needs the private key of {}; {cause}", recipients.join(" or "))]
+#[error("it needs the private key for {}; {cause}", recipients.join(" or "))]
 pub struct MissingKey {
     recipients: Vec<String>,
     cause: String,
@@ -147,15 +147,15 @@ impl Keyring {
     pub fn missing_key<'a>(&self, kept: impl IntoIterator<Item = &'a Manifest>) -> Option<String> {
         kept.into_iter().find_map(|Manifest { id, recipients, .. }| {
             let why = self.opens(recipients).err()?;
-            Some(format!("backup {id} cannot be read: {why}; keep earlier keys in the key file, above the new one"))
+            Some(format!("cannot decrypt backup {id}: {why}. Keep earlier keys in the key file, above the new one"))
         })
     }
 
     fn lack(&self) -> &str {
         match &self.fault {
             Some(fault) => fault,
-            None if self.own.is_empty() => "no key file is named",
-            None => "the key file has no such key",
+            None if self.own.is_empty() => "no key file was given",
+            None => "the key file does not contain that key",
         }
     }
 
@@ -192,9 +192,10 @@ fn recipient(key: &str) -> io::Result<Box<dyn Recipient>> {
     match (key.parse::<x25519::Recipient>(), key.parse::<pq::Recipient>()) {
         (Ok(recipient), _) => Ok(Box::new(recipient)),
         (_, Ok(recipient)) => Ok(Box::new(recipient)),
-        _ => {
-            Err(io::Error::other(format!("{} is no public key of age: copy it again", shown(key))))
-        }
+        _ => Err(io::Error::other(format!(
+            "{} is not an age public key; check that it was copied in full",
+            shown(key)
+        ))),
     }
 }
 
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_key_is_named_and_not_shown() {
+    fn an_invalid_line_is_reported_by_its_number() {
         let cut = generate_key().0.replace("KEY-1", "KEY-1Q");
         assert!(matches!(Keyring::parse(&cut), Err(KeyFileFault::NotAKey(2))));
         assert!(matches!(Keyring::parse("# none\n"), Err(KeyFileFault::Empty)));

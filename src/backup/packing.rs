@@ -67,7 +67,7 @@ pub(crate) fn unpack(
             break;
         }
         if snapshot.bytes > manifest.snapshot.bytes {
-            return Err(wrong("it is longer than its manifest says"));
+            return Err(wrong("the snapshot is larger than its manifest states"));
         }
         if let Some(to) = to {
             to.write_at(&chunk[..count], at)?;
@@ -78,10 +78,10 @@ pub(crate) fn unpack(
     // Trailing bytes after the compressed data are part of the checksum.
     io::copy(&mut stored, &mut io::sink())?;
     if stored.content() != manifest.stored {
-        return Err(wrong("it is not what was stored"));
+        return Err(wrong("the file's checksum does not match its manifest"));
     }
     if unpacked != manifest.snapshot {
-        return Err(wrong("it does not hold the snapshot that was taken"));
+        return Err(wrong("the snapshot's checksum does not match its manifest"));
     }
     Ok(())
 }

@@ -194,7 +194,9 @@ impl Refill<'_> {
             buffered.flush()?;
             drop(buffered);
             if written.content() != manifest.stored {
-                return Err(damaged(format!("{id} is damaged: it is not what was stored")));
+                return Err(damaged(format!(
+                    "{id} is damaged: the file's checksum does not match its manifest"
+                )));
             }
             to.disk.open(&part, Open::Write)?.sync()?;
             Ok(manifest.clone())

@@ -167,7 +167,7 @@ impl Catalog {
         if until <= revision {
             return Ok(());
         }
-        let source = damaged("the backup is of a build without deltas");
+        let source = damaged("the backup was taken by a build that did not support deltas");
         let mut position =
             manifest.position().ok_or(ReplayError::Delta { reached: revision, source })?;
         while position.revision < until {

@@ -39,13 +39,13 @@ pub enum Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Keep(reasons) => write!(f, "stays: {}", reasons.join(", ")),
-            Self::Delete(reason) => write!(f, "goes: {reason}"),
+            Self::Keep(reasons) => write!(f, "keep: {}", reasons.join(", ")),
+            Self::Delete(reason) => write!(f, "delete: {reason}"),
         }
     }
 }
 
-const NO_RULE: &str = "no rule keeps it";
+const NO_RULE: &str = "no retention rule matches";
 
 /// A rule that keeps the newest backup in each of the latest periods: its name, the number of
 /// periods, and the period of a time.
@@ -79,13 +79,13 @@ pub fn judge(
         Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), by_hand })
     });
     let mut backups = judge_all(whole.collect(), &wanted.keep, now_s);
-    keep_beginnings(&mut backups, deltas, &wanted.keep, now_s);
+    keep_delta_bases(&mut backups, deltas, &wanted.keep, now_s);
     let deltas = judge_deltas(deltas, &backups, &wanted.keep, wanted.verify, now_s);
     Judged { backups, deltas }
 }
 
 /// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches.
-fn keep_beginnings(
+fn keep_delta_bases(
     judged: &mut [(Candidate, Verdict)],
     deltas: &[(DeltaId, u64)],
     rules: &Retention,
@@ -99,7 +99,7 @@ fn keep_beginnings(
         let begins =
             next > candidate.id && (next.epoch, next.revision) > (reached.epoch, reached.revision);
         if *verdict == Verdict::Delete(NO_RULE) && begins && candidate.id.at_s >= oldest {
-            *verdict = Verdict::Keep(vec!["what was written since goes on from it"]);
+            *verdict = Verdict::Keep(vec!["base for recent deltas"]);
         }
         if matches!(verdict, Verdict::Keep(_)) {
             reached = reached.max(next);
@@ -130,13 +130,13 @@ fn judge_all(
     for (at, candidate) in candidates.into_iter().enumerate() {
         let mut always = Vec::new();
         if at < usize::try_from(rules.last).unwrap_or(usize::MAX).max(1) {
-            always.push("among the last");
+            always.push("`keep-last`");
         }
         if Some(candidate.id) == verified {
-            always.push("the last that was verified");
+            always.push("latest verified");
         }
         if Some(candidate.id) == before {
-            always.push("the last before a recovery or a restore");
+            always.push("latest before a recovery or restore");
         }
         let mut by_time = Vec::new();
         for ((rule, count, span), seen) in spans.iter().zip(&mut seen) {
@@ -146,7 +146,7 @@ fn judge_all(
             }
         }
         if candidate.by_hand && now_s.saturating_sub(candidate.id.at_s) < BY_HAND {
-            by_time.push("by hand, within a week");
+            by_time.push("manual backup less than a week old");
         }
         let is_too_large = candidate.bytes > room;
         let verdict = if !always.is_empty() {
@@ -157,7 +157,7 @@ fn judge_all(
         } else if candidate.id.at_s < oldest {
             Verdict::Delete("older than `max-age`")
         } else if is_too_large {
-            Verdict::Delete("above `max-bytes`")
+            Verdict::Delete("exceeds `max-bytes`")
         } else {
             Verdict::Keep(by_time)
         };
@@ -195,11 +195,11 @@ fn judge_deltas(
     let mut gone = Vec::new();
     for (delta, bytes) in deltas.iter().filter(|(delta, _)| delta.end <= last) {
         let reason = if !begins(delta) {
-            "no backup leads to it"
+            "no backup precedes it"
         } else if first.is_some_and(|first| delta.end <= first) {
             "older than `keep-deltas`"
         } else if above > 0 {
-            "above `max-bytes`"
+            "exceeds `max-bytes`"
         } else {
             continue;
         };
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_span_the_newest_stays() {
+    fn the_newest_backup_of_each_period_is_kept() {
         // One backup every half hour for fifty days.
         let all: Vec<_> = (0..2400).map(|at| backup(at, at.unsigned_abs() * HOUR / 2)).collect();
         let now = 2400 * HOUR / 2;
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_verified_last_stays_however_old_and_large() {
+    fn the_latest_verified_backup_is_kept_regardless_of_age_and_size() {
         let mut old = backup(1, 0);
         (old.is_verified, old.bytes) = (true, 1 << 40);
         let all = vec![backup(3, 100 * DAY), old, backup(2, 50 * DAY)];
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_a_restore_stays() {
+    fn the_last_backup_before_a_restore_is_kept() {
         let id = |epoch, revision| BackupId { epoch, revision, at_s: 50 * DAY };
         let backup = |id| Candidate { id, bytes: 1, is_verified: true, by_hand: false };
         let mut all: Vec<_> = (1..9).map(|revision| backup(id(1, revision))).collect();
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn deltas_stay_for_their_time_if_a_backup_leads_to_them() {
+    fn recent_deltas_are_kept_if_a_backup_precedes_them() {
         let deltas: Vec<_> = (0..10).map(|at| delta(at * 10)).collect();
         let mut all = vec![backup(15, 15 * HOUR), backup(42, 42 * HOUR), backup(80, 80 * HOUR)];
         all[2].is_verified = true;
@@ -314,12 +314,12 @@ mod tests {
         // The state at hour 45 needs the backup of hour 42 and the deltas after it.
         assert_eq!(
             gone(&rules, true),
-            [(0, "no backup leads to it"), (10, old), (20, old), (30, old)]
+            [(0, "no backup precedes it"), (10, old), (20, old), (30, old)]
         );
         let rules =
             Retention { max_bytes: Some(60), deltas: Duration::from_secs(DAY * 9), ..rules };
-        let full = "above `max-bytes`";
-        let mut expected = vec![(0, "no backup leads to it")];
+        let full = "exceeds `max-bytes`";
+        let mut expected = vec![(0, "no backup precedes it")];
         expected.extend((1..6).map(|at| (at * 10, full)));
         assert_eq!(gone(&rules, true), expected, "40 for the backups, 20 for the last four");
         let rules = Retention { max_bytes: Some(1), ..rules };
@@ -328,12 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_stays_from_which_deltas_begin_after_a_gap() {
+    fn the_base_of_the_deltas_after_a_gap_is_kept() {
         let all: Vec<_> = (1..10).map(|at| backup(at * 10, at.unsigned_abs() * 60)).collect();
         let rules = Retention { last: 1, hourly: 1, daily: 0, weekly: 0, monthly: 0, ..RULES };
         let stay = |deltas: &[(DeltaId, u64)]| {
             let mut judged = judge_all(all.clone(), &rules, 600);
-            keep_beginnings(&mut judged, deltas, &rules, 600);
+            keep_delta_bases(&mut judged, deltas, &rules, 600);
             let stay = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
             stay.map(|(it, _)| it.id.revision).collect::<Vec<_>>()
         };
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_asked_for_stays_for_a_week() {
+    fn a_manual_backup_is_kept_for_a_week() {
         let mut asked = backup(1, 10 * DAY);
         asked.by_hand = true;
         let rules = Retention { last: 1, hourly: 1, daily: 0, weekly: 0, monthly: 0, ..RULES };

@@ -31,7 +31,7 @@ pub fn room(disk: &dyn Disk, folder: &Path) -> io::Result<u64> {
 pub fn no_room(folder: &Path, bytes: u64) -> String {
     let (bytes, reserve) = (shown_bytes(bytes), shown_bytes(RESERVE));
     format!(
-        "{} has no room for the {bytes} that it may take, beside the {reserve} that stay free",
+        "not enough disk space in {}: up to {bytes} is needed, plus a reserve of {reserve}",
         folder.display()
     )
 }

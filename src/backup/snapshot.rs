@@ -68,19 +68,19 @@ pub fn read_saved_file(
     }
     let facts = read_database(disk, path).map_err(|error| match error.kind() {
         ErrorKind::InvalidData => damaged(format!(
-            "it is cut short, or no snapshot ({error}). Name a file of `etcdctl snapshot save`, or a whole data directory"
+            "it is truncated or not a snapshot ({error}). Use a file from `etcdctl snapshot save`, or a complete data directory"
         )),
         _ => error,
     })?;
     let buckets = bolt::Reader::open(disk, path).and_then(|it| it.buckets()).map_err(bolt_error)?;
     if !buckets.iter().any(|name| name == b"key") {
-        return Err(damaged("it is a bbolt database, but has no keys of etcd's API v3"));
+        return Err(damaged("it is a bbolt database, but has no etcd v3 key space"));
     }
     if has_digest || skip_hash_check {
         return Ok(facts);
     }
     Err(damaged(
-        "the database has no checksum, like a copy of member/snap/db. Name the whole data directory, whose log has the last writes, or add --skip-hash-check",
+        "the database has no checksum, like a copy of member/snap/db. Use the complete data directory, whose WAL has the latest writes, or add --skip-hash-check",
     ))
 }
 
@@ -114,14 +114,15 @@ pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
     }
     let database = folder.join("member/snap/db");
     if !disk.exists(&database)? {
-        let text = "there is no member/snap/db in it: no member has run there, nor has `etcdctl backup` made it";
+        let text = "it has no member/snap/db, so it is neither an etcd data directory nor the output of `etcdctl backup`";
         return Err(damaged(text));
     }
     let buckets =
         bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(bolt_error)?;
     let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
     if !has(b"key") {
-        let text = "it has only the keys of etcd's API v2: `etcdctl backup` puts those of v3 there with --with-v3 alone";
+        let text =
+            "it contains only v2 keys. Run `etcdctl backup` with --with-v3 to include the v3 keys";
         return Err(damaged(text));
     }
     let facts = Some(read_database(disk, &database)?);
@@ -138,14 +139,14 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
     let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
     let mut facts = SnapshotFacts { auth_enabled: Some(false), ..SnapshotFacts::default() };
     let mut last = Position { revision: 1, puts: 0 };
-    let mut is_senseless = false;
+    let mut has_invalid_row = false;
     let see = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
     reader
         .scan(b"key", &mut |key, value| {
             facts.rows += 1;
             match main_revision(key) {
                 Some(revision) => last.see(revision, (!is_tombstone(key)).then_some(value)),
-                None => is_senseless = true,
+                None => has_invalid_row = true,
             }
             see(key, value)
         })
@@ -178,7 +179,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
         })
         .map_err(bolt_error)?;
     (facts.revision, facts.puts) = (last.revision, Some(last.puts));
-    if is_senseless {
+    if has_invalid_row {
         return Err(damaged("a row of its key space has no revision"));
     }
     Ok(facts)
@@ -188,14 +189,16 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
 fn digest(file: &dyn DiskFile) -> io::Result<Content> {
     let bytes = file.len()?;
     if bytes % SECTOR_BYTES != DIGEST_BYTES {
-        return Err(damaged("it does not end with a digest: it is cut short, or no snapshot"));
+        return Err(damaged(
+            "it does not end with a checksum, so it is truncated or not a snapshot",
+        ));
     }
     let body = bytes - DIGEST_BYTES;
     let mut hash = hash_of(file, body)?;
     let mut end = [0; 32];
     file.read_at(&mut end, body)?;
     if hash.clone().finalize()[..] != end {
-        return Err(damaged("the digest at its end is not that of what is before"));
+        return Err(damaged("its checksum does not match"));
     }
     hash.update(end);
     Ok(Content { bytes, sha256: hex(&hash.finalize()) })

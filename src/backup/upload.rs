@@ -133,7 +133,7 @@ impl Uploader {
     pub fn uploaded(&self) -> Uploaded {
         let (last, deltas) = (self.whole().next_back(), self.delta_ids());
         let unpruned = self.unpruned.as_ref().filter(|_| !self.is_deletion_denied());
-        let unpruned = unpruned.map(|why| format!("old backups are not deleted: {why}"));
+        let unpruned = unpruned.map(|why| format!("cannot delete old backups: {why}"));
         let kept = self.backups.values().rev().filter_map(Backup::whole);
         Uploaded {
             backup: last.map(|it| it.id),

@@ -211,7 +211,7 @@ async fn delete(
             if !prune.dry_run {
                 store.remove_delta(delta)?;
             }
-            screen.line(&format!("{delta}  goes: {reason}"));
+            screen.line(&format!("{delta}  {}", Verdict::Delete(reason)));
         }
         for (candidate, verdict) in judged.backups {
             if matches!(verdict, Verdict::Delete(_)) && !prune.dry_run {

@@ -121,7 +121,7 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..20)?;
     let said = managed.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains("is taken: revision 21"), "{said}");
+    ensure!(said.contains("created: revision 21"), "{said}");
     let newest = verified_with(&managed, 20)?;
     managed.ended(&["stop", "--agent"], 0)?;
     for node in ["n1", "n2", "n3"] {
@@ -247,7 +247,7 @@ fn refuses_states_that_never_were(managed: &Managed) -> Result<()> {
     for (which, word) in [
         (["--revision", "0"], "has that revision or an earlier one"),
         (["--revision", "999"], "the last revision of epoch 1 that is recorded is "),
-        (["--at", "2020-01-01 00:00:00"], "was taken by then"),
+        (["--at", "2020-01-01 00:00:00"], "had been taken by that time"),
         (["--at", "2999-01-01 00:00"], "is yet to come: it is "),
     ] {
         let said = managed.ended(&[&["restore", "--confirm", "it"][..], &which].concat(), 2)?;
@@ -291,9 +291,9 @@ fn a_damaged_backup_is_named_and_never_given_out() -> Result<()> {
 
     managed.ended(&["apply"], 0)?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("one/it-") && said.contains("does not restore"), "{said}");
+    ensure!(said.contains("one/it-") && said.contains("cannot be restored"), "{said}");
     let warned = managed.status()?["warnings"].to_string();
-    ensure!(warned.contains("does not restore"), "{warned}");
+    ensure!(warned.contains("cannot be restored"), "{warned}");
     ensure!(managed.ended(&["backup", "list"], 0)?.contains("DAMAGED: "));
     OpenOptions::new().write(true).open(packed(&copies[0]))?.set_len(100)?;
     let shown = managed.ended(&["backup", "list"], 0)?;
@@ -318,10 +318,10 @@ fn those_that_no_rule_keeps_are_pruned_without_an_agent() -> Result<()> {
         "keep-last = 1\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\n";
     managed.write_spec(&format!("{times}{none}"))?;
     let said = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
-    ensure!(said.contains("goes: no rule keeps it"), "{said}");
+    ensure!(said.contains("delete: no retention rule matches"), "{said}");
     assert_eq!(list(&managed)?.len(), before, "it only says so");
     let said = managed.ended(&["backup", "prune"], 0)?;
-    ensure!(said.contains("stays: by hand, within a week"), "{said}");
+    ensure!(said.contains("keep: manual backup less than a week old"), "{said}");
     assert_eq!(list(&managed)?.len(), 2, "the last one, and that which was asked for");
     Ok(())
 }
@@ -333,10 +333,10 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
     let small = SmallDisk::mount(&managed.root().join("small"), "64m")?;
     managed.ended(&["apply"], 0)?;
     let said = managed.ended(&["backup", "create"], 1)?;
-    ensure!(said.contains(", but not everywhere: ") && said.contains("small/it-"), "{said}");
-    ensure!(said.contains("256.0 MiB that stay free"), "{said}");
+    ensure!(said.contains(", but with errors: ") && said.contains("small/it-"), "{said}");
+    ensure!(said.contains("a reserve of 256.0 MiB"), "{said}");
     let warned = managed.status()?["warnings"].to_string();
-    ensure!(warned.contains("not everywhere"), "{warned}");
+    ensure!(warned.contains("with errors"), "{warned}");
     ensure!(list(&managed)?.iter().all(|it| it["damage"].is_null()));
     drop(small);
     managed.ended(&["backup", "create"], 0)?;
@@ -348,7 +348,10 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
     fs::rename(managed.root().join("backups"), managed.root().join("away"))?;
     wait::until_blocking(SOON, "a warning", || {
         let warned = managed.status()?["warnings"].to_string();
-        ensure!(warned.contains("a backup failed: ") && warned.contains("is gone"), "{warned}");
+        ensure!(
+            warned.contains("a backup failed: ") && warned.contains("has disappeared"),
+            "{warned}"
+        );
         Ok::<_, anyhow::Error>(())
     })?;
     let said = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
@@ -376,15 +379,14 @@ fn whoever_sends_or_takes_a_backup_may_be_killed() -> Result<()> {
         ctl::ok(Version::V35, &managed.urls()[0], &["put", &format!("k{number}"), &value])?;
     }
     let log = managed.root().join("data/agent/agent.log");
-    let sends = |text: &str| text.matches(" sends its snapshot").count();
+    let sends = |text: &str| text.matches("receiving a snapshot from ").count();
     let begun = || {
         let before = sends(&fs::read_to_string(&log)?);
         wait::until_blocking(SOON, "one is under way", || {
             let text = fs::read_to_string(&log)?;
             ensure!(sends(&text) > before, "{text}");
-            let last = text.lines().rfind(|line| line.contains(" sends its snapshot"));
-            let word =
-                last.and_then(|line| line.split(" sends its").next()?.split(' ').next_back());
+            let last = text.lines().rfind(|line| line.contains("receiving a snapshot from "));
+            let word = last.and_then(|line| line.split("snapshot from ").nth(1)?.split(':').next());
             word.map(str::to_owned).context("a node")
         })
     };
@@ -427,7 +429,8 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     fs::rename(&there, &away)?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains("not begun, for the backup before it failed") && said.contains("is gone"),
+        said.contains("not begun, for the backup before it failed")
+            && said.contains("has disappeared"),
         "{said}"
     );
     let version =
@@ -436,11 +439,11 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     #[expect(clippy::disallowed_methods, reason = "it is mounted again")]
     fs::rename(&away, &there)?;
     let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains("is taken: revision 6"), "{said}");
+    ensure!(said.contains("created: revision 6"), "{said}");
     assert_eq!(version(&managed)?, Version::V35.number());
     put(&managed, 5..7)?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("is taken: revision 8"), "{said}");
+    ensure!(said.contains("created: revision 8"), "{said}");
     assert_eq!(list(&managed)?[0]["keys"], 7);
     Ok(())
 }
@@ -453,7 +456,7 @@ fn without_deltas_a_member_leaves_after_a_backup() -> Result<()> {
     verified_with(&managed, 0)?;
     put(&managed, 0..2)?;
     let said = managed.ended(&["member", "replace", "n3"], 0)?;
-    assert_eq!(said.matches("is taken: revision 3").count(), 1, "{said}");
+    assert_eq!(said.matches("created: revision 3").count(), 1, "{said}");
     Ok(())
 }
 
@@ -476,13 +479,13 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
     let id = backup["id"].as_str().context("an id")?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("leads to revision 2 only"), "{said}");
+    ensure!(said.contains("its deltas end at revision 2:"), "{said}");
     ensure!(managed.ended(&["events"], 0)?.contains(".delta.zst is damaged"));
     ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("-r3 leads to the latest state"), "{said}");
+    ensure!(said.contains("-r3 to restore the latest state"), "{said}");
     let status = managed.status()?;
     ensure!(
         status["backup"]["verified"] == status["backup"]["id"],

@@ -171,9 +171,11 @@ fn is_outvoted_and_replaced_unattended(kind: Kind) -> Result<()> {
     let victim = first_follower(&before);
     flip_in_running_etcd(&managed, victim, &[ROOT])?;
     let created = managed.ended(&["backup", "create"], 0)?;
-    let source =
-        created.lines().rfind(|line| line.contains("sends its snapshot")).context("a source")?;
-    ensure!(!source.contains(&format!("n{} sends", victim + 1)), "{created}");
+    let source = created
+        .lines()
+        .rfind(|line| line.contains("receiving a snapshot from"))
+        .context("a source")?;
+    ensure!(!source.contains(&format!("from n{}", victim + 1)), "{created}");
     assert_repaired(&managed, &before, victim, &[ROOT])?;
     let events = managed.ended(&["events"], 0)?;
     ensure!(events.contains("the hash of its store file differs too"), "{events}");

@@ -182,7 +182,7 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     assert_eq!(latest.1, had(&mut api, 0).await?);
     // The next backup shows that they lead to it.
     let said = managed.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains("verifies the deltas from backup "), "{said}");
+    ensure!(said.contains("verifying the deltas from backup "), "{said}");
     let status = managed.status()?;
     ensure!(status["backup"]["failure"].is_null(), "{:#}", status["backup"]);
     Ok(())

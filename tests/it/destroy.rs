@@ -30,7 +30,7 @@ fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> 
     ensure!(said.contains("destroyed; all data is in the archives"), "{said}");
     let status = managed.ended(&["status"], 0)?;
     ensure!(
-        status.contains("the cluster it (lineage ") && status.contains("was destroyed at"),
+        status.contains("cluster it (UUID ") && status.contains("was destroyed at"),
         "{status}"
     );
     let nodes: Vec<_> =

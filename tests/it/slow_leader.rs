@@ -42,8 +42,7 @@ fn leadership_moves_to_a_member_with_a_fast_disk() -> Result<()> {
     wait::until_blocking(LIMIT, &event, || {
         ctl::ok(Version::V35, &managed.endpoints(), &["put", "k", "v"])?;
         let status = managed.status()?;
-        has_warned |=
-            status["warnings"].to_string().contains("it is the leader, so every write is slow");
+        has_warned |= status["warnings"].to_string().contains("on the leader delays every write");
         ensure!(
             status["journal"].to_string().contains(&event) && leader(&status)? != slow,
             "{status:#}"

@@ -70,7 +70,7 @@ async fn cured_by_itself(kind: Kind) -> Result<()> {
     .await?;
     wait::until_blocking(SOON, "it is told", || {
         let texts = texts(&managed)?;
-        for part in ["defragmented in ", "the space quota has room again"] {
+        for part in ["defragmented in ", "cleared the NOSPACE alarm"] {
             ensure!(texts.iter().any(|text| text.contains(part)), "{part}: {texts:#?}");
         }
         Ok::<_, anyhow::Error>(())
@@ -103,14 +103,14 @@ async fn a_full_quota_is_cured_by_one_command_unless_the_keys_fill_it() -> Resul
         Ok::<_, anyhow::Error>(())
     })?;
     let said = managed.ended(&["defrag", "--compact"], 1)?;
-    ensure!(said.contains("delete those that nobody needs"), "{said}");
+    ensure!(said.contains("Live keys fill the quota"), "{said}");
     let mut api = Api::lazy(&managed.urls()[0])?;
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k6".into(), prev_kv: false };
     api.kv.delete_range(range).await?;
     let said = managed.ended(&["defrag"], 1)?;
     ensure!(said.contains("etcd-manager defrag --compact"), "the history has them still: {said}");
     let said = managed.ended(&["defrag", "--compact"], 0)?;
-    ensure!(said.contains("the cluster takes writes again"), "{said}");
+    ensure!(said.contains("the cluster accepts writes again"), "{said}");
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
 }
@@ -173,11 +173,11 @@ async fn a_full_disk_gets_its_ballast_and_makes_a_new_one_once_there_is_room() -
     wait::until_blocking(SOON, "the node takes writes, and somebody is told", || {
         ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
         let notes = managed.status()?["notes"].to_string();
-        ensure!(notes.contains("no ballast of 64.0 MiB: make room"), "{notes}");
+        ensure!(notes.contains("too little for a ballast file of 64.0 MiB"), "{notes}");
         Ok::<_, anyhow::Error>(())
     })?;
     let texts = texts(&managed)?;
-    ensure!(texts.iter().any(|text| text.contains("its ballast of 64.0 MiB is deleted")));
+    ensure!(texts.iter().any(|text| text.contains("deleted its ballast file of 64.0 MiB")));
     drop(file);
     std::fs::remove_file(&filler)?;
     is_there(true)?;
@@ -193,11 +193,11 @@ async fn keys_that_fill_the_quota_are_told_and_the_rest_is_done_when_they_are_go
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
     let told = || {
         let notes = managed.status()?["notes"].to_string();
-        ensure!(notes.contains("delete those that nobody needs"), "{notes}");
+        ensure!(notes.contains("Live keys fill the quota"), "{notes}");
         Ok::<_, anyhow::Error>(())
     };
     wait::until_blocking(SOON, "somebody is told", told)?;
-    let tried = texts(&managed)?.iter().filter(|it| it.contains("old revisions up to")).count();
+    let tried = texts(&managed)?.iter().filter(|it| it.contains("compacted to revision")).count();
     assert_eq!(tried, 1);
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k9".into(), prev_kv: false };
     Api::lazy(&managed.urls()[0])?.kv.delete_range(range).await?;
@@ -219,7 +219,7 @@ async fn a_restore_of_a_full_quota_says_how_it_is_cured() -> Result<()> {
     })?;
     ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
     let said = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
-    ensure!(said.contains("takes no writes: `etcd-manager defrag --compact`"), "{said}");
+    ensure!(said.contains("rejects writes. Run `etcd-manager defrag --compact`"), "{said}");
     let status = managed.status()?;
     ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
     assert_eq!(status["members"][0]["health"], "unhealthy");

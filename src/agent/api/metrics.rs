@@ -49,7 +49,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         };
         match tls::listen(address, false) {
             Ok(listener) => {
-                tracing::info!("serves metrics on {address}");
+                tracing::info!("serving metrics on {address}");
                 tokio::select! {
                     () = serve(listener, &cluster, &sizes) => {}
                     gone = moved(&cluster, address, &mut states) => {
@@ -60,7 +60,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 }
             }
             Err(error) => {
-                tracing::warn!("metrics are not served on {address}: {error}");
+                tracing::warn!("cannot serve metrics on {address}: {error}");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -137,7 +137,7 @@ async fn answer(
         (_, "/metrics" | "/health") => {
             (StatusCode::METHOD_NOT_ALLOWED, TEXT, "GET only\n".to_owned())
         }
-        _ => (StatusCode::NOT_FOUND, TEXT, "there are /metrics and /health\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, TEXT, "not found; use /metrics or /health\n".to_owned()),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
@@ -152,9 +152,11 @@ fn health(cluster: &Cluster) -> (StatusCode, &'static str, String) {
         Leadership::Nobody => {
             (StatusCode::SERVICE_UNAVAILABLE, "false", "the agents have no quorum")
         }
-        Leadership::NoGroup => {
-            (StatusCode::SERVICE_UNAVAILABLE, "false", "this agent is in no group yet")
-        }
+        Leadership::NoGroup => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "false",
+            "this agent has not joined a control group yet",
+        ),
     };
     (status, JSON, format!("{{\"health\":\"{word}\",\"reason\":\"{reason}\"}}\n"))
 }

@@ -153,7 +153,7 @@ pub(super) fn agent_of(cluster: &Cluster, host: &str) -> Result<AgentClient<Chan
 /// Why a call to another host's agent failed.
 pub(super) fn describe(status: &Status) -> String {
     match status.code() {
-        Code::Unimplemented => "its agent is of an earlier build; upgrade it".to_owned(),
+        Code::Unimplemented => "its agent runs an older build; upgrade it".to_owned(),
         _ => connection::reason(status),
     }
 }

@@ -99,7 +99,7 @@ async fn fetch(
     });
     finish.await?;
     places.remember(store).await;
-    tracing::info!("has a copy of backup {id}, from {}", taken.host);
+    tracing::info!("copied backup {id} from {}", taken.host);
     Ok(())
 }
 

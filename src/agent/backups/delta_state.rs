@@ -142,7 +142,7 @@ impl DeltaState {
         }
         if let Some(since_ms) = self.auth_uncaptured_ms.filter(|since_ms| has_lasted(*since_ms)) {
             warnings.push(format!(
-                "no backup has the changes to users, roles or authentication since {}, so a restore would undo them. `etcd-manager backup create` takes one now",
+                "no backup has the changes to users, roles or authentication since {}, so a restore would undo them. Run `etcd-manager backup create`",
                 time(since_ms)
             ));
         }
@@ -153,12 +153,12 @@ impl DeltaState {
 fn gap_warning(gap: &Gap, now_ms: u64) -> Option<String> {
     let consequence = match gap.closed {
         None => {
-            "Later revisions cannot be restored until the backup that this triggers is complete"
+            "Later revisions cannot be restored until the next backup, which starts automatically"
                 .to_owned()
         }
         Some(Closed { by, at_ms }) if now_ms < at_ms + CLOSED_GAP_SHOWN_MS => {
             format!(
-                "Backup {by} closed it; this host lacks the states in between, and `etcd-manager backup list` shows which can be restored"
+                "Backup {by} closed it, but this host lacks the revisions in between. `etcd-manager backup list` shows which can be restored"
             )
         }
         Some(_) => return None,

@@ -171,7 +171,7 @@ async fn prepare(places: &Places) -> Result<Option<u64>, BackupError> {
     match coverage {
         Some(it) if is_unusable => {
             let needs = BackupId { at_s: it.end.at_s + 1, ..it.end };
-            let reason = "the last delta or backup cannot be continued".to_owned();
+            let reason = "recording cannot continue from the last delta or backup".to_owned();
             state.open_gap(Gap::new(it.reach.revision, needs, reason));
         }
         Some(it) if it.end.revision > it.reach.revision => {
@@ -182,7 +182,7 @@ async fn prepare(places: &Places) -> Result<Option<u64>, BackupError> {
     }
     if state.lacks_backup {
         state.until_ms = None;
-        state.fail("this host has no backup yet for deltas to follow".to_owned());
+        state.fail("this host has no backup yet to use as the base for deltas".to_owned());
     }
     Ok(epoch)
 }

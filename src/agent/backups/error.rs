@@ -36,21 +36,21 @@ pub(crate) enum Transient {
     /// A call to another host's agent failed.
     #[error("{0}")]
     Peer(String),
-    #[error("where {0} is reached is not known")]
+    #[error("the address of host {0} is not known")]
     UnknownAddress(String),
-    #[error("{0} sends nothing")]
+    #[error("host {0} did not start sending the backup in time")]
     PeerTimeout(String),
-    #[error("{} gives no answer within {limit:?}", path.display())]
+    #[error("{} did not respond within {limit:?}", path.display())]
     PathTimeout { path: PathBuf, limit: Duration },
-    #[error("it is not there after {0:?}")]
+    #[error("the backup did not finish within {0:?}")]
     BackupTimeout(Duration),
-    #[error("the last backup is not uploaded after {0:?}")]
+    #[error("the upload of the last backup did not finish within {0:?}")]
     UploadTimeout(Duration),
-    #[error("a folder or the store hangs")]
+    #[error("the upload timed out: a backup directory or the object store is not responding")]
     UploadHangs,
-    #[error("backup {id} is in the folders, but not yet in {}", stores.join("; "))]
+    #[error("backup {id} is stored locally, but not yet uploaded to {}", stores.join("; "))]
     NotUploaded { id: BackupId, stores: Vec<String> },
-    #[error("backup {id} is verified, and that is not on record: {}", ErrorChain(cause))]
+    #[error("backup {id} is verified, but the result could not be recorded: {}", ErrorChain(cause))]
     VerificationNotRecorded { id: BackupId, cause: ControlError },
     #[error("the latest backup or delta has disappeared")]
     FilesDisappeared,
@@ -61,17 +61,17 @@ pub(crate) enum Transient {
 pub(crate) enum Refusal {
     #[error("{0}")]
     InvalidSpec(String),
-    #[error("no spec was applied yet: etcd-manager apply cluster.toml")]
+    #[error("no spec has been applied yet. Run `etcd-manager apply cluster.toml`")]
     NoSpec,
     #[error(
-        "the spec has no [backup]: add it with `to`, a folder on each host, and apply (docs/backups.md)"
+        "the spec has no [backup] section. Add one that sets `to` to a backup directory, then run `etcd-manager apply` (docs/backups.md)"
     )]
     NotConfigured,
-    #[error("no cluster was formed yet")]
+    #[error("the cluster has not been created yet")]
     NoCluster,
     #[error("{AWAITS_RESTORE}")]
     AwaitsRestore,
-    #[error("this agent is alone")]
+    #[error("this agent is not in a control group")]
     NoGroup,
     /// This host's agent.toml does not allow a path.
     #[error("{0}")]
@@ -104,7 +104,7 @@ pub(crate) enum Failure {
     #[error("{0}")]
     NotWritable(String),
     #[error(
-        "{path} is gone, with the backups in it: is its disk mounted? To begin anew: mkdir {path}",
+        "backup directory {path} has disappeared. Check that its disk is mounted. To start with an empty directory, run `mkdir {path}`",
         path = .0.display()
     )]
     DirectoryGone(PathBuf),
@@ -115,26 +115,26 @@ pub(crate) enum Failure {
     /// The backup exists, but some directories lack it or it is not in the control log.
     #[error("{0}")]
     Incomplete(String),
-    #[error("this host has no copy of backup {id} in {}", directories.join("; "))]
+    #[error("cannot copy backup {id} to {}", directories.join("; "))]
     NotCopied { id: BackupId, directories: Vec<String> },
-    #[error("its manifest is not understood: {0}")]
+    #[error("cannot parse the manifest: {0}")]
     InvalidManifest(serde_json::Error),
-    #[error("{host} sends {id}")]
+    #[error("host {host} sent a different backup ({id})")]
     WrongBackup { host: String, id: BackupId },
-    #[error("backup {id} does not restore: {}", damage.join("; "))]
+    #[error("backup {id} cannot be restored: {}", damage.join("; "))]
     Unrestorable { id: BackupId, damage: Vec<String> },
-    #[error("backup {id} restores, but some copies are not in order: {}", copies.join("; "))]
+    #[error("backup {id} can be restored, but some copies have problems: {}", copies.join("; "))]
     BadCopies { id: BackupId, copies: Vec<String> },
     #[error(
-        "backup {id} is verified, but the deltas after backup {base} do not lead to it: {cause}"
+        "backup {id} is verified, but replaying the deltas after backup {base} does not reproduce it: {cause}"
     )]
     DeltasDiffer { id: BackupId, base: BackupId, cause: String },
     #[error(
-        "backup {id} is intact, but it leads to revision {reached} only: {cause}. Backup {later} leads to the latest state"
+        "backup {id} is intact, but its deltas end at revision {reached}: {cause}. Use backup {later} to restore the latest state"
     )]
     ChainBroken { id: BackupId, reached: i64, cause: String, later: BackupId },
     #[error(
-        "backup {id} is intact, but it leads to revision {reached} only: {cause}. Revision {last} cannot be restored; run `etcd-manager backup create`"
+        "backup {id} is intact, but its deltas end at revision {reached}: {cause}. Revision {last} cannot be restored; run `etcd-manager backup create`"
     )]
     RevisionsLost { id: BackupId, reached: i64, cause: String, last: i64 },
 }

@@ -70,7 +70,7 @@ async fn run(
     progress: &ProgressSender,
 ) -> Result<String, BackupError> {
     let cluster = &places.cluster;
-    progress.step(format!("reads all copies of backup {id} and of the later deltas")).await;
+    progress.step(format!("reading all copies of backup {id} and of the later deltas")).await;
     let mut errors = Vec::new();
     // The snapshots in object stores are read by the verification.
     for source in catalog.sources().iter().filter(|source| source.store.bucket().is_some()) {
@@ -117,7 +117,7 @@ fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, BackupError>
     let later = catalog.route_to(id.epoch, last.revision).map(|route| route.manifest.id);
     match (cause, later.filter(|later| *later != id)) {
         (None, Some(later)) => Ok(format!(
-            "it leads to revision {reached} only; backup {later} leads to the latest state"
+            "its deltas end at revision {reached}; use backup {later} to restore the latest state"
         )),
         (Some(cause), Some(later)) => {
             Err(Failure::ChainBroken { id, reached, cause, later }.into())

@@ -26,7 +26,7 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
         let latest = Catalog::new(sources).ranges().pop()?.last;
         let time = humantime::format_rfc3339_seconds(latest.taken());
         Some(format!(
-            "warning: {location} has backups of an earlier cluster named {}, at least up to revision {} of {time}. `apply` forms an EMPTY cluster. To get the keys back, run `etcd-manager restore --from {name}`\n",
+            "warning: {location} has backups of an earlier cluster named {}, at least up to revision {} at {time}. `apply` creates an EMPTY cluster. To get the keys back, run `etcd-manager restore --from {name}`\n",
             spec.name, latest.revision
         ))
     });

@@ -165,7 +165,7 @@ impl Places {
             disk::replace_checked(&*disk, &file, &serde_json::to_vec(&known)?)
         });
         if let Ok(Err(error)) = noted.await {
-            tracing::warn!("which folders have backups is not noted: {error}");
+            tracing::warn!("cannot save the list of backup directories: {error}");
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) async fn stage(
     request: StageSnapshotRequest,
 ) -> Result<StageSnapshotResponse, Status> {
     if cluster.control.state().recovery.is_some() {
-        let text = "a recovery is in progress; `etcd-manager recover` follows it";
+        let text = "a recovery is in progress. Run `etcd-manager recover` to follow it";
         return Err(Status::failed_precondition(text));
     }
     let (directory, is_configured) = directory(cluster);

@@ -76,7 +76,7 @@ impl Taken {
         if faults.is_empty() {
             text
         } else {
-            format!("{text}, but not everywhere: {}", faults.join("; "))
+            format!("{text}, but with errors: {}", faults.join("; "))
         }
     }
 }
@@ -108,7 +108,7 @@ pub(super) async fn take(
         None => error,
     })?;
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
-    let text = format!("backup {id} is taken: revision {revision}, {}", shown_bytes(bytes));
+    let text = format!("backup {id} created: revision {revision}, {}", shown_bytes(bytes));
     Ok(Taken { text, faults })
 }
 
@@ -119,7 +119,7 @@ async fn receive_from_any(
 ) -> Result<Received, BackupError> {
     let mut last = BackupError::from(Transient::NoHealthyNode);
     for (node, launch) in sources(&places.cluster).await? {
-        progress.step(format!("{node} sends its snapshot")).await;
+        progress.step(format!("receiving a snapshot from {node}")).await;
         match receive(places, &node, &launch, progress).await {
             Ok(received) => return Ok(received),
             Err(error) => {
@@ -147,7 +147,7 @@ async fn receive(
     let pieces = messages.then(|message| {
         let counted = reception.count(message);
         if let Ok((_, _, Some(report))) = &counted {
-            progress.waiting(format!("{node} sends its snapshot: {report}"));
+            progress.waiting(format!("receiving a snapshot from {node}: {report}"));
         }
         async move {
             let (piece, pause, _) = counted.map_err(|error| error.to_string())?;
@@ -164,7 +164,8 @@ async fn receive(
     let read = places
         .work_on(&places.scratch, reception.bytes, move || read_snapshot(&*disk, &path))
         .await;
-    let (facts, content) = read.map_err(|error| error.context("its snapshot is not whole"))?;
+    let (facts, content) =
+        read.map_err(|error| error.context("cannot read the received snapshot"))?;
     let (keys, hash) = match ask(&client, facts.revision).await {
         (Some(keys), Some(hash)) => (Some(keys), Some(hash)),
         partial => ask_others(cluster, node, facts.revision).await.unwrap_or(partial),
@@ -283,7 +284,7 @@ async fn store(
     let (mut stored, mut faults) = (None, places.faults.clone());
     for store in &places.stores {
         let folder = store.folder();
-        progress.step(format!("packs it into {}", folder.display())).await;
+        progress.step(format!("writing the backup to {}", folder.display())).await;
         let (file, draft, disk) = (file.clone(), draft.clone(), places.disk());
         let (to, host) = (store.clone(), places.host.clone());
         let put = places.work_on(folder, draft.snapshot.bytes, move || {
@@ -296,9 +297,9 @@ async fn store(
             Ok(manifest) => {
                 if stored.is_none() {
                     let error = record(places, &manifest).await.err();
-                    faults.extend(
-                        error.map(|it| format!("it is not on record: {}", ErrorChain(&it))),
-                    );
+                    faults.extend(error.map(|it| {
+                        format!("cannot record the backup in the control log: {}", ErrorChain(&it))
+                    }));
                 }
                 stored = Some(manifest);
                 places.remember(store).await;
@@ -347,18 +348,18 @@ mod tests {
     }
 
     #[test]
-    fn after_a_restore_by_hand_the_next_backup_is_the_later_one() {
+    fn a_manual_restore_starts_a_new_epoch() {
         let last = |epoch| Some(BackupId { epoch, revision: 50, at_s: 1 });
         assert_eq!(epoch(None, 1, Some(9)), 1);
         assert_eq!(epoch(last(1), 1, Some(50)), 1);
-        assert_eq!(epoch(last(1), 1, None), 1, "nobody says");
+        assert_eq!(epoch(last(1), 1, None), 1, "the revision is unknown");
         assert_eq!(epoch(last(1), 1, Some(49)), 2);
-        assert_eq!(epoch(last(2), 1, Some(60)), 2, "and so it stays");
+        assert_eq!(epoch(last(2), 1, Some(60)), 2, "the new epoch is kept");
         assert_eq!(epoch(last(2), 3, Some(9)), 3);
     }
 
     #[tokio::test]
-    async fn no_more_is_taken_than_finds_room_and_no_faster_than_it_may() {
+    async fn reception_respects_the_free_space_and_the_rate_limit() {
         let mut reception = Reception::new(Path::new("/s"), 20_000, Some(1000));
         let (_, first, _) = reception.count(piece(5000, 15_000)).unwrap();
         let (_, second, _) = reception.count(piece(5000, 10_000)).unwrap();

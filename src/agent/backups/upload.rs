@@ -186,7 +186,7 @@ impl Task {
             tracing::warn!("backups: {}: {why}", self.url);
         }
         if let Some(id) = report.backup.filter(|id| before.backup.as_ref() != Some(id)) {
-            tracing::info!("backup {id} is in {}", self.url);
+            tracing::info!("backup {id} uploaded to {}", self.url);
         }
     }
 }
@@ -214,7 +214,7 @@ pub(super) async fn await_uploads(
     };
     let (id, mut faults) = (taken.id.parse::<BackupId>()?, Vec::new());
     for (at, url) in wanted.stores.iter().enumerate() {
-        progress.step(format!("uploads it to {url}")).await;
+        progress.step(format!("uploading the backup to {url}")).await;
         let (mut last, mut moved, mut worked) = (None, Instant::now(), Instant::now());
         loop {
             let report =
@@ -231,7 +231,8 @@ pub(super) async fn await_uploads(
                 worked = Instant::now();
             }
             if worked.elapsed() > FAILS_MAX || moved.elapsed() > STALLS_MAX {
-                let why = report.failure.as_deref().unwrap_or("`etcd-manager status` says more");
+                let why =
+                    report.failure.as_deref().unwrap_or("no progress; see `etcd-manager status`");
                 faults.push(format!("{url}: {why}"));
                 break;
             }

@@ -70,13 +70,13 @@ pub(super) async fn verify(
         let (folder, owned) = (store.folder(), store.clone());
         let found = match places.work(folder, move || owned.find(id)).await {
             Ok(None) => {
-                progress.note(format!("{} has no copy of it", folder.display())).await;
+                progress.note(format!("{} has no copy of the backup", folder.display())).await;
                 continue;
             }
             Ok(Some(found)) => found.manifest.map_err(Fault::damaged),
             Err(why) => Err(Fault::OfHost(why)),
         };
-        progress.step(format!("verifies backup {id} in {}", folder.display())).await;
+        progress.step(format!("verifying backup {id} in {}", folder.display())).await;
         let tried = match found {
             // Another copy of what serves.
             Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
@@ -159,7 +159,7 @@ fn verdict(id: BackupId, has_compared_keys: bool) -> String {
     let checked = if has_compared_keys {
         "a member restored from it has the same keys as the cluster had"
     } else {
-        "its checksums hold and a member starts from it, but the hash of its keys was not compared with the cluster's"
+        "its checksums match and a member starts from it, but the hash of its keys was not compared with the cluster's"
     };
     format!("backup {id} is verified: {checked}")
 }
@@ -229,7 +229,7 @@ async fn verify_deltas(
         }
     }
     let Some((store, (this, base))) = found else { return Ok(()) };
-    progress.step(format!("verifies the deltas from backup {} to {id}", base.id)).await;
+    progress.step(format!("verifying the deltas from backup {} to {id}", base.id)).await;
     let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
     let restored = restored(places, store, &base, id.revision, compacted).await;
     let cause = match restored.map(|restored| difference(&this, &restored, false)) {
@@ -243,7 +243,7 @@ async fn verify_deltas(
         }
         Err(Fault::OfBackup { reason, .. }) => reason,
         Err(Fault::OfHost(cause)) => {
-            let error = cause.context(format!("the deltas before {id} are not verified"));
+            let error = cause.context(format!("cannot verify the deltas before backup {id}"));
             return Err(recorded_failure(cluster, None, error).await);
         }
     };
@@ -301,7 +301,7 @@ async fn compare(
         restored(places, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
         // Who the manager is may have changed since.
-        progress.note(format!("its keys are not compared: {error}")).await;
+        progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
     match difference(manifest, &restored, true) {
         None => Ok(restored.keys.as_ref().is_ok_and(|(_, hash)| is_comparable(manifest, hash))),
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_differs_is_named_and_what_is_not_known_is_not_compared() {
+    fn differences_are_named_and_unknown_values_are_skipped() {
         let manifest = Manifest {
             schema: 1,
             id: BackupId { epoch: 1, revision: 9, at_s: 0 },
@@ -395,7 +395,7 @@ mod tests {
         assert_eq!(with(store, Ok((5, hash))), None);
         assert_eq!(with(store, Err(ClientError::NoUser)), None);
         assert_eq!(with(store, Ok((5, KvHash { hash: 1, compact_revision: 4, ..hash }))), None);
-        let told = [
+        let found = [
             with(StoreFacts { revision: 8, ..store }, Ok((5, hash))),
             with(StoreFacts { key_rows: 7, ..store }, Ok((5, hash))),
             with(StoreFacts { leases: 0, ..store }, Err(ClientError::NoUser)),
@@ -404,8 +404,8 @@ mod tests {
         ];
         let words =
             ["revision is 8", "versions is 7", "leases is 0", "keys is 4", "hash of the keys"];
-        for (told, word) in told.into_iter().zip(words) {
-            assert!(told.as_ref().is_some_and(|told| told.contains(word)), "{word}: {told:?}");
+        for (found, word) in found.into_iter().zip(words) {
+            assert!(found.as_ref().is_some_and(|found| found.contains(word)), "{word}: {found:?}");
         }
     }
 }

@@ -76,10 +76,10 @@ pub(crate) async fn purge(
     let own = cluster.host.name().unwrap_or_default();
     if request.host != own {
         if is_forwarded {
-            return Err(Status::not_found(format!("this is {own}, not {}", request.host)));
+            return Err(Status::not_found(format!("this host is {own}, not {}", request.host)));
         }
         let state = cluster.control.state();
-        let unknown = || Status::not_found(format!("no agent is of host {:?}", request.host));
+        let unknown = || Status::not_found(format!("there is no agent on host {:?}", request.host));
         let (_, agent) = state.group.of_host(&request.host).ok_or_else(unknown)?;
         let mut agent = dial(cluster, Target::of_record(agent))?;
         let call = agent.purge_archive(limited(forwarded(request), PURGE_MAX));
@@ -90,12 +90,12 @@ pub(crate) async fn purge(
         .await?
         .into_iter()
         .find(|archive| archive.path == Path::new(&request.path) && archive.at_ms == request.at_ms);
-    let gone = || Status::not_found(format!("there is no archive {} any more", request.path));
+    let gone = || Status::not_found(format!("archive {} no longer exists", request.path));
     let archive = found.ok_or_else(gone)?;
     if let Some(why) = archive.stays {
         return Err(Status::failed_precondition(why));
     }
-    tracing::info!("deletes {}, as its operator asks", archive.path.display());
+    tracing::info!("deleting archive {} at the operator's request", archive.path.display());
     blocking(move || archives::purge(&archive)).await
 }
 
@@ -163,7 +163,7 @@ async fn there(
     let mut agent = dial(cluster, target)?;
     let answer = agent.archives(limited(forwarded(request), LIST_MAX)).await?.into_inner();
     let mut found: Vec<Archive> = serde_json::from_str(&answer.json)
-        .map_err(|error| Status::internal(format!("its answer is not understood: {error}")))?;
+        .map_err(|error| Status::internal(format!("cannot parse its response: {error}")))?;
     for archive in &mut found {
         target.host.clone_into(&mut archive.host);
     }
@@ -174,7 +174,10 @@ fn dial(
     cluster: &Cluster,
     target: Target<'_>,
 ) -> Result<AgentClient<tonic::transport::Channel>, Status> {
-    let group = cluster.group.as_ref().ok_or_else(|| Status::internal("it is alone"))?;
+    let group = cluster
+        .group
+        .as_ref()
+        .ok_or_else(|| Status::internal("this agent is not in a control group"))?;
     group.peers.agent(target).map_err(Status::unavailable)
 }
 
@@ -185,7 +188,7 @@ fn limited<T>(mut request: Request<T>, limit: Duration) -> Request<T> {
 
 fn reason(status: &Status) -> String {
     if status.code() == tonic::Code::Unimplemented {
-        return "its agent is of an earlier build, which lists none".to_owned();
+        return "its agent runs an older build that cannot list archives".to_owned();
     }
     connection::reason(status)
 }

@@ -38,11 +38,11 @@ const GUIDE: &str = "docs/operations/corruption.md";
 /// Why a step had no effect.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
-    #[error("record the result")]
+    #[error("cannot record the result")]
     Record(#[from] ControlError),
-    #[error("clear the CORRUPT alarm")]
+    #[error("cannot clear the CORRUPT alarm")]
     Disarm(#[from] ClientError),
-    #[error("connect to the members: {0}")]
+    #[error("cannot connect to the members: {0}")]
     Connect(String),
     #[error("{node}: {reason}")]
     Order { node: String, reason: String },
@@ -262,7 +262,7 @@ impl Comparer {
             is_repeated && latest.alarm == Some(true) && state.divergent.is_empty();
         report.warning = if let Some(failure) = failure {
             Some(format!(
-                "the comparison of members ({evidence}) could not be acted on: {}",
+                "cannot act on the comparison of the members' data ({evidence}): {}",
                 ErrorChain(failure)
             ))
         } else if report.disputed {
@@ -362,6 +362,6 @@ fn divergence(
 /// Adds an event.
 async fn note(cluster: &Cluster, text: String) {
     if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
-        tracing::warn!("an event was not recorded: {}", ErrorChain(&error));
+        tracing::warn!("cannot record an event: {}", ErrorChain(&error));
     }
 }

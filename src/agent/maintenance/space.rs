@@ -104,7 +104,7 @@ impl Memory {
                 return before();
             }
             let error = self.clear_full_quota(&work, &members).await.err();
-            return error.map(|why| format!("the full space quota is not cured: {why}"));
+            return error.map(|why| format!("cannot clear the NOSPACE alarm: {why}"));
         }
         (self.failed, self.full_of_keys) = (None, None);
         let now = Instant::now();
@@ -195,7 +195,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
         };
         let term = cluster.leader_term();
         if cluster.space.turn.try_lock().is_err() {
-            progress.note("waits: members are being defragmented already".to_owned()).await;
+            progress.note("waiting for another defragmentation to finish".to_owned()).await;
         }
         let _turn = cluster.space.turn.lock().await;
         let work = Work { cluster: &cluster, spec: &spec, progress: &progress, term };
@@ -206,7 +206,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
     })
 }
 
-const NO_CLUSTER: &str = "there is no cluster: etcd-manager apply cluster.toml";
+const NO_CLUSTER: &str = "there is no cluster yet. Run `etcd-manager apply cluster.toml`";
 
 /// Why nothing is done to members now.
 pub(crate) fn busy(cluster: &Cluster) -> Option<String> {
@@ -222,13 +222,13 @@ fn engaged(state: &ControlState) -> Option<String> {
         return Some(AWAITS_RESTORE.to_owned());
     }
     if let Some(pause) = &state.paused {
-        return Some(format!(
-            "{pause}, so members are left as they are: etcd-manager resume first"
-        ));
+        return Some(format!("{pause}. Run `etcd-manager resume` first"));
     }
     let request = state.goal.as_ref().map(Goal::word);
     let request = request.or_else(|| state.recovery.as_ref().map(|_| "recovery"));
-    request.map(|word| format!("a request is under way ({word}): ask again when it is over"))
+    request.map(|word| {
+        format!("another request is in progress ({word}); try again when it has finished")
+    })
 }
 
 #[cfg(test)]
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_full_of_keys_is_worked_on_again_only_after_deletions() {
+    fn a_quota_full_of_keys_is_retried_only_after_deletions() {
         let (since, revision, later) = (Instant::now(), Revision::new(7), Revision::new(8));
         let cause = QuotaFull { member: String::new(), bytes: 9, quota: 9, is_compacted: true };
         let full =

@@ -132,7 +132,7 @@ pub(super) fn next_step(
         } else {
             format!("'{}'", source.replace('\'', r"'\''"))
         };
-        return Some(Advice::run("carry out the steps above", &format!("apply {file}")));
+        return Some(Advice::run("apply the steps above", &format!("apply {file}")));
     }
     if situation.has_stopped_nodes {
         return Some(Advice::run("start the nodes that were stopped", "start"));
@@ -146,7 +146,7 @@ pub(super) fn next_step(
 fn without_control_group(unreachable: &str) -> Advice {
     if unreachable.is_empty() {
         return Advice::run(
-            "all agents answer, but have no quorum. Recover the control group",
+            "all agents are reachable, but have no quorum. Recover the control group",
             "control recover",
         );
     }
@@ -167,11 +167,11 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice>
     let backup = report.backup.as_ref();
     Some(match (has_no_data, loss.recovery) {
         (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Advice::manual(
-            "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is on record. If you have a \
+            "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
              snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
         ),
         (_, Recovery::ByHand) => Advice::manual(
-            "mount any missing disks. Otherwise recover this stock etcd cluster by hand (docs/recovery.md)",
+            "mount any missing disks. Otherwise recover this stock etcd cluster manually (docs/recovery.md)",
         ),
         (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Advice::run(
             "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(command.as_deref(), Some("etcd-manager recover"));
         assert_eq!(advise(2, 0, Recovery::Automatic), None);
         for (lost, silent, recovery, text) in [
-            (2, 0, Recovery::ByHand, "by hand"),
+            (2, 0, Recovery::ByHand, "manually"),
             (3, 0, Recovery::Automatic, "the data is gone"),
             (2, 1, Recovery::ByCommand, "bring back the hosts"),
             (1, 1, Recovery::Automatic, "bring back the hosts"),

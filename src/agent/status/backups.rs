@@ -34,7 +34,7 @@ pub(crate) fn backup_report(
         recorded_ms,
         restorable: None,
         uploads,
-        failure: record.failure.as_ref().map(told),
+        failure: record.failure.as_ref().map(describe),
     }
 }
 
@@ -48,11 +48,11 @@ pub(crate) fn backup_warnings(
         let due = spec.next_after(UNIX_EPOCH + Duration::from_millis(*at_ms));
         (now > due + GRACE).then(|| {
             let due = humantime::format_rfc3339_seconds(due);
-            format!("the last backup is {}, and the next was due at {due}", taken.id)
+            format!("a backup has been overdue since {due}; the last one is {}", taken.id)
         })
     });
     let unverified = unverified(record, now).filter(|_| spec.verify);
-    record.failure.as_ref().map(told).into_iter().chain(late).chain(unverified).collect()
+    record.failure.as_ref().map(describe).into_iter().chain(late).chain(unverified).collect()
 }
 
 /// Warns of a verification that has neither succeeded nor failed in time.
@@ -102,22 +102,22 @@ pub(crate) fn upload_warnings(
         let is_behind = |at_ms: &u64| backup.recorded_ms > Some(at_ms + base::millis(UPLOAD_GRACE));
         if let Some(at_ms) = store.uploaded_ms.filter(is_behind) {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-            warnings.push(format!("what was written since {at} is not in {url}"));
+            warnings.push(format!("writes since {at} are not uploaded to {url}"));
         } else if is_overdue && store.backup != backup.id {
-            warnings.push(format!("the last backup is not known to be in {url}"));
+            warnings.push(format!("the upload of the last backup to {url} is not confirmed"));
         }
         for answer in answers {
             let own = uploads_of(answer).find(|it| it.url == *url);
             if let Some(why) = own.and_then(|it| it.failure.as_ref()) {
                 warnings
-                    .push(format!("{} could not upload to {url} if it led: {why}", answer.host));
+                    .push(format!("host {} cannot access {url}, so uploads will fail if its agent becomes the leader: {why}", answer.host));
             }
         }
     }
     warnings
 }
 
-fn told(failure: &BackupFailure) -> String {
+fn describe(failure: &BackupFailure) -> String {
     match failure.id {
         // It names the backup.
         Some(_) => failure.reason.clone(),
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn an_object_store_that_fails_or_is_behind_is_a_warning() {
-        let told = |store: UploadReport, minutes: u64| {
+        let describe = |store: UploadReport, minutes: u64| {
             let (now_ms, store) =
                 (minutes * 60_000, UploadReport { url: "s3://b".into(), ..store });
             let report = backup_report(&BackupRecord::default(), Some(now_ms), vec![store]);
@@ -160,11 +160,17 @@ mod tests {
         };
         let empty = UploadReport::default;
         let has = || UploadReport { backup: Some("a".into()), uploaded_ms: Some(0), ..empty() };
-        assert_eq!([told(empty(), 9), told(has(), 4)], ["", ""]);
-        assert_eq!(told(empty(), 11), "the last backup is not known to be in s3://b");
-        assert_eq!(told(has(), 6), "what was written since 1970-01-01T00:00:00Z is not in s3://b");
+        assert_eq!([describe(empty(), 9), describe(has(), 4)], ["", ""]);
         assert_eq!(
-            told(UploadReport { failure: Some("down".into()), ..has() }, 6),
+            describe(empty(), 11),
+            "the upload of the last backup to s3://b is not confirmed"
+        );
+        assert_eq!(
+            describe(has(), 6),
+            "writes since 1970-01-01T00:00:00Z are not uploaded to s3://b"
+        );
+        assert_eq!(
+            describe(UploadReport { failure: Some("down".into()), ..has() }, 6),
             "object store s3://b: down"
         );
     }
@@ -181,7 +187,10 @@ mod tests {
         record.verified = Some(("a".into(), 0));
         assert_eq!(backup_warnings(&record, &spec, at(65)), [""; 0]);
         let late = backup_warnings(&record, &spec, at(130));
-        assert_eq!(late, ["the last backup is a, and the next was due at 1970-01-01T01:00:00Z"]);
+        assert_eq!(
+            late,
+            ["a backup has been overdue since 1970-01-01T01:00:00Z; the last one is a"]
+        );
         let reason = "no room".to_owned();
         record.failure = Some(BackupFailure { id: None, reason, at_ms: 1, is_inconclusive: false });
         assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: no room"]);

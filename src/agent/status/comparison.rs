@@ -22,11 +22,11 @@ pub(super) fn add_comparison(
         let command = format!("`etcd-manager member replace {node}{now}`");
         let next = if is_auto && divergence.finding.is_none_or(Finding::confirms) {
             format!(
-                "It is replaced automatically once its own host confirms this; {command} does it at once"
+                "It will be replaced automatically once its host confirms this. To replace it now, run {command}"
             )
         } else {
             format!(
-                "Run {command}: it archives the data, rebuilds the member and clears the CORRUPT alarm"
+                "Run {command} to archive its data, rebuild the member and clear the CORRUPT alarm"
             )
         };
         format!("{node}: {divergence}{finding}. {next}")

@@ -35,8 +35,8 @@ use crate::{
 
 /// Journal lines shown.
 const JOURNAL_SHOWN: usize = 20;
-/// So long after a recovery its loss is told with every status.
-const TOLD_MS: u64 = 24 * 60 * 60 * 1000;
+/// So long after a recovery its loss is reported with every status.
+const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
 async fn add_backups(
     report: &mut StatusReport,
@@ -55,14 +55,14 @@ async fn add_backups(
     let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
     let found = catalog::gather_from(cluster, &others, StoreListing::Cached).await;
     let is_complete = found.problems.is_empty() && answers.iter().all(|it| it.facts.is_ok());
-    let mut told = backup_report(&record, recorded_ms, uploads(wanted, answers));
-    let restorable = add_restorable(&mut told, &record, &found.catalog, revision, is_complete);
+    let mut reported = backup_report(&record, recorded_ms, uploads(wanted, answers));
+    let restorable = add_restorable(&mut reported, &record, &found.catalog, revision, is_complete);
     let now = cluster.host.settings.clock.wall();
-    report.warnings.extend(upload_warnings(&told, wanted, answers, base::unix_ms(now)));
+    report.warnings.extend(upload_warnings(&reported, wanted, answers, base::unix_ms(now)));
     report.warnings.extend(backup_warnings(&record, wanted, now));
     report.warnings.extend(restorable);
     report.warnings.extend(recorder_warnings(answers));
-    report.backup = Some(told);
+    report.backup = Some(reported);
 }
 
 /// One look at everything, as a document.
@@ -143,7 +143,7 @@ fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {
     let trouble = answer.facts.iter().flat_map(|facts| &facts.trouble);
     trouble.map(|it| match answer.host.as_str() {
         "" => it.clone(),
-        host => format!("the agent of {host}: {it}"),
+        host => format!("agent on {host}: {it}"),
     })
 }
 
@@ -238,7 +238,7 @@ fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<String> {
     let hosts = voters.map(|agent| agent.host.as_str()).filter(|host| !host.is_empty());
     hosts
         .filter(|host| !spec.nodes.iter().any(|node| is_kept(node, host)))
-        .map(|host| format!("the agent of {host} has yet to leave the others: keep all other machines up until then"))
+        .map(|host| format!("the agent on {host} has not left the control group yet; keep all other hosts running until it has"))
         .collect()
 }
 
@@ -269,7 +269,7 @@ fn members(
     observation: &Observation,
     answers: &[HostAnswer],
 ) -> Vec<MemberReport> {
-    let told: BTreeMap<&str, &MemberReport> = answers
+    let reported: BTreeMap<&str, &MemberReport> = answers
         .iter()
         .flat_map(HostAnswer::reports)
         .map(|report| (report.name.as_str(), report))
@@ -291,14 +291,15 @@ fn members(
         .into_iter()
         .filter_map(|name| {
             let seen = observation.node(name)?;
-            let mut member = match told.get(name) {
+            let mut member = match reported.get(name) {
                 Some(report) => (*report).clone(),
                 None => unknown_member(name),
             };
             (member.health, member.reason) = health_words(seen);
             if member.pid.is_some() && answers.iter().any(|answer| answer.lacks_key_space(name)) {
-                member.reason =
-                    Some("its key space is lost; it is waiting for another member's".to_owned());
+                member.reason = Some(
+                    "its key space is lost; waiting for a snapshot from another member".to_owned(),
+                );
             }
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, seen));
@@ -390,19 +391,17 @@ fn several_builds(hosts: &[HostReport]) -> Option<String> {
     let differ = builds.keys().any(|(version, _)| *version != least);
     let list = builds.iter().map(|((version, build), hosts)| {
         // Two builds may bear one version.
-        let entries = if differ { format!(" (entries {version})") } else { String::new() };
+        let entries =
+            if differ { format!(" (control log version {version})") } else { String::new() };
         format!("{build}{entries} on {}", hosts.join(", "))
     });
     let list = list.collect::<Vec<_>>().join("; ");
-    let limit = if differ {
-        ": what only the newer ones know of is refused until all are upgraded"
-    } else {
-        ""
-    };
-    Some(format!("agents of several builds: {list}{limit}"))
+    let limit =
+        if differ { ": newer features are unavailable until all agents are upgraded" } else { "" };
+    Some(format!("agents run different builds: {list}{limit}"))
 }
 
-/// What is told of a recovery that is under way or needed.
+/// What is reported of a recovery that is under way or needed.
 fn recovery_note(
     state: &ControlState,
     spec: &ClusterSpec,
@@ -410,10 +409,11 @@ fn recovery_note(
     now_ms: u64,
 ) -> Option<String> {
     if let Some(recovery) = &state.recovery {
-        let last = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
+        let last =
+            recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
         let (id, phase) = (recovery.id, recovery.phase.word());
         return Some(format!(
-            "recovery {id} is under way ({phase}): {last}; etcd-manager report {id}"
+            "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
         ));
     }
     let voters: Vec<String> = state.formed_lineage()?.members().map(str::to_owned).collect();
@@ -423,15 +423,17 @@ fn recovery_note(
     let grounds = suspicion::grounds(&voters, observation)?;
     let then = match spec.recovery.mode {
         RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
-            "if that host is off for good, etcd-manager recover --confirm-lost HOST goes on without it"
+            "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
         }
         RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
         {
-            Ok(()) => "it recovers itself; etcd-manager events tells what is in the way",
+            Ok(()) => {
+                "the cluster will recover automatically; follow it with `etcd-manager events`"
+            }
             Err(why_not) => return Some(format!("{grounds}; {why_not}")),
         },
         RecoveryMode::Ask | RecoveryMode::Off => {
-            "etcd-manager recover --dry-run says what can be done"
+            "run `etcd-manager recover --dry-run` to see the options"
         }
     };
     Some(format!("{grounds}; {then}"))
@@ -441,11 +443,11 @@ fn recovery_note(
 fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
     let is_unwanted = |it: &&Recovery| it.phase == Phase::Closed && !it.question.restores();
     let last = state.recoveries.iter().rfind(is_unwanted)?;
-    let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < TOLD_MS)?;
+    let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
     let loss = last.chosen.as_ref().map(|chosen| chosen.loss).filter(|loss| *loss != Loss::None)?;
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
     let id = last.id;
-    Some(format!("recovery {id} ended at {at}; lost: {loss}. etcd-manager report {id} tells more"))
+    Some(format!("recovery {id} finished at {at}; lost: {loss}. See `etcd-manager report {id}`"))
 }
 
 #[cfg(test)]
@@ -455,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_a_vote_is_shown_as_no_learner_before_it_knows_itself() {
+    fn a_promoted_member_is_shown_as_follower_before_it_has_applied_the_promotion() {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
         let spec = spec::parse("cluster.toml".as_ref(), text).expect("a spec").spec;
         for (learner, shown) in [(false, "follower"), (true, "learner")] {
@@ -489,19 +491,19 @@ mod tests {
     }
 
     #[test]
-    fn several_builds_are_told_with_their_hosts() {
+    fn several_builds_are_listed_with_their_hosts() {
         let same = [host(15, "0.1.0", 3), host(16, "0.1.0", 3), host(17, "", 0)];
         assert_eq!(several_builds(&same), None);
         let stamped = [host(15, "0.1.0", 3), host(16, "0.1.1", 3)];
         assert_eq!(
             several_builds(&stamped).unwrap(),
-            "agents of several builds: 0.1.0 on 10.0.34.15; 0.1.1 on 10.0.34.16"
+            "agents run different builds: 0.1.0 on 10.0.34.15; 0.1.1 on 10.0.34.16"
         );
         let mixed = [host(15, "0.1.0", 4), host(16, "0.1.0", 3), host(17, "0.1.0", 3)];
         assert_eq!(
             several_builds(&mixed).unwrap(),
-            "agents of several builds: 0.1.0 (entries 3) on 10.0.34.16, 10.0.34.17; \
-             0.1.0 (entries 4) on 10.0.34.15: what only the newer ones know of is refused until all are upgraded"
+            "agents run different builds: 0.1.0 (control log version 3) on 10.0.34.16, 10.0.34.17; \
+             0.1.0 (control log version 4) on 10.0.34.15: newer features are unavailable until all agents are upgraded"
         );
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn add_restorable(
         revision >= recorded && latest.is_none_or(|latest| epoch >= latest.epoch)
     });
     report.recorded_ms.take_if(|_| !is_claim_met);
-    let scope = if is_complete { "" } else { " from the hosts and stores that answer" };
+    let scope = if is_complete { "" } else { " from the reachable hosts and stores" };
     let advice = "Run `etcd-manager backup create`";
     let mut warnings = Vec::new();
     let last = catalog.last_recorded().map(|last| (last.epoch, last.revision));

@@ -26,22 +26,22 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
             continue;
         }
         "unhealthy".clone_into(&mut member.health);
-        member.reason = Some("it refuses writes, because the space quota is full".to_owned());
+        member.reason = Some("it rejects writes because the space quota is full".to_owned());
         if member.role.as_deref() != Some("learner") {
             report.quorum.healthy = report.quorum.healthy.saturating_sub(1);
         }
     }
 }
 
-/// One sentence for each trouble, however many members share it. `is_cured`: agents do that by themselves.
-pub(super) fn space_warnings(members: &[MemberReport], is_cured: bool) -> Vec<String> {
+/// One sentence for each trouble, however many members share it. `is_automatic`: agents do that by themselves.
+pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
     let room = if members.iter().any(|member| tells_full_quota(&member.errors)) {
-        let then = if is_cured {
-            "the agents make room by themselves; `etcd-manager events` tells how that goes, and why if they cannot"
+        let then = if is_automatic {
+            "The agents are trying to free space; see `etcd-manager events`"
         } else {
-            "`etcd-manager defrag --compact` (docs/operations/full-quota.md)"
+            "Run `etcd-manager defrag --compact` (docs/operations/full-quota.md)"
         };
-        Some(format!("the space quota is full, and the cluster takes no writes: {then}"))
+        Some(format!("the space quota is full, so the cluster rejects writes. {then}"))
     } else {
         near(members).or_else(|| soon(members))
     };
@@ -57,14 +57,13 @@ fn near(members: &[MemberReport]) -> Option<String> {
     let (share, member, bytes, quota) = shares.max_by_key(|(share, ..)| *share)?;
     let in_use = member.db_in_use_bytes.unwrap_or(bytes);
     let remedy = if in_use.saturating_mul(100) / quota >= NEAR {
-        "delete keys that nobody needs, or raise `quota-backend-bytes`"
+        "Delete unused keys or raise `quota-backend-bytes`"
     } else {
-        "`etcd-manager defrag` gives back what is not in use"
+        "Run `etcd-manager defrag` to reclaim the unused space"
     };
     (share >= NEAR).then(|| {
         format!(
-            "{}: its database takes {} of the {} that it may, {} of them in use; when that is full the cluster takes no writes: {remedy} \
-             (docs/operations/full-quota.md)",
+            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy} (docs/operations/full-quota.md)",
             member.name,
             shown_bytes(bytes),
             shown_bytes(quota),
@@ -80,7 +79,7 @@ fn soon(members: &[MemberReport]) -> Option<String> {
         let (days, hours) = (left / 86_400, left / 3600);
         let left = if days > 1 { format!("{days} days") } else { format!("{hours} hours") };
         format!(
-            "{}: if its database goes on growing as in the last day, its space quota is full in {left} (docs/operations/full-quota.md)",
+            "{}: at the last day's growth rate, the space quota will be full in {left} (docs/operations/full-quota.md)",
             member.name
         )
     })
@@ -90,8 +89,7 @@ fn uncompacted(members: &[MemberReport]) -> Option<String> {
     let kept = members.iter().filter_map(|member| member.uncompacted).max();
     let kept = kept.filter(|kept| *kept >= REVISIONS_MIN)?;
     Some(format!(
-        "nothing was compacted for a day, and {kept} revisions are kept: set `auto-compaction-retention` in the spec, or have another \
-         program compact"
+        "no compaction for a day; {kept} revisions are retained. Set `auto-compaction-retention` in the spec, or compact regularly from a client"
     ))
 }
 
@@ -104,7 +102,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn each_trouble_is_told_once_and_the_worst_of_them() {
+    fn each_problem_is_reported_once_for_the_worst_member() {
         let member = |name: &str, db: u64, in_use: u64| MemberReport {
             db_bytes: Some(db * GIB / 10),
             db_in_use_bytes: Some(in_use * GIB / 10),
@@ -114,19 +112,25 @@ mod tests {
         let mut members = vec![member("n1", 15, 3), member("n2", 10, 3)];
         assert_eq!(space_warnings(&members, false), [""; 0]);
         members[1] = member("n2", 18, 3);
-        let told = space_warnings(&members, false).join("\n");
-        assert!(told.contains("n2: its database takes 1.7 GiB of the 2.0 GiB"), "{told}");
-        assert!(told.contains("`etcd-manager defrag` gives back"), "{told}");
+        let warnings = space_warnings(&members, false).join("\n");
+        assert!(
+            warnings.contains("n2: the database is 1.7 GiB of its 2.0 GiB quota"),
+            "{warnings}"
+        );
+        assert!(warnings.contains("Run `etcd-manager defrag` to"), "{warnings}");
         members[1] = member("n2", 18, 17);
-        assert!(space_warnings(&members, false)[0].contains("delete keys"));
+        assert!(space_warnings(&members, false)[0].contains("Delete unused keys"));
         members[0].errors = vec!["memberID:5 alarm:NOSPACE ".to_owned()];
-        let told = space_warnings(&members, false);
-        assert!(told.len() == 1 && told[0].contains("takes no writes"), "{told:?}");
+        let warnings = space_warnings(&members, false);
+        assert!(warnings.len() == 1 && warnings[0].contains("rejects writes"), "{warnings:?}");
         members = vec![member("n1", 1, 1)];
         members[0].quota_full_s = Some(50 * 3600);
         members[0].uncompacted = Some(20_000);
-        let told = space_warnings(&members, false).join("\n");
-        assert!(told.contains("full in 2 days") && told.contains("20000 revisions"), "{told}");
+        let warnings = space_warnings(&members, false).join("\n");
+        assert!(
+            warnings.contains("full in 2 days") && warnings.contains("20000 revisions"),
+            "{warnings}"
+        );
         members[0].quota_full_s = Some(30 * 3600);
         assert!(space_warnings(&members, false)[0].contains("full in 30 hours"));
         members[0].quota_full_s = Some(8 * 86_400);

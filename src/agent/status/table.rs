@@ -41,7 +41,7 @@ fn cluster_lines(report: &StatusReport) -> String {
     };
     line(heading(report));
     if let Some(pause) = &report.paused {
-        line(format!("{}: nothing is changed before etcd-manager resume", pause.text));
+        line(format!("{}: run `etcd-manager resume` to allow changes", pause.text));
     }
     for trial in &report.trials {
         line(trial_line(trial));
@@ -55,18 +55,18 @@ fn cluster_lines(report: &StatusReport) -> String {
     rows.extend(report.members.iter().map(row));
     line(base::table(&rows));
     for member in report.members.iter().filter(|member| member.health != "healthy") {
-        let reason = member.reason.as_deref().unwrap_or("no reason known");
+        let reason = member.reason.as_deref().unwrap_or("reason unknown");
         line(format!("\n{}: {reason}", member.name));
         if let Some(end) = &member.last_exit {
-            line(format!("  last run: {} ({})", end.text, end.remedy));
+            line(format!("  last exit: {} ({})", end.text, end.remedy));
         }
     }
     for (at, warning) in all_warnings(report).into_iter().enumerate() {
         line(format!("{}warning: {warning}", if at == 0 { "\n" } else { "" }));
     }
     for host in report.hosts.iter().filter(|host| !host.answers) {
-        let reason = host.reason.as_deref().unwrap_or("no reason known");
-        line(format!("\nthe agent of {} does not answer: {reason}", host.host));
+        let reason = host.reason.as_deref().unwrap_or("reason unknown");
+        line(format!("\nagent on {} is unreachable: {reason}", host.host));
     }
     if let Some(leader) = report.hosts.iter().find(|host| host.role == "leader") {
         let (all, there) =
@@ -74,17 +74,18 @@ fn cluster_lines(report: &StatusReport) -> String {
         // Who led when they last had a quorum leads nobody now.
         let is_led = !report.agents_lack_quorum();
         let leads = if is_led {
-            format!("; {} leads them", leader.host)
+            format!("; leader: {}", leader.host)
         } else {
-            "; if most are gone for good: etcd-manager control recover".to_owned()
+            "; no quorum. If a majority is permanently lost, run `etcd-manager control recover`"
+                .to_owned()
         };
-        line(format!("\n{there} of {all} agents answer{leads}"));
+        line(format!("\n{there} of {all} agents reachable{leads}"));
     }
     if let Some(builds) = &report.builds {
         line(builds.clone());
     }
     if !report.notes.is_empty() {
-        line("\nNot as the spec says:".to_owned());
+        line("\nDifferences from the spec:".to_owned());
     }
     for note in &report.notes {
         line(format!("  {note}"));
@@ -97,8 +98,8 @@ fn trial_line(trial: &TrialReport) -> String {
     let since = humantime::format_rfc3339_seconds(since);
     let node = &trial.node;
     trial.failure.as_ref().map_or_else(
-        || format!("{node} is tried with something new since {since}"),
-        |failure| format!("{node} goes back to what it had before: {failure}"),
+        || format!("{node} has been running an unconfirmed change since {since}"),
+        |failure| format!("{node} is being rolled back: {failure}"),
     )
 }
 
@@ -106,7 +107,7 @@ fn trial_line(trial: &TrialReport) -> String {
 fn all_warnings(report: &StatusReport) -> Vec<String> {
     let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
     let agents = report.hosts.iter();
-    let agents = agents.map(|it| (format!("the agent of {}", it.host), &it.certificate));
+    let agents = agents.map(|it| (format!("agent on {}", it.host), &it.certificate));
     let certificates = members.chain(agents).filter_map(|(whose, certificate)| {
         let warning = certificate.as_ref()?.warning.as_ref()?;
         Some(format!("{whose}: {warning}"))
@@ -120,15 +121,15 @@ fn heading(report: &StatusReport) -> String {
         let at = humantime::format_rfc3339_seconds(at);
         let (cluster, uuid) = (&destroyed.cluster, &destroyed.uuid);
         return if destroyed.released {
-            format!("the cluster {cluster} was released at {at}, and runs on without this manager")
+            format!("cluster {cluster} was released at {at} and is no longer managed")
         } else {
             format!(
-                "the cluster {cluster} (lineage {uuid}) was destroyed at {at}; its data is in the archives"
+                "cluster {cluster} (UUID {uuid}) was destroyed at {at}; its data is in the archives"
             )
         };
     }
     if report.cluster.is_empty() {
-        return "no cluster yet: `etcd-manager apply cluster.toml` forms one, and `etcd-manager adopt` takes over one that runs".to_owned();
+        return "no cluster yet. Create one with `etcd-manager apply cluster.toml`, or take over a running one with `etcd-manager adopt`".to_owned();
     }
     let mut heading = format!("cluster {}", report.cluster);
     if let Some(id) = &report.cluster_id {
@@ -143,7 +144,7 @@ fn heading(report: &StatusReport) -> String {
         more => format!("survives {more} failures"),
     };
     let converged = match (&report.goal, report.converged) {
-        (Some(goal), _) => format!("{goal} under way"),
+        (Some(goal), _) => format!("{goal} in progress"),
         (None, true) => "converged".to_owned(),
         (None, false) => "not converged".to_owned(),
     };
@@ -179,12 +180,12 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
     let id = backup.id.as_ref()?;
     let mut line = match &backup.verified {
         Some(verified) if verified == id => format!("last backup {id}, verified"),
-        Some(verified) => format!("last backup {id}; the last that was verified is {verified}"),
+        Some(verified) => format!("last backup {id}; last verified {verified}"),
         None => format!("last backup {id}, not verified"),
     };
     if let Some(at_ms) = backup.recorded_ms {
         let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-        line.push_str(&format!("; what was written until {at} is recorded"));
+        line.push_str(&format!("; writes recorded until {at}"));
     }
     if let Some(range) = backup.restorable {
         let since = UNIX_EPOCH + Duration::from_millis(range.first_ms);
@@ -195,9 +196,9 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
     for store in &backup.uploads {
         let has = store.backup.as_ref().zip(store.uploaded_ms).map(|(id, at_ms)| {
             let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-            format!("backup {id}, and what was written until {at}")
+            format!("backup {id} and writes until {at}")
         });
-        let has = has.as_deref().unwrap_or("no backup is known to be there");
+        let has = has.as_deref().unwrap_or("no confirmed upload");
         line.push_str(&format!("\n{}: {has}", store.url));
         line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
         line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));

@@ -145,7 +145,7 @@ pub(crate) fn report() -> StatusReport {
             clock_ahead_ms: Some(-1200),
             certificate: member("n1").certificate,
         }],
-        builds: Some("agents of several builds: 0.1.0 on 10.0.34.15; 0.2.0 on h".to_owned()),
+        builds: Some("agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h".to_owned()),
         members: vec![member("n1"), fallen()],
         notes: vec!["n2: starts again".to_owned()],
         warnings: vec!["n2 was restarted 3 times".to_owned()],
@@ -190,7 +190,7 @@ fn no_field_is_documented_that_is_not_there() {
 }
 
 #[test]
-fn every_cause_of_an_end_is_documented() {
+fn every_exit_cause_is_documented() {
     let page = include_str!("../../../docs/status-json.md");
     for row in &supervise::EXIT_TABLE {
         let serde_json::Value::String(word) = serde_json::to_value(row.cause).unwrap() else {
@@ -215,13 +215,13 @@ fn the_document_reads_back() {
 }
 
 #[test]
-fn the_table_says_what_is_wrong_and_what_to_do() {
+fn the_table_shows_problems_and_their_remedies() {
     let shown = table::status_table(&report());
     let expected = "\
 cluster local (f39784fca07c9c3c): 1 of 2 voters healthy, NO QUORUM; spec revision 1, not converged
-paused since 1970-01-01T00:00:01Z (moving racks): nothing is changed before etcd-manager resume
-n2 goes back to what it had before: ended
-last backup 20261223T031500Z-e1-r9; the last that was verified is 20261223T021500Z-e1-r7; what was written until 2026-12-23T04:35:00Z is recorded
+paused since 1970-01-01T00:00:01Z (moving racks): run `etcd-manager resume` to allow changes
+n2 is being rolled back: ended
+last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7; writes recorded until 2026-12-23T04:35:00Z
 restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
 
 MEMBER  ID                STATE        ROLE    HEALTH     TERM  INDEX  LAG  DB SIZE   VERSION  PID   UPTIME  RESTARTS
@@ -229,28 +229,28 @@ n1      8a226de9f9616fcd  running      leader  healthy    2     9      0    20.0
 n2      8a226de9f9616fcd  backing-off  -       unhealthy  2     9      0    20.0 KiB  3.5.1    -     -       1
 
 n2: it ended
-  last run: killed by a signal from outside: signal 9 (SIGKILL) (find out who sent the signal)
+  last exit: killed by a signal from outside: signal 9 (SIGKILL) (find out who sent the signal)
 
 warning: n1: /pki/peer.pem expires in 7 days
 warning: n2: /pki/peer.pem expires in 7 days
-warning: the agent of 10.0.34.15: /pki/peer.pem expires in 7 days
+warning: agent on 10.0.34.15: /pki/peer.pem expires in 7 days
 warning: n2 was restarted 3 times
 
-the agent of 10.0.34.15 does not answer: timed out
+agent on 10.0.34.15 is unreachable: timed out
 
-0 of 1 agents answer; 10.0.34.15 leads them
-agents of several builds: 0.1.0 on 10.0.34.15; 0.2.0 on h
+0 of 1 agents reachable; leader: 10.0.34.15
+agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h
 
-Not as the spec says:
+Differences from the spec:
   n2: starts again
 ";
     assert_eq!(shown, expected);
 }
 
 #[test]
-fn a_destroyed_cluster_is_said_to_be_in_the_archives() {
+fn a_destroyed_cluster_is_shown_with_its_uuid() {
     let report = StatusReport { cluster: String::new(), ..report() };
     let text = table::status_table(&report);
-    let wanted = "the cluster c (lineage 00000000-0000-0000-0000-000000000007) was destroyed at 1970-01-01T00:00:01Z";
+    let wanted = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at 1970-01-01T00:00:01Z";
     assert!(text.starts_with(wanted), "{text}");
 }

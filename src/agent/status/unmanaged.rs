@@ -28,8 +28,11 @@ pub(super) async fn describe(
         return false;
     }
     let serving = running.iter().find_map(|found| Some((found, found.members.as_ref().ok()?)));
-    let condition =
-        if serving.is_some() { "has a quorum and serves" } else { "does not serve here" };
+    let condition = if serving.is_some() {
+        "has a quorum and is serving"
+    } else {
+        "is not serving on this host"
+    };
     let all_run = running.len() == names.len();
     report.unmanaged = names.into_iter().collect();
     let situation = format!(
@@ -49,16 +52,16 @@ pub(super) async fn describe(
     report.advice = Some(match (host_with_state(cluster, members).await, endpoint) {
         (Some(host), _) => Advice::run(
             format!(
-                "{situation}. The agent of {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group"
+                "{situation}. The agent on {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group"
             ),
             "control recover",
         ),
         (None, Some(url)) => Advice::run(
-            format!("{situation}. Take it back with its spec file; no member is restarted"),
+            format!("{situation}. Adopt it again with its spec file; no member is restarted"),
             &format!("adopt cluster.toml --endpoints {url}"),
         ),
         (None, None) => Advice::run(
-            format!("{situation}. Take it back with its spec file; stopped members are started"),
+            format!("{situation}. Adopt it again with its spec file; stopped members are started"),
             "adopt cluster.toml --stopped",
         ),
     });

@@ -24,7 +24,7 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
         let rest = report.members.iter().filter(|member| !votes(member));
         let rest: Vec<&str> = rest.map(|member| member.name.as_str()).collect();
         format!(
-            "one more failure stops the cluster; not healthy, or without a vote: {}",
+            "one more failure will stop the cluster; unhealthy or not voting: {}",
             rest.join(", ")
         )
     });
@@ -46,8 +46,7 @@ fn unsound(report: &StatusReport) -> Option<String> {
         .collect();
     (!unsound.is_empty()).then(|| {
         format!(
-            "{}: a member of this version that is killed may come back with other data than the rest; etcd 3.5.3 mended that \
-             (https://github.com/etcd-io/etcd/pull/13908)",
+            "{}: this etcd version can become inconsistent after a crash. Upgrade to 3.5.3 or later (https://github.com/etcd-io/etcd/pull/13908)",
             unsound.join(", ")
         )
     })
@@ -58,13 +57,13 @@ fn adopted(report: &StatusReport) -> Option<String> {
     let adopted = report.members.iter().filter(|member| member.adopted);
     let each: Vec<String> = adopted
         .map(|member| match &member.log {
-            Some(log) => format!("{} (it writes to {log})", member.name),
+            Some(log) => format!("{} (logs to {log})", member.name),
             None => member.name.clone(),
         })
         .collect();
     (!each.is_empty()).then(|| {
         format!(
-            "not started by the manager, which will not know how they end: {}; `etcd-manager adopt --restart` renews them one by one",
+            "adopted without a restart, so the manager cannot see their exit status: {}. Run `etcd-manager adopt --restart` to restart them one at a time",
             each.join(", ")
         )
     })
@@ -75,8 +74,7 @@ fn full(member: &MemberReport) -> Option<String> {
     let copy = member.db_bytes.unwrap_or(0);
     (free < FREE_MIN.max(copy)).then(|| {
         format!(
-            "{name}: only {} are free on its disk; a snapshot, a defragmentation or a recovery takes a copy of its data, which has {} \
-             (docs/operations/disks.md)",
+            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {} database (docs/operations/disks.md)",
             shown_bytes(free),
             shown_bytes(copy)
         )
@@ -88,12 +86,11 @@ fn slow(member: &MemberReport) -> Option<String> {
         (&member.name, member.fsync_ms.filter(|took| *took > base::millis(host::SLOW_FSYNC))?);
     if member.role.as_deref() == Some("leader") {
         return Some(format!(
-            "{name}: its disk takes {took} ms to sync a write of its log, and it is the leader, so every write is slow. If this lasts, \
-             leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)"
+            "{name}: slow disk (WAL fsync takes {took} ms) on the leader delays every write. If this persists, leadership moves to a healthy member with a faster disk, if there is one (see `etcd-manager events`)"
         ));
     }
     Some(format!(
-        "{name}: its disk takes {took} ms to sync a write of its log, so that leaders lose their place: give it a faster disk, or one of its own"
+        "{name}: slow disk (WAL fsync takes {took} ms), which can cause leader elections. Use a faster or dedicated disk"
     ))
 }
 
@@ -101,7 +98,10 @@ fn flapping(member: &MemberReport) -> Option<String> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;
-    Some(format!("{name} was restarted {restarts} times; last: {} ({})", last.text, last.remedy))
+    Some(format!(
+        "{name} was restarted {restarts} times; last exit: {} ({})",
+        last.text, last.remedy
+    ))
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
     use crate::status::{QuorumReport, tests::report};
 
     #[test]
-    fn a_healthy_cluster_has_none_and_each_trouble_is_named() {
+    fn a_healthy_cluster_has_no_warnings_and_each_problem_has_one() {
         let mut report = report();
         let healthy =
             MemberReport { version: Some("3.5.3".to_owned()), ..report.members[0].clone() };
@@ -134,11 +134,11 @@ mod tests {
         });
         let found = warnings(&report);
         for (found, word) in found.iter().zip([
-            "not healthy, or without a vote: n1",
-            "only 1.0 MiB are free",
+            "unhealthy or not voting: n1",
+            "low disk space (1.0 MiB free)",
             "takes 250 ms",
-            "restarted 5 times; last: killed by signal 9",
-            "n1 (3.5.2): a member of this version",
+            "restarted 5 times; last exit: killed by signal 9",
+            "n1 (3.5.2): this etcd version",
         ]) {
             assert!(found.contains(word), "{word}: {found}");
         }

@@ -46,7 +46,7 @@ pub enum Certainty {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     /// The time precedes all files.
-    #[error("no backup was taken by then")]
+    #[error("no backup had been taken by that time")]
     TooEarly,
     /// The time may be inside a gap after this state.
     #[error("no readable delta records the changes after revision {}", .0.revision)]

@@ -211,7 +211,7 @@ impl Store {
             let end = merged.end();
             let Some(new) = delta.since(end.revision) else { continue };
             if new.after != end {
-                return Err(damaged(format!("{id} does not follow the one before")));
+                return Err(damaged(format!("{id} does not continue the previous delta")));
             }
             merged.parts.extend(new.parts);
         }

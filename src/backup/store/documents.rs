@@ -101,13 +101,14 @@ impl Store {
         if let Ok(found) = &manifest {
             let (name, whole) = (found.file_name(), found.stored.bytes);
             if found.id != id {
-                manifest = Err(format!("its manifest is that of {}", found.id));
+                manifest = Err(format!("its manifest belongs to backup {}", found.id));
             } else if listed.get(&name) != Some(&whole) {
                 match self.file_size(&name)? {
-                    None => manifest = Err("its data is gone".to_owned()),
+                    None => manifest = Err("its snapshot file is missing".to_owned()),
                     Some(bytes) if bytes == whole => {}
                     Some(bytes) => {
-                        manifest = Err(format!("{bytes} of its {whole} bytes are there"));
+                        manifest =
+                            Err(format!("its snapshot file has {bytes} bytes instead of {whole}"));
                     }
                 }
             }

@@ -13,7 +13,7 @@ use disk::Open;
 use super::{PIECE_BYTES, Store, names::id_of, remote::Download};
 use crate::{delta::DeltaId, packing::Sequential};
 
-pub(crate) const NOT_READ_BACK: &str = "what was written is not what is read back";
+pub(crate) const NOT_READ_BACK: &str = "the data read back differs from the data written";
 
 impl Store {
     /// The local directory, for operations that object stores do not support.

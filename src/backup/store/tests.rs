@@ -67,7 +67,7 @@ fn store(disk: &SimDisk) -> Store {
 }
 
 #[test]
-fn what_was_put_is_listed_and_comes_out_as_it_was_taken() {
+fn a_stored_backup_is_listed_and_unpacks_unchanged() {
     let disk = SimDisk::new();
     let (facts, content) = snapshot(&disk);
     assert_eq!((facts.revision, facts.rows, facts.leases), (199, 198, 1));
@@ -93,7 +93,7 @@ fn what_was_put_is_listed_and_comes_out_as_it_was_taken() {
 }
 
 #[test]
-fn any_flipped_bit_and_any_end_cut_off_is_found_and_nothing_is_written() {
+fn flipped_bits_and_truncation_are_detected_and_leave_no_output() {
     damage_is_found(Keyring::default());
     damage_is_found(Keyring::parse(&generate_key().0).unwrap());
 }
@@ -120,7 +120,7 @@ fn damage_is_found(keyring: Keyring) {
     file.set_len(manifest.stored.bytes - 1).unwrap();
     assert!(store.unpack(&manifest, "/scratch/out.db".as_ref()).is_err());
     let error = store.list().unwrap().remove(0).manifest.unwrap_err();
-    assert!(error.contains("bytes are there"), "{error}");
+    assert!(error.contains("bytes instead of"), "{error}");
     let path = store.path(&format!("{}{MANIFEST}", manifest.id)).unwrap();
     disk.open(&path, Open::Write).unwrap().write_at(b"x", 90).unwrap();
     assert!(store.list().unwrap()[0].manifest.is_err());
@@ -129,7 +129,7 @@ fn damage_is_found(keyring: Keyring) {
 /// A power cut at any step leaves the earlier backups intact and the new one complete or
 /// absent. The next attempt succeeds.
 #[test]
-fn a_backup_cut_off_at_any_step_is_whole_or_none() {
+fn an_interrupted_backup_is_complete_or_absent() {
     for steps in 0.. {
         let disk = SimDisk::new();
         let taken = snapshot(&disk);

@@ -204,7 +204,7 @@ impl Host {
 }
 
 #[test]
-fn cut_off_at_any_call_the_store_has_a_verified_backup_and_no_half_one() {
+fn an_interrupted_upload_leaves_a_verified_backup_and_no_partial_one() {
     for calls in 0.. {
         let host = Host::new(12, 3);
         host.upload(&mut host.uploader()).unwrap();
@@ -229,7 +229,7 @@ fn cut_off_at_any_call_the_store_has_a_verified_backup_and_no_half_one() {
 }
 
 #[test]
-fn an_upload_is_resumed_after_a_restart_and_begun_anew_if_the_store_has_dropped_it() {
+fn an_upload_is_resumed_after_a_restart_and_started_over_if_the_store_has_dropped_it() {
     for (is_dropped, parts) in [(false, 3), (true, 2 + 1 + 3)] {
         let host = Host::new(5, 3);
         let (large, mut uploader) = (host.back_up_much(), host.uploader());
@@ -249,7 +249,7 @@ fn an_upload_is_resumed_after_a_restart_and_begun_anew_if_the_store_has_dropped_
 }
 
 #[test]
-fn another_host_goes_on_with_deltas_that_end_elsewhere_and_then_nothing_is_asked() {
+fn another_host_continues_with_differently_split_deltas_and_then_makes_no_calls() {
     let first = Host::new(50, 1);
     first.upload(&mut first.uploader()).unwrap();
     let next = Host { memory: first.memory, ..Host::new(200, 7) };
@@ -282,12 +282,12 @@ fn a_stale_listing_loses_nothing_and_shows_no_backup_that_is_gone() {
 }
 
 #[test]
-fn what_arrives_damaged_is_no_backup_and_what_is_cut_later_is_sent_again() {
+fn a_corrupted_upload_is_not_published_and_a_truncated_object_is_sent_again() {
     let host = Host::new(12, 3);
     let mut uploader = host.uploader();
     host.state().flips = true;
     let error = host.upload(&mut uploader).unwrap_err();
-    assert!(error.to_string().contains("not what is read back"), "{error}");
+    assert!(error.to_string().contains("read back differs"), "{error}");
     assert_eq!(host.remote().list().unwrap(), []);
     host.state().flips = false;
     host.upload(&mut uploader).unwrap();
@@ -316,7 +316,7 @@ fn a_store_that_fails_is_not_taken_for_damage() {
 }
 
 #[test]
-fn an_empty_or_rotten_folder_takes_nothing_from_the_store() {
+fn an_empty_or_damaged_directory_deletes_nothing_from_the_store() {
     let host = Host::new(12, 3);
     host.upload(&mut host.uploader()).unwrap();
     let before = host.state().objects.clone();
@@ -377,7 +377,7 @@ fn a_probe_fails_if_its_object_is_not_listed() {
 }
 
 #[test]
-fn uploads_go_on_while_deletions_fail() {
+fn uploads_continue_while_deletions_fail() {
     let host = Host::new(12, 3);
     let mut uploader = host.uploader();
     host.state().denied = "delete";
@@ -386,7 +386,7 @@ fn uploads_go_on_while_deletions_fail() {
         host.upload(&mut uploader).unwrap();
         host.assert_restores(&new);
     }
-    assert_eq!(uploader.uploaded().warning.unwrap(), "old backups are not deleted: refused");
+    assert_eq!(uploader.uploaded().warning.unwrap(), "cannot delete old backups: refused");
 }
 
 #[test]
@@ -428,7 +428,7 @@ fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
 }
 
 #[test]
-fn what_one_folder_cannot_read_is_sent_from_the_other() {
+fn unreadable_files_are_sent_from_another_directory() {
     for unreadable in [".db.", ".delta"] {
         let host = Host::new(12, 3);
         let bad = Store::new(Arc::new(host.disk.clone()), "/bad".as_ref(), "c", "0e88c01b");

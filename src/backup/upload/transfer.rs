@@ -72,7 +72,10 @@ impl Transfer {
         let mut stored = Hashed::new(from.reader(&name)?);
         io::copy(&mut stored, &mut io::sink())?;
         if stored.content() != manifest.stored {
-            return Err(damaged(format!("{} is damaged: it is not what was stored", manifest.id)));
+            return Err(damaged(format!(
+                "{} is damaged: the file's checksum does not match its manifest",
+                manifest.id
+            )));
         }
         // Without a readable checkpoint, the upload starts over.
         let noted = disk::read_checked(&*to.disk, checkpoint).ok().flatten();

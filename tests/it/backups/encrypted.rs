@@ -48,7 +48,7 @@ fn no_key_gets_lost_without_a_word_and_nothing_is_written_without_one() -> Resul
     disk::replace(&RealDisk, &file, &keys[1])?;
     encrypted_to(&managed, &new)?;
     let notes = managed.status()?["notes"].to_string();
-    ensure!(notes.contains(&format!("needs the private key of {old}")), "{notes}");
+    ensure!(notes.contains(&format!("needs the private key for {old}")), "{notes}");
     disk::replace(&RealDisk, &file, &keys.concat())?;
     wait::until_blocking(SOON, "a state of before the new key", || {
         managed.ended(&["backup", "export", "out.db", "--revision", "3"], 0)

@@ -61,13 +61,14 @@ async fn a_node_is_replaced_while_it_is_backed_up() -> Result<()> {
         let taking = scope.spawn(|| managed.ended(&["backup", "create"], 0));
         let source = wait::until_blocking(SOON, "a follower sends its snapshot", || {
             let log = std::fs::read_to_string(managed.root().join("data/agent/agent.log"))?;
-            let line = log.lines().rfind(|line| line.ends_with(" sends its snapshot"));
-            let source = line.and_then(|line| line.split_whitespace().rev().nth(3));
+            let source = log.lines().rev().find_map(|line| {
+                line.split("receiving a snapshot from ").nth(1)?.split(':').next()
+            });
             Ok::<_, anyhow::Error>(source.context("nobody yet")?.to_owned())
         })?;
         managed.ended(&["member", "replace", &source], 0)?;
         let taken = taking.join().map_err(|_panicked| anyhow::anyhow!("it panicked"))??;
-        ensure!(taken.contains("is taken: revision "), "{taken}");
+        ensure!(taken.contains("created: revision "), "{taken}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = managed.status()?;

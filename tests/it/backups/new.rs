@@ -46,8 +46,8 @@ async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
         save("saved", &["--with-v3"])?;
         save("empty", if version == Version::V34 { &[] } else { &["--with-v3=false"] })?;
         let said = new.ended(&["restore", "--from-snapshot", "empty", "--confirm", "it"], 2)?;
-        ensure!(said.contains("--with-v3 alone"), "{said}");
-        for (folder, code, word) in [("empty", 1, "--with-v3 alone"), ("saved", 0, "revision 21")] {
+        ensure!(said.contains("with --with-v3"), "{said}");
+        for (folder, code, word) in [("empty", 1, "with --with-v3"), ("saved", 0, "revision 21")] {
             let (to, from) = (new.root().join(format!("{folder}.node")), new.root().join(folder));
             let arguments = [format!("--data-dir={}", to.display()), from.display().to_string()];
             let said = crate::restore::ours(&arguments)?;

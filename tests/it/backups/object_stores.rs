@@ -107,7 +107,7 @@ fn a_missing_right_is_named_before_the_spec_is_accepted() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     s3.fail("flip")?;
     let said = managed.ended(&["backup", "verify"], 1)?;
-    ensure!(said.contains("does not restore: s3://one/it-"), "{said}");
+    ensure!(said.contains("cannot be restored: s3://one/it-"), "{said}");
     s3.fail("")?;
     reaches(&managed, "s3://one", 1)
 }
@@ -124,7 +124,7 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
     status_has(&managed, "/warnings", "s3://one: no answer within")?;
     s3.fail("down")?;
     let said = managed.ended(&["backup", "create"], 1)?;
-    ensure!(said.contains("not yet in s3://one: ServiceUnavailable"), "{said}");
+    ensure!(said.contains("not yet uploaded to s3://one: ServiceUnavailable"), "{said}");
     managed.ended(&["backup", "export", "out.db"], 0)?;
     s3.fail("")?;
     managed.ended(&["backup", "create"], 0)?;

@@ -264,7 +264,7 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
         if host == "10.0.34.18" {
             wait::until_blocking(SOON, "its agent is let go", || {
                 let notes = hosts.status_of(15)?["notes"].to_string();
-                ensure!(!notes.contains("has yet to leave"), "{notes}");
+                ensure!(!notes.contains("has not left the control group"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;
             // By its old record the node's next member is a stranger.

@@ -171,7 +171,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     }
     give_back(&by_hand, &scripts)?;
     let said = by_hand.hosts.run(&["status", "--agent", &format!("{}:2378", address(15))])?;
-    ensure!(said.out.contains("runs on without this manager"), "{said:?}");
+    ensure!(said.out.contains("is no longer managed"), "{said:?}");
     for number in &by_hand.hosts.numbers {
         let pid = after.get(usize::from(number - 15)).and_then(Value::as_i64).context("a pid")?;
         // The script knows the process by the file that it writes.

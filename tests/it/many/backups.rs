@@ -54,7 +54,7 @@ fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
     for number in &all {
         let agent = format!("{}:2378", hosts.host(*number));
         let said = hosts.run(&["backup", "create", "--agent", &agent])?;
-        ensure!(said.code == 0 && said.out.contains("is taken"), "{said:?}");
+        ensure!(said.code == 0 && said.out.contains("created: revision"), "{said:?}");
         let said = hosts.run(&["backup", "verify", "--agent", &agent])?;
         ensure!(said.code == 0 && said.out.contains("is verified"), "{said:?}");
     }

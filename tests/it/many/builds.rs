@@ -91,7 +91,7 @@ fn everything_works(
         let out = ok(hosts, build, &["events", "--agent", &asked])?;
         ensure!(out.contains("leads from term"), "{out}");
         let said = hosts.run_at_socket(number, build, &["status"])?;
-        ensure!(said.code == 0 && said.out.contains("agents answer"), "{said:?}");
+        ensure!(said.code == 0 && said.out.contains(" of 3 agents "), "{said:?}");
         let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &asked])?;
         ensure!(out.contains("two builds"), "{out}");
         for other in [earlier, this] {
@@ -257,7 +257,7 @@ fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) ->
     hosts.apply()?;
     for (creator, verifier) in [(earlier, this), (this, earlier)] {
         let out = ok(hosts, Build::This, &["backup", "create", "--agent", &agent(creator)])?;
-        ensure!(out.contains("is taken"), "{out}");
+        ensure!(out.contains(": revision "), "{out}");
         let out = ok(hosts, Build::This, &["backup", "verify", "--agent", &agent(verifier)])?;
         ensure!(out.contains("is verified"), "{out}");
         ok(hosts, Build::This, &["defrag", "--agent", &agent(creator)])?;

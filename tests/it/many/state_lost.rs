@@ -60,7 +60,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     ensure!(apply.code != 0, "{apply:?}");
     let status = hosts.run_at(15, &["status"])?.out;
     ensure!(
-        status.contains("has a quorum and serves") && status.contains("etcd-manager adopt"),
+        status.contains("has a quorum and is serving") && status.contains("etcd-manager adopt"),
         "{status}"
     );
     let after = take_back(&hosts, &before)?;

@@ -31,7 +31,7 @@ fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
         fs::copy(own.join(file), own.join(format!("kept-{file}")))?;
         fs::copy(other.join(file), own.join(file))?;
     }
-    let told = "the agent of 10.0.34.17: its new certificates are not in use";
+    let told = "agent on 10.0.34.17: its new certificates are not in use";
     let says = |wanted: bool| {
         wait::until_blocking(SOON, "the status tells of the certificates as they are", || {
             let status = hosts.status_of(15)?;

@@ -53,31 +53,31 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
         let sizes = sizes.clone();
         let count = move || sizes.lock().total(&archives::folders(&spec));
         if let Ok(Ok((count, bytes))) = tokio::task::spawn_blocking(count).await {
-            page.gauge("archives", "Data dirs put away on this host.", count);
-            page.gauge("archives_bytes", "Bytes of their files.", bytes);
+            page.gauge("archives", "Number of archived data directories on this host.", count);
+            page.gauge("archives_bytes", "Total size of the archives on this host.", bytes);
         }
     }
     page.text
 }
 
 fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
-    page.gauge("up", "The agent answers.", 1_u8);
+    page.gauge("up", "Always 1 while the agent is running.", 1_u8);
     page.head("build_info", "gauge", "The agent's build.");
     page.sample("build_info", &[("version", control::BUILD)], 1_u8);
     let leadership = cluster.control.leadership();
     let leads = u8::from(matches!(leadership, Leadership::Own(_)));
-    page.gauge("control_leader", "Whether this agent leads the agents.", leads);
+    page.gauge("control_leader", "Whether this agent is the leader agent.", leads);
     let quorum = u8::from(matches!(leadership, Leadership::Own(_) | Leadership::Other(_)));
-    page.gauge("control_has_quorum", "Whether the agents can decide.", quorum);
+    page.gauge("control_has_quorum", "Whether the control group has a quorum.", quorum);
     // An embedded agent is a group of one.
     let members = state.group.voters.len().max(usize::from(cluster.group.is_none()));
-    page.gauge("control_members", "Agents with a vote.", members);
+    page.gauge("control_members", "Number of voting agents.", members);
     page.gauge(
         "control_applied_index",
-        "Last entry of the control log that took effect here.",
+        "Index of the last control log entry applied by this agent.",
         state.applied,
     );
-    page.gauge("paused", "Whether nothing is changed.", u8::from(state.paused.is_some()));
+    page.gauge("paused", "Whether cluster changes are paused.", u8::from(state.paused.is_some()));
 }
 
 fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
@@ -98,7 +98,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
     page.head(
         "node_restarts_total",
         "counter",
-        "Restarts after ends that nobody asked for, since it was last started on purpose.",
+        "Restarts after unexpected exits since the node's last planned start.",
     );
     for member in &report.members {
         page.sample("node_restarts_total", &[("node", &member.name)], member.restarts);
@@ -106,15 +106,15 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
     page.head(
         "certificate_expiry_seconds",
         "gauge",
-        "Until the node's first certificate expires; negative once it has.",
+        "Time until the node's earliest certificate expiry; negative if expired.",
     );
     for member in &report.members {
         if let Some(seconds) = left(member.certificate.as_ref(), now) {
             page.sample("certificate_expiry_seconds", &[("node", &member.name)], seconds);
         }
     }
-    page.gauge("voters", "Members with a vote.", report.quorum.voters);
-    page.gauge("voters_healthy", "Of these healthy.", report.quorum.healthy);
+    page.gauge("voters", "Number of voting members.", report.quorum.voters);
+    page.gauge("voters_healthy", "Number of healthy voting members.", report.quorum.healthy);
     page.gauge(
         "failure_tolerance",
         "Further failures that the cluster survives; negative without a quorum.",
@@ -122,7 +122,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
     );
     page.gauge(
         "warnings",
-        "What somebody should see to before it becomes an outage: `status` names it.",
+        "Number of warnings shown by `etcd-manager status`.",
         report.warnings.len(),
     );
 }
@@ -142,7 +142,7 @@ fn comparison(page: &mut Page, report: &StatusReport) {
     if let Some(at_ms) = comparison.compared_ms {
         page.gauge(
             "comparison_timestamp_seconds",
-            "When all voters were last compared, since 1970.",
+            "Unix time of the last data comparison of all voters.",
             at_ms / 1000,
         );
     }
@@ -172,14 +172,14 @@ fn databases(page: &mut Page, report: &StatusReport) {
     };
     page.head("node_db_bytes", "gauge", "Size of the node's database.");
     each(page, "node_db_bytes", |it| it.db_bytes);
-    page.head("node_db_in_use_bytes", "gauge", "Of these in use.");
+    page.head("node_db_in_use_bytes", "gauge", "Database bytes in use, excluding free pages.");
     each(page, "node_db_in_use_bytes", |it| it.db_in_use_bytes);
-    page.head("node_quota_bytes", "gauge", "The most that it may take; 0 without a limit.");
+    page.head("node_quota_bytes", "gauge", "The node's space quota; 0 if unlimited.");
     each(page, "node_quota_bytes", |it| it.quota_bytes);
     page.head(
         "node_quota_full_seconds",
         "gauge",
-        "Until its keys take that, if they go on growing as in the last day.",
+        "Estimated time until the space quota is full, at the last day's growth rate.",
     );
     each(page, "node_quota_full_seconds", |it| it.quota_full_s);
 }
@@ -188,7 +188,7 @@ fn agent_certificates(page: &mut Page, report: &StatusReport, now: SystemTime) {
     page.head(
         "agent_certificate_expiry_seconds",
         "gauge",
-        "Until the certificate of the host's agent expires; negative once it has.",
+        "Time until the agent's certificate expires; negative if expired.",
     );
     for host in &report.hosts {
         if let Some(seconds) = left(host.certificate.as_ref(), now) {
@@ -209,23 +209,27 @@ fn until(expires: &str, now: SystemTime) -> Option<i64> {
 }
 
 fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
-    page.gauge("converged", "Whether what runs is what the spec says.", u8::from(report.converged));
+    page.gauge("converged", "Whether the cluster matches the spec.", u8::from(report.converged));
     page.gauge(
         "request_under_way",
-        "Whether something is being changed.",
+        "Whether a request is in progress.",
         u8::from(state.goal.is_some()),
     );
-    page.gauge("spec_revision_recorded", "Revision of the wanted spec.", state.spec_revision());
+    page.gauge("spec_revision_recorded", "Revision of the desired spec.", state.spec_revision());
     page.gauge(
         "spec_revision_applied",
-        "Newest revision that an apply has reached.",
+        "Latest spec revision that was fully applied.",
         state.reached_revision,
     );
     let Some(last) = &report.last else { return };
-    page.head("last_request", "gauge", "The last request that ended, and how.");
+    page.head("last_request", "gauge", "Goal and outcome of the last finished request.");
     page.sample("last_request", &[("goal", &last.goal), ("outcome", &last.outcome)], 1_u8);
     if let Some(seconds) = duration(state) {
-        page.gauge("last_request_duration_seconds", "What it took.", seconds);
+        page.gauge(
+            "last_request_duration_seconds",
+            "Duration of the last finished request.",
+            seconds,
+        );
     }
 }
 
@@ -244,33 +248,33 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
     let seconds = |at_ms: Option<u64>| at_ms.unwrap_or(0) / 1000;
     page.gauge(
         "backup_timestamp_seconds",
-        "When the last backup was taken, since 1970; 0 before the first.",
+        "Unix time of the last backup; 0 before the first.",
         seconds(backup.at_ms),
     );
     page.gauge(
         "backup_verified_timestamp_seconds",
-        "When a backup was verified last, since 1970; 0 before the first.",
+        "Unix time of the last successful verification; 0 before the first.",
         seconds(backup.verified_ms),
     );
     page.gauge(
         "backup_recorded_timestamp_seconds",
-        "All that was written before is in this host's folders, since 1970; 0 if deltas have a gap, or are not wanted.",
+        "Unix time up to which all writes are stored on this host; 0 if deltas have a gap or are disabled.",
         seconds(backup.recorded_ms),
     );
     page.gauge(
         "backup_restorable_revision",
-        "The last revision that the files on all reachable hosts and stores restore; 0 if there is none.",
+        "Latest revision that can be restored from the reachable hosts and stores; 0 if there is none.",
         backup.restorable.map_or(0, |range| range.last_revision),
     );
     page.gauge(
         "backup_restorable_since_timestamp_seconds",
-        "Every revision from this time up to that one can be restored, since 1970; 0 if none can.",
+        "Unix time at which the latest range of restorable revisions starts; 0 if there is none.",
         seconds(backup.restorable.map(|range| range.first_ms)),
     );
-    page.gauge("backup_bytes", "What the last backup takes.", backup.bytes.unwrap_or(0));
+    page.gauge("backup_bytes", "Stored size of the last backup.", backup.bytes.unwrap_or(0));
     page.gauge(
         "backup_failed",
-        "Whether the last backup failed, does not restore, or could not be verified.",
+        "Whether the last backup failed, cannot be restored, or could not be verified.",
         u8::from(backup.failure.is_some()),
     );
     page.gauge(
@@ -284,7 +288,7 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
     page.head(
         "backup_uploaded_timestamp_seconds",
         "gauge",
-        "All that was written before is in the object store, since 1970; 0 if that is not known.",
+        "Unix time up to which all writes are in the object store; 0 if unknown.",
     );
     for store in &backup.uploads {
         page.sample(
@@ -304,7 +308,7 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
 }
 
 fn events(page: &mut Page, state: &ControlState) {
-    page.head("events_total", "counter", "Events of the control log since it began.");
+    page.head("events_total", "counter", "Total number of events in the control log.");
     page.sample("events_total", &[], state.event_number);
     let mut kept: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for event in &state.events {
@@ -313,7 +317,7 @@ fn events(page: &mut Page, state: &ControlState) {
     page.head(
         "events_kept",
         "gauge",
-        "The newest events by kind and outcome (docs/events-json.md).",
+        "Number of retained events by kind and outcome (docs/events-json.md).",
     );
     for ((kind, outcome), count) in kept {
         page.sample("events_kept", &[("kind", kind), ("outcome", outcome)], count);
@@ -360,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_and_help_are_escaped_as_the_format_wants() {
+    fn labels_and_help_are_escaped_as_the_format_requires() {
         let mut page = Page::default();
         page.head("x", "gauge", "two\nlines \\ one");
         page.sample("x", &[("file", "a\"b\\c\nd")], 1);

@@ -71,7 +71,7 @@ pub(super) async fn even_out(places: &Places, epoch: u64) {
         let (cleared, host) = (store.clone(), places.host.clone());
         let cleared = places.work(store.folder(), move || cleared.clear_deltas(&host)).await;
         if let Err(why) = cleared.and(fill(places, store, epoch, i64::MAX).await) {
-            tracing::info!("{} lacks deltas: {why}", store.folder().display());
+            tracing::info!("cannot copy missing deltas to {}: {why}", store.folder().display());
         }
     }
 }
@@ -98,12 +98,12 @@ async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Resul
     let next = record.map_or(0, |(last, _)| last.bytes);
     let work = move || {
         if !disk.exists(to.folder())? {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "it has no backup"));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         has_room(&*disk, to.folder(), new.bytes() + next)?;
         to.add_delta(new, epoch, &host)?;
         if let Err(error) = to.merge_deltas(&host) {
-            tracing::debug!("{}: deltas stay as they are: {error}", to.folder().display());
+            tracing::debug!("cannot merge the deltas in {}: {error}", to.folder().display());
         }
         Ok(())
     };

@@ -25,7 +25,7 @@ pub(crate) struct Unconfirmed {
 
 /// The snapshot must be discarded, and another member asked.
 #[derive(Debug, thiserror::Error)]
-#[error("its hash at revision {revision} is not the majority's ({answers})")]
+#[error("its hash at revision {revision} differs from the majority's ({answers})")]
 pub(crate) struct NotTheMajority {
     revision: i64,
     answers: String,

@@ -54,8 +54,8 @@ impl Comparison {
 /// Why a voter gave no hash.
 #[derive(Debug, thiserror::Error)]
 enum PollError {
-    #[error("it does not answer")]
-    Silent,
+    #[error("unreachable")]
+    Unreachable,
     #[error("{0}")]
     NoClient(String),
     #[error(transparent)]
@@ -164,7 +164,7 @@ struct Voter {
 
 impl Voter {
     fn connect(cluster: &Cluster, node: &NodeObservation) -> Result<Self, PollError> {
-        let launch = std::slice::from_ref(answering(node).ok_or(PollError::Silent)?);
+        let launch = std::slice::from_ref(answering(node).ok_or(PollError::Unreachable)?);
         let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
         Ok(Self {
             quick: client(cluster, launch).map_err(PollError::NoClient)?,

@@ -95,7 +95,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             let committed =
                 cluster.control.commit(Entry::Happened { node, text, restarts, ended_run });
             if let Err(error) = committed.await {
-                tracing::warn!("that is not on record: {}", base::ErrorChain(&error));
+                tracing::warn!("cannot record an event: {}", base::ErrorChain(&error));
             }
         }
     }
@@ -106,7 +106,7 @@ async fn start_again(cluster: &Cluster) {
     for (name, node) in cluster.host.nodes() {
         let is_waiting = matches!(node.state.borrow().phase, Phase::BackingOff { .. });
         if is_waiting && let Err(reason) = node.supervisor.retry_now().await {
-            tracing::warn!(node = name, "not started at once: {reason}");
+            tracing::warn!(node = name, "cannot restart the node immediately: {reason}");
         }
     }
 }
@@ -140,7 +140,7 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
         // One disk that fails keeps no other from getting its room.
         let tended = tend(disk, &file, size, may_make, &mut found);
         if let Err(error) = &tended {
-            found.missing.push(format!("the ballast {}: {error}", file.display()));
+            found.missing.push(format!("ballast file {}: {error}", file.display()));
             found.has_failed = true;
         }
         if size > 0 || tended.is_err() || disk.exists(&file)? {
@@ -198,7 +198,7 @@ fn tend(
     match next_step(free, there, size) {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
-            "the disk of {place} has {} left, and no ballast of {}: make room (docs/operations/disks.md)",
+            "the disk of {place} has only {} free, too little for a ballast file of {}. Free disk space (docs/operations/disks.md)",
             shown_bytes(free),
             shown_bytes(size)
         )),
@@ -215,7 +215,7 @@ fn tend(
             disk.remove_file(file)?;
             let there = shown_bytes(there);
             found.given_up.push(format!(
-                "the disk of {place} is full: its ballast of {there} is deleted, so that there is room for a while"
+                "the disk of {place} is full: deleted its ballast file of {there}. Free disk space before it fills up again"
             ));
         }
     }
@@ -229,7 +229,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_ballast_is_given_up_on_a_full_disk_and_comes_back_once_there_is_room() {
+    fn the_ballast_is_deleted_on_a_full_disk_and_recreated_when_space_is_free() {
         let wanted = 256 * MIB;
         for (free, there, step) in [
             (1000, 0, Step::Make),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_its_room_and_gives_it_back() {
+    fn the_ballast_allocates_and_releases_disk_space() {
         let folder = tempfile::tempdir().unwrap();
         let (file, mut found) = (folder.path().join(NAME), Found::default());
         tend(&disk::RealDisk, &file, MIB, true, &mut found).unwrap();

@@ -11,28 +11,30 @@ pub(super) enum SpaceError {
     /// A pause, a request or a recovery takes precedence.
     #[error("{0}")]
     Busy(String),
-    #[error("this agent does not lead any more: ask again")]
+    #[error("this agent is no longer the leader; run the command again")]
     NotLeader,
-    #[error("no member answers")]
+    #[error("no member is reachable")]
     NoMembers,
-    #[error("{0} does not answer")]
+    #[error("{0} is unreachable")]
     Unreachable(String),
     #[error("the quota of {0} is not known yet")]
     QuotaUnknown(String),
-    #[error("whether {0} has room is not known: it does not answer")]
+    #[error("cannot check the database size of {0}: it is unreachable")]
     UsageUnknown(String),
-    #[error("{member} is not defragmented: {host} takes a backup")]
+    #[error("cannot defragment {member}: host {host} is taking a backup")]
     BackupRunning { member: String, host: String },
-    #[error("{member} is not defragmented: it stands still meanwhile, and {other} is not healthy")]
+    #[error(
+        "cannot defragment {member}: it would stop serving during defragmentation, and {other} is not healthy"
+    )]
     OtherUnhealthy { member: String, other: String },
 
     // Refusals that need the operator.
     #[error(
-        "the alarm CORRUPT is raised: resolve that first; `etcd-manager status` names the member whose data differs"
+        "the CORRUPT alarm is raised and must be resolved first. `etcd-manager status` shows the member whose data differs"
     )]
     Corrupt,
     #[error(
-        "{member} is not defragmented: that takes {} of its disk for a while, and {} are free; make room, or drop old revisions with `etcd-manager defrag --compact`",
+        "cannot defragment {member}: it needs {} of temporary disk space, but only {} is free. Free disk space, or run `etcd-manager defrag --compact` to remove old revisions",
         shown_bytes(*needed), shown_bytes(*free)
     )]
     DiskFull { member: String, needed: u64, free: u64 },
@@ -44,20 +46,20 @@ pub(super) enum SpaceError {
     NoClient(String),
     #[error(transparent)]
     Call(#[from] ClientError),
-    #[error("{member}: {cause}")]
+    #[error("cannot defragment {member}: {cause}")]
     Defragment { member: String, cause: Box<ClientError> },
-    #[error("{0} is not healthy since it was defragmented")]
+    #[error("{0} did not become healthy after defragmentation")]
     Unhealthy(String),
-    #[error("{member} takes no write: {cause}")]
+    #[error("a test write to {member} failed: {cause}")]
     Write { member: String, cause: Box<ClientError> },
-    #[error("not all members are defragmented: {}", .0.join("; "))]
+    #[error("not all members were defragmented: {}", .0.join("; "))]
     Incomplete(Vec<String>),
 }
 
 /// A database that is still too large after defragmentation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "the database of {member} has {}, and `quota-backend-bytes` is {}; {} (docs/operations/full-quota.md)",
+    "the database of {member} is {}, and `quota-backend-bytes` is {}. {} (docs/operations/full-quota.md)",
     shown_bytes(*bytes), shown_bytes(*quota), self.remedy()
 )]
 pub(super) struct QuotaFull {
@@ -70,9 +72,9 @@ pub(super) struct QuotaFull {
 impl QuotaFull {
     const fn remedy(&self) -> &'static str {
         if self.is_compacted {
-            "keys alone fill it: delete those that nobody needs, or raise that limit in the spec and apply it"
+            "Live keys fill the quota: delete unused keys, or raise the quota in the spec and apply it"
         } else {
-            "old revisions may fill it, which `etcd-manager defrag --compact` drops"
+            "Run `etcd-manager defrag --compact` to remove old revisions"
         }
     }
 }

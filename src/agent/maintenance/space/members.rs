@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_comes_last_and_what_gives_little_not_at_all() {
+    fn the_leader_comes_last_and_members_with_little_free_space_are_skipped() {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
         let spec = spec::parse("/c.toml".as_ref(), text).unwrap().spec.space;
         let mut members = vec![

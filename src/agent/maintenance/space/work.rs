@@ -78,7 +78,7 @@ impl Work<'_> {
             // Somebody wants something else by now.
             self.check_may_continue()?;
         }
-        let left_out = |name| format!("{name} was left out: it does not run, or has no vote yet");
+        let left_out = |name| format!("{name} was skipped: it is not running or is a learner");
         failed.extend(self.missing(&members).map(left_out));
         match if is_full { self.disarm(compact).await } else { Ok(()) } {
             // The quota may be full for want of that.
@@ -87,7 +87,7 @@ impl Work<'_> {
             }
             Err(error) => Err(error),
             Ok(()) if is_full => {
-                Ok("all members are defragmented; the cluster takes writes again".to_owned())
+                Ok("all members are defragmented; the cluster accepts writes again".to_owned())
             }
             Ok(()) => Ok("all members are defragmented".to_owned()),
         }
@@ -134,7 +134,7 @@ impl Work<'_> {
 
     /// Drops all history before now.
     async fn compact(&self, members: &[Member]) -> Result<(), SpaceError> {
-        self.progress.step("drops old revisions".to_owned()).await;
+        self.progress.step("compacting old revisions".to_owned()).await;
         let (revision, _) = self.keys(members).await?;
         if self.spec.backup.as_ref().is_some_and(|backup| backup.deltas.is_some()) {
             tokio::time::sleep(RECORDED).await;
@@ -159,7 +159,7 @@ impl Work<'_> {
             }
             before = in_use;
         }
-        self.report(None, format!("old revisions up to {revision} are dropped")).await;
+        self.report(None, format!("compacted to revision {revision}")).await;
         Ok(())
     }
 
@@ -169,7 +169,7 @@ impl Work<'_> {
     /// Why it is as it was.
     pub(super) async fn defragment(&self, name: &str) -> Result<(), SpaceError> {
         if self.cluster.backups.turn.try_lock().is_err() {
-            self.progress.waiting("waiting for the end of a backup".to_owned());
+            self.progress.waiting("waiting for a backup to finish".to_owned());
         }
         let _no_backup = self.cluster.backups.turn.lock().await;
         *self.cluster.space.defragmenting.lock() = Some(name.to_owned());
@@ -181,7 +181,7 @@ impl Work<'_> {
         let member = members.iter().find(|it| it.name == name);
         let member = member.ok_or_else(|| SpaceError::Unreachable(name.to_owned()))?;
         self.check_can_defragment(member, &members)?;
-        self.progress.step(format!("defragments {name}")).await;
+        self.progress.step(format!("defragmenting {name}")).await;
         if member.leads() && !member.defragments_online {
             self.hand_over(member, &members).await;
         }
@@ -207,7 +207,7 @@ impl Work<'_> {
             if Instant::now() >= deadline {
                 return Err(SpaceError::BackupRunning { member: name.to_owned(), host });
             }
-            self.progress.waiting(format!("waiting for the end of a backup on {host}"));
+            self.progress.waiting(format!("waiting for a backup on {host} to finish"));
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
@@ -235,7 +235,9 @@ impl Work<'_> {
         let client = self.client([leader].into_iter(), MOVE_LEADER_MAX);
         let Some((next, client)) = next.zip(client.ok()) else { return };
         if let Err(error) = host::hand_over(&client, next.id).await {
-            self.progress.note(format!("{} stays the leader: {error}", leader.name)).await;
+            self.progress
+                .note(format!("cannot move leadership away from {}: {error}", leader.name))
+                .await;
         }
     }
 
@@ -286,7 +288,7 @@ impl Work<'_> {
         }
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let text =
-            format!("the space quota has room again, and writes work on {}", names.join(", "));
+            format!("cleared the NOSPACE alarm; test writes succeeded on {}", names.join(", "));
         self.report(None, text).await;
         Ok(())
     }
@@ -330,7 +332,7 @@ pub(super) async fn note(cluster: &Cluster, member: Option<&Member>, text: Strin
     let restarts = member.map_or(0, |member| member.restarts);
     let entry = Entry::Happened { node, text: text.clone(), restarts, ended_run: None };
     if let Err(error) = cluster.commit_as_leader(entry).await {
-        tracing::warn!("not on record: {text}: {}", base::ErrorChain(&error));
+        tracing::warn!("cannot record the event {text:?}: {}", base::ErrorChain(&error));
     }
 }
 
