@@ -1,5 +1,8 @@
-//! Backups, as the spec's `[backup]` says: the agent that leads takes one when it is due and has it verified, every other fetches a copy,
-//! and each thins out its own folders. That one was taken is committed; the folders themselves need no agent.
+//! The backup schedule and the entry points for backup requests.
+//!
+//! The leader agent takes and verifies a backup when the spec's `[backup]` section makes one due,
+//! and commits it to the control log. The other agents fetch a copy, and each agent prunes its own
+//! directories. Restoring from the files needs no agent.
 
 pub(crate) mod catalog;
 mod check;
@@ -59,40 +62,40 @@ pub(crate) use repair::keep_intact;
 pub(crate) use stage::stage;
 pub(crate) use upload::upload;
 
-/// Between two looks at what is due.
+/// The interval between rounds of the schedule.
 const PACE: Duration = Duration::from_secs(1);
-/// Before what failed is tried again; twice as long each time.
+/// The pause before a failed operation is retried. For backups it doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
-/// By so much the clocks of two hosts may differ: more is a clock that was put back.
+/// The tolerated clock skew between hosts. A larger difference means that a clock was set back.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
-/// How long a backup of what is there now is waited for before something else begins.
+/// The timeout for the backup before a risky change, and for its upload.
 const FIRST_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// When a backup is due, and what was tried already.
+/// The state of the backup schedule.
 #[derive(Debug, Default)]
 struct Schedule {
-    /// When the last try failed, and the pause after it.
+    /// When the last attempt failed, and the pause after it.
     failed: Option<(Instant, Duration)>,
-    /// The last backup that this agent has tried to verify, and when.
+    /// The last backup that this agent tried to verify, and when.
     verified: Option<(String, Instant)>,
-    /// By which record, rules and keys this host's folders are in order.
+    /// The record, rules and keys for which the directories were last pruned and filled.
     maintained_for: Option<(BackupRecord, Retention, Keyring)>,
-    /// Whether the last backup is not encrypted as the next would be.
+    /// Whether the last backup is encrypted to other recipients than the current ones.
     has_other_keys: bool,
-    /// When they could not be brought in order.
+    /// When pruning or copying last failed.
     maintenance_failed: Option<Instant>,
     /// Backups that the deltas need outside the schedule.
     triggers: Triggers,
     /// Backups that an earlier build marked as damaged without evidence.
     reverify: reverify::Queue,
-    /// What a follower may have to do for the leader.
+    /// Lets a follower take over from a leader that cannot back up.
     standby: Standby,
 }
 
 impl Schedule {
-    /// Whether one is due: by its time, or because the last one is of an earlier lineage or of other keys, or was taken by a clock that was put back
-    /// since.
+    /// Whether a backup is due: by the schedule, because the last one has an earlier epoch or other
+    /// keys, or because the clock was set back since.
     fn is_due(
         &self,
         record: &BackupRecord,
@@ -113,7 +116,7 @@ impl Schedule {
             || spec.next_after(last) <= wall
     }
 
-    /// Whether this agent should take one now, and has no folder for it.
+    /// Whether this agent should take a backup now. Used when it has no usable directory.
     fn is_missed(&self, cluster: &Cluster) -> bool {
         let state = cluster.control.state();
         let spec = cluster.spec().ok().flatten();
@@ -145,7 +148,7 @@ impl Schedule {
             }
             return self.stand_in(places, &record).await;
         }
-        // First the last one: the next may be due at once.
+        // Verify the last backup first, because the next may be due immediately.
         if self.verify_latest(places, &record).await {
             return;
         }
@@ -205,7 +208,7 @@ impl Schedule {
         self.verify_latest(places, &record).await;
     }
 
-    /// Thins out the folders, has the last backup in each, and tells what is in the way.
+    /// Prunes the directories, copies the last backup into each, and updates this host's warning.
     async fn maintain_directories(&mut self, places: &Places, record: &BackupRecord) {
         let rules = (record.clone(), places.spec.keep.clone(), places.keyring.clone());
         let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
@@ -214,7 +217,7 @@ impl Schedule {
         {
             return;
         }
-        // A folder may be too full for the copy.
+        // Prune first, because a directory may be too full for the copy.
         let mut faults = places.faults.clone();
         faults.extend(prune(places, record).await.err().map(|it| it.to_string()));
         match copy::fetch_last(places, record).await {
@@ -232,7 +235,8 @@ impl Schedule {
         set_warning(&places.cluster, (!faults.is_empty()).then(|| faults.join("; ")));
     }
 
-    /// The last backup, if nobody has verified it. What fails is told, and tried again once in a while.
+    /// The last backup, if it is not verified yet. A failed verification is retried after
+    /// `RETRY_MAX`.
     fn next_unverified(&mut self, record: &BackupRecord) -> Option<String> {
         let (taken, _) = record.taken.as_ref()?;
         let is_verified = record.verified.as_ref().is_some_and(|(id, _)| *id == taken.id);
@@ -245,7 +249,7 @@ impl Schedule {
     }
 }
 
-/// Does what is due, for the agent's life.
+/// Runs the backup schedule for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut schedule = Schedule::default();
     loop {
@@ -256,7 +260,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             continue;
         }
         let state = cluster.control.state();
-        // A recovery stops all nodes, and changes what a backup is of.
+        // A recovery stops all nodes and changes the epoch.
         let is_free = state.recovery.is_none() && cluster.superseded().is_none();
         if !is_free || state.serving_lineage().is_none() {
             continue;
@@ -275,7 +279,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// What `status` tells of this host; none if all is well.
+/// Sets this host's backup warning for `status`, and logs it if it is new.
 fn set_warning(cluster: &Cluster, trouble: Option<String>) {
     let before = std::mem::replace(&mut *cluster.backups.trouble.lock(), trouble.clone());
     if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
@@ -283,11 +287,8 @@ fn set_warning(cluster: &Cluster, trouble: Option<String>) {
     }
 }
 
-/// Takes one before something that is hard to take back, if the cluster serves and its backups are wanted. One folder that has it is
-/// enough.
-///
-/// # Errors
-/// Why there is none.
+/// Takes a backup before a change that is hard to undo, if backups are configured and the cluster
+/// is serving. One stored copy is enough.
 pub(crate) async fn take_first(
     cluster: &Arc<Cluster>,
     progress: &ProgressSender,
@@ -312,7 +313,8 @@ pub(crate) async fn take_first(
     Ok(())
 }
 
-/// Waits for the last backup to be in the object stores: nothing is uploaded once the cluster has ended.
+/// Waits for the last backup to reach the object stores, because uploads stop once the cluster is
+/// destroyed or released.
 pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
     cluster.watchdog.extend(FIRST_MAX);
     let uploaded = timeout(FIRST_MAX, await_uploads(cluster, false, progress)).await;
@@ -322,7 +324,7 @@ pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
     }
 }
 
-/// Takes one now, for an operator. `may_delegate`: if this host cannot, another is asked.
+/// Handles `backup create`. With `may_delegate`, another host is asked if this one fails.
 pub(crate) async fn create(
     cluster: Arc<Cluster>,
     may_delegate: bool,
@@ -367,7 +369,7 @@ pub(crate) async fn create(
     }))
 }
 
-/// Has it on record, unless just that is.
+/// Records a failure in the control log, unless it repeats the recorded one.
 async fn note_failure(cluster: &Cluster, id: Option<BackupId>, error: &BackupError) {
     let (id, reason) = (id.map(|id| id.to_string()), error.to_string());
     let is_inconclusive = matches!(error, BackupError::Inconclusive { .. });
@@ -385,7 +387,8 @@ async fn note(cluster: &Cluster, entry: BackupEntry) -> Result<(), ControlError>
     cluster.control.commit(Entry::Backup(entry)).await.map(drop)
 }
 
-/// Deletes what no rule keeps on this host, and notes there what was verified elsewhere.
+/// Applies the retention rules to this host's directories, and stores the verification result from
+/// the control log in them.
 async fn prune(places: &Places, record: &BackupRecord) -> Result<(), BackupError> {
     let _turn = places.cluster.backups.turn.lock().await;
     let now_s = base::unix_ms(places.cluster.host.settings.clock.wall()) / 1000;

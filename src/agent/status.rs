@@ -1,4 +1,5 @@
-//! What `status` says: a stable JSON document (docs/status-json.md), and a table of it for people.
+//! The output of `status`: a stable JSON document (docs/status-json.md), and its rendering as a
+//! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
 
 mod advice;
 pub(crate) mod backups;
@@ -16,44 +17,43 @@ mod tests;
 use host::{CertificateReport, ComparisonReport, MemberReport};
 use serde::{Deserialize, Serialize};
 
-/// Version of the document. It changes only when a field goes or changes its meaning.
+/// The schema version. It changes only when a field is removed or changes its meaning.
 pub(crate) const STATUS_SCHEMA: u32 = 1;
 
-/// The document.
+/// The status document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// [`STATUS_SCHEMA`].
     pub schema: u32,
-    /// Name of the cluster; empty before the first apply.
+    /// The cluster's name; empty before the first apply.
     pub cluster: String,
-    /// etcd's cluster id, hexadecimal; absent until a member answered.
+    /// etcd's cluster ID, in hexadecimal; absent until a member has answered.
     pub cluster_id: Option<String>,
-    /// The cluster's identity for life; absent before its bootstrap was prepared.
+    /// The cluster's permanent identity; absent before its bootstrap is prepared.
     pub uuid: Option<String>,
-    /// How far the bootstrap came: `prepared`, `started`, `formed`.
+    /// The bootstrap phase: `prepared`, `started` or `formed`.
     pub bootstrap: Option<String>,
-    /// Whether it serves no keys until a backup is restored into it.
+    /// Whether the cluster serves no keys until a backup is restored into it.
     #[serde(default)]
     pub awaits_restore: bool,
-    /// Number of the wanted spec; 0 before the first apply.
+    /// The revision of the desired spec; 0 before the first apply.
     pub spec_revision: u64,
-    /// File of the wanted spec.
+    /// The path of the desired spec.
     pub spec_source: Option<String>,
-    /// Whether what runs is what the spec says.
+    /// Whether the cluster matches the spec.
     pub converged: bool,
-    /// What is being done now, if anything.
+    /// The request in progress, if any.
     pub goal: Option<String>,
-    /// How the last request ended.
+    /// The result of the last request.
     pub last: Option<LastRequest>,
-    /// Nodes that are tried with something new.
+    /// Nodes that run an unconfirmed change.
     #[serde(default)]
     pub trials: Vec<TrialReport>,
-    /// Whether nothing is to be changed; absent if it is not paused.
+    /// Present while changes are paused.
     pub paused: Option<PauseReport>,
-    /// The last cluster that was destroyed, if there is no other since.
+    /// The last cluster that was destroyed or released, unless a new one exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destroyed: Option<DestroyedReport>,
-    /// The last backup; absent if the spec wants none.
+    /// Absent if the spec has no `[backup]` section.
     #[serde(default)]
     pub backup: Option<BackupReport>,
     /// The latest comparison of the members' data; absent with one voter, and while no leader agent answers.
@@ -62,23 +62,22 @@ pub struct StatusReport {
     /// Nodes whose data differs from the majority's.
     #[serde(default)]
     pub divergent: Vec<String>,
-    /// Votes.
     pub quorum: QuorumReport,
     /// Whether the agents have no quorum. Read it through [`StatusReport::agents_lack_quorum`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control_quorum_lost: bool,
-    /// The agent that answers.
+    /// The agent that produced the report.
     pub agent: AgentReport,
     /// The agents of all hosts, in the order of the spec; empty for an embedded agent.
     pub hosts: Vec<HostReport>,
-    /// Which agents are of which build, in a sentence; absent if all are of one.
+    /// A sentence that lists the agents' builds; absent if all run the same build.
     #[serde(default)]
     pub builds: Option<String>,
-    /// One per node of the spec, in its order, then nodes that are only on record.
+    /// The nodes of the spec in its order, then nodes that exist only in the control state.
     pub members: Vec<MemberReport>,
-    /// What keeps it from being converged, and what differs from the spec.
+    /// Differences from the spec, and obstacles to convergence.
     pub notes: Vec<String>,
-    /// What somebody should see to before it becomes an outage.
+    /// Problems that need attention before they cause an outage.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// Members of this host whose cluster the agent has no record of, because its state was lost.
@@ -122,151 +121,135 @@ impl Advice {
     }
 }
 
-/// How the last request ended.
+/// The result of the last request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRequest {
     /// `converge`, `stop`, `start` or `restart`.
     pub goal: String,
     /// `reached`, `failed`, `refused`, `held`, `deferred` or `postponed`.
     pub outcome: String,
-    /// Why.
     pub reason: String,
-    /// The node that failed with what was new, and runs with what it had before.
+    /// The node whose change failed and was rolled back.
     #[serde(default)]
     pub rolled_back: Option<String>,
 }
 
-/// A node that is tried with something new.
+/// A node that runs an unconfirmed change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialReport {
-    /// The node.
     pub node: String,
-    /// Since when, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Why it goes back to what it had before, once it has failed.
+    /// Why the change is being rolled back, if it has failed.
     pub failure: Option<String>,
 }
 
-/// A pause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PauseReport {
-    /// Since when, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Why, in the operator's words; may be empty.
+    /// The operator's reason; may be empty.
     pub reason: String,
-    /// Both in a sentence.
+    /// The time and the reason as a sentence.
     pub text: String,
 }
 
-/// What is known of the cluster's backups; all is absent before the first.
+/// The state of the cluster's backups. The optional fields are absent before the first backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupReport {
-    /// The last one.
+    /// The last backup.
     pub id: Option<String>,
-    /// The host that took it; empty where one agent has all nodes.
+    /// The host that took it; empty for an embedded agent.
     pub host: Option<String>,
-    /// When, in milliseconds since 1970.
     pub at_ms: Option<u64>,
-    /// Revision of the key space in it.
     pub revision: Option<i64>,
-    /// What it takes in a folder.
+    /// The stored size.
     pub bytes: Option<u64>,
-    /// The last one that was verified.
+    /// The last verified backup.
     pub verified: Option<String>,
-    /// When, in milliseconds since 1970.
     pub verified_ms: Option<u64>,
-    /// All that was written before this time is in the folders of the host that answers, in milliseconds since 1970; absent if deltas
-    /// are not wanted, or have a gap.
+    /// All writes before this time are stored on the reporting host; absent if deltas are disabled
+    /// or have a gap.
     #[serde(default)]
     pub recorded_ms: Option<u64>,
-    /// The latest run of revisions that can be restored from the files on all hosts and stores that answer.
+    /// The latest range of revisions that can be restored from the reachable hosts and stores.
     #[serde(default)]
     pub restorable: Option<RestorableReport>,
-    /// Each object store, as the agent that leads knows it.
+    /// The state of each object store, as reported by the leader agent.
     #[serde(default)]
     pub uploads: Vec<host::UploadReport>,
-    /// What went wrong last, unless it went well since.
+    /// The latest failure, until the same operation succeeds.
     pub failure: Option<String>,
 }
 
 /// Consecutive revisions that can be restored. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorableReport {
-    /// Their epoch.
     pub epoch: u64,
-    /// The first revision.
     pub first_revision: i64,
-    /// When the backup with it was taken.
+    /// When the backup of the first revision was taken.
     pub first_ms: u64,
-    /// The last revision.
     pub last_revision: i64,
-    /// By when it was written.
+    /// The time by which the last revision was written.
     pub last_ms: u64,
 }
 
-/// Votes.
+/// The health of etcd's quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumReport {
-    /// Voters.
     pub voters: u32,
-    /// Of these healthy.
+    /// The number of healthy voters.
     pub healthy: u32,
     /// Further failures that the cluster survives; negative without a quorum.
     pub tolerance: i64,
 }
 
-/// The agent that answers.
+/// The agent that produced the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentReport {
-    /// Its pid.
     pub pid: u32,
-    /// Its version.
     pub version: String,
-    /// Its state dir.
     pub state_dir: String,
-    /// Its host in the spec; empty for an embedded agent.
+    /// The agent's host in the spec; empty for an embedded agent.
     pub host: String,
 }
 
 /// The agent of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// The host as the spec names it.
+    /// The host's name in the spec.
     pub host: String,
-    /// Where its agent is reached.
+    /// The agent's address.
     pub address: String,
-    /// Its control member id, hexadecimal; absent until it was admitted.
+    /// The agent's ID in the control group, in hexadecimal; absent until it has joined.
     pub agent: Option<String>,
-    /// Its build.
+    /// The agent's build.
     pub version: String,
-    /// Highest version of control entries that it understands; 0 if it has not said.
+    /// The highest control entry version that the agent supports; 0 if unknown.
     #[serde(default)]
     pub entry_version: u32,
-    /// Among the agents: `leader`, `follower`, `learner`, or `none` before it was admitted.
+    /// The role in the control group: `leader`, `follower`, `learner`, or `none` before it has
+    /// joined.
     pub role: String,
-    /// Whether it answers the agent that was asked.
+    /// Whether the reporting agent can reach it.
     pub answers: bool,
-    /// Why not.
+    /// Why it is unreachable.
     pub reason: Option<String>,
-    /// How far its clock is ahead of that of the agent that was asked, in milliseconds, negative if behind; what is certain
-    /// of it. Absent for that agent itself, and where it is not known.
+    /// A lower bound on the offset of its clock from the reporting agent's, in milliseconds;
+    /// negative if it is behind. Absent if unknown, and for the reporting agent.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
-    /// What its agent shows to others; absent without TLS, and while it does not answer.
+    /// The agent's certificate; absent without TLS and while the agent is unreachable.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,
 }
 
-/// A cluster that is no more.
+/// A cluster that was destroyed or released.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DestroyedReport {
-    /// Its name.
     pub cluster: String,
-    /// UUID of its lineage.
+    /// The cluster's permanent identity.
     pub uuid: String,
-    /// When, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Whether it was not destroyed but released, and runs on without this manager.
+    /// Whether the cluster was released, and keeps running unmanaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
 }
@@ -274,10 +257,8 @@ pub struct DestroyedReport {
 /// A line of the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalReport {
-    /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The node; empty for the agent.
+    /// The node concerned; empty for the agent.
     pub node: String,
-    /// What happened.
     pub text: String,
 }

@@ -38,7 +38,7 @@ pub struct TakenBackup {
     pub bytes: u64,
 }
 
-/// All that was has_failure_after of backups, as far as it still matters.
+/// The state that the backup entries add up to. Times are Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
     /// The last backup and its time.
@@ -96,7 +96,8 @@ impl BackupRecord {
 }
 
 impl BackupEntry {
-    /// What is has_failure_after of it among the events: kind, occurrence and outcome.
+    /// The event's kind, text and outcome. The text is part of the replicated state, so it is the
+    /// same in all builds.
     pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
         let (what, outcome) = match self {
             Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),

@@ -1,4 +1,5 @@
-//! The agent's metrics port: plain HTTP, `/metrics` for Prometheus and `/health`. docs/metrics.md
+//! The agent's metrics port: plain HTTP with `/metrics` for Prometheus and `/health`. See
+//! docs/metrics.md.
 
 mod page;
 
@@ -27,16 +28,17 @@ use tokio::{
 
 use crate::cluster::Cluster;
 
-/// Connections at a time; further ones wait.
+/// The most concurrent connections; further ones wait.
 const CONNECTIONS_MAX: usize = 16;
-/// How long a client may take to ask.
+/// The timeout for reading a request's headers.
 const HEADER_MAX: Duration = Duration::from_secs(10);
-/// Between two attempts to have the address.
+/// The pause after a failure to bind or accept.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// Serves where it is told to, if it is; follows what the spec says until the control group is gone.
+/// Serves on the configured address, if any, and follows changes to it until the control group
+/// shuts down.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut states = cluster.control.watch();
     let sizes = Arc::default();
@@ -67,7 +69,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Returns when another address is wanted, or none.
+/// Returns when the configured address has changed or been removed.
 async fn moved(
     cluster: &Cluster,
     address: SocketAddr,
@@ -145,7 +147,7 @@ async fn answer(
     response
 }
 
-/// Whether the agents can decide.
+/// Healthy if the control group has a quorum.
 fn health(cluster: &Cluster) -> (StatusCode, &'static str, String) {
     let (status, word, reason) = match cluster.control.leadership() {
         Leadership::Own(_) | Leadership::Other(_) => (StatusCode::OK, "true", ""),

@@ -28,7 +28,7 @@ use crate::{
 /// The longest wait for another host's listing. Its own wait for a directory is shorter.
 const LIST_MAX: Duration = Duration::from_secs(7);
 
-/// What is known of this cluster's backups.
+/// The listings of this cluster's backups.
 #[derive(Debug)]
 pub(crate) struct Gathered {
     /// This host's directories come first, object stores last.
@@ -37,7 +37,7 @@ pub(crate) struct Gathered {
     pub(crate) problems: Vec<String>,
 }
 
-/// Lists all hosts. `StoreListing::Fresh` asks the object stores themselves, which may take long.
+/// Lists all hosts. `StoreListing::Fresh` queries the object stores directly, which may be slow.
 pub(crate) async fn gather(cluster: &Cluster, stores: StoreListing) -> Gathered {
     gather_from(cluster, &other_hosts(cluster), stores).await
 }
@@ -165,7 +165,7 @@ struct Answer {
 }
 
 async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing) -> Vec<Answer> {
-    // Only the agent that was asked lists the object stores anew.
+    // Only the agent that received the request queries the object stores.
     let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
     let answers = hosts.iter().map(|host| async move {
         ask_one(cluster, host, stores).await.unwrap_or_else(|status| {

@@ -1,4 +1,4 @@
-//! Whether this host can do what a spec's `[backup]` asks, before the spec is accepted.
+//! Checks that this host can use a spec's `[backup]` settings, before the spec is accepted.
 
 use std::sync::Arc;
 
@@ -26,11 +26,11 @@ pub(crate) async fn earlier_backups(cluster: &Cluster, spec: &ClusterSpec) -> St
     listed.await.unwrap_or_default()
 }
 
-/// Asked only of what changes: a folder or a store that fails later must keep nobody from mending the cluster. `is_operator`: for a
-/// reader no secret is read, and nothing is put into a store. Returns notes for the plan, one on each line.
+/// Checks `[backup]` if it has changed. Unchanged settings are skipped, so that a failing directory
+/// or store cannot block repairs to the cluster.
 ///
-/// # Errors
-/// Why not.
+/// Unless `is_operator` is set, no secret is read and no store is probed. Returns notes for the
+/// plan, one per line.
 pub(crate) async fn check(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
@@ -65,7 +65,8 @@ async fn check_stores(
     Ok(try_join_all(probes).await?.concat())
 }
 
-/// Another key file must open all that the present one does: whoever replaces a file soon deletes it.
+/// A new key file must decrypt every backup that the current one does, because the old file is
+/// likely to be deleted.
 async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), BackupError> {
     if wanted.key_file.is_none() {
         return Ok(());

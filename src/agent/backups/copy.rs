@@ -1,4 +1,4 @@
-//! A backup's way from the host that took it to the folders of another.
+//! Copies the latest backup from the host that took it to another host's directories.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -16,14 +16,11 @@ use super::{
 };
 use crate::{cluster::Cluster, group::connection::Target};
 
-/// Longest wait for the beginning of a backup.
+/// The timeout for the first message of a transfer.
 const FIRST_MAX: Duration = Duration::from_secs(30);
 
-/// Has the last backup in every folder of this host: it is there, as in one that all hosts share, or is fetched. Returns whether any
-/// was.
-///
-/// # Errors
-/// Why not everywhere.
+/// Fetches the last backup into each of this host's directories that lacks it. Returns whether any
+/// copy was fetched.
 pub(super) async fn fetch_last(
     places: &Places,
     record: &BackupRecord,
@@ -78,7 +75,7 @@ async fn fetch(
     let (begun, disk, host) = (store.clone(), places.disk(), places.host.clone());
     let bytes = manifest.stored.bytes;
     let begin = places.work(folder, move || {
-        // What an earlier try has left is gone then.
+        // This also removes the files of an earlier attempt, before the space check.
         let part = begun.begin(id, &host)?;
         has_room(&*disk, begun.folder(), bytes).map(|()| part)
     });
@@ -103,10 +100,10 @@ async fn fetch(
     Ok(())
 }
 
-/// A backup of this host for another: its manifest, then its packed snapshot.
+/// Streams a local backup to another host: first the manifest, then the stored snapshot.
 ///
 /// # Errors
-/// `NotFound`, `FailedPrecondition`.
+/// `NotFound` if this host has no copy, `FailedPrecondition` if it has no usable directory.
 pub(crate) async fn chunks(
     cluster: &Arc<Cluster>,
     id: &str,

@@ -18,14 +18,12 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Job<'a> {
     Create,
-    /// The name of the backup, or its start.
+    /// The backup's ID, or a prefix of it.
     Verify(&'a str),
 }
 
-/// Tries the other hosts in turn after this one has failed with `cause`. Returns the last line of the first that succeeds.
-///
-/// # Errors
-/// The causes of all hosts.
+/// Tries the other hosts in turn after this one has failed with `cause`. Returns the last line of
+/// the first that succeeds, or the errors of all hosts.
 pub(super) async fn delegate(
     cluster: &Cluster,
     job: Job<'_>,
@@ -56,7 +54,7 @@ pub(super) async fn delegate(
     Err(Failure::AllHosts(causes).into())
 }
 
-/// Passes the lines on, and returns the last.
+/// Forwards progress lines, and returns the final one.
 async fn relay(
     mut lines: Streaming<Progress>,
     progress: &ProgressSender,

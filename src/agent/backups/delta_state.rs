@@ -11,7 +11,7 @@ const GRACE_MS: u64 = 30_000;
 /// A gap stays in the warnings for this long after a backup has closed it.
 const CLOSED_GAP_SHOWN_MS: u64 = 60 * 60 * 1000;
 
-/// The state of the recorder; the default while no deltas are wanted.
+/// The state of the recorder; the default while deltas are disabled.
 #[derive(Debug, Default)]
 pub(crate) struct DeltaState {
     /// Everything written before this time, in milliseconds since 1970, can be restored from this host. `None` while a gap is open.
@@ -20,7 +20,7 @@ pub(crate) struct DeltaState {
     pub(crate) revision: i64,
     /// The epoch of that revision; `None` until the recorder has stored or confirmed one.
     pub(crate) epoch: Option<u64>,
-    /// Present while deltas are wanted.
+    /// Present while deltas are enabled.
     pub(crate) activity: Option<Activity>,
     /// Whether this host has no backup of the current epoch for deltas to follow.
     pub(crate) lacks_backup: bool,

@@ -42,7 +42,7 @@ const RETRY: Duration = Duration::from_secs(3);
 const NOW_MAX: Duration = Duration::from_secs(5);
 const NOW_POLL: Duration = Duration::from_millis(100);
 
-/// Records whenever the spec wants deltas, for the agent's life.
+/// Records deltas whenever the spec enables them, for the agent's lifetime.
 pub(crate) async fn record_deltas(cluster: Arc<Cluster>) {
     let endpoints = Endpoints::new(cluster.clone());
     tokio::join!(
@@ -86,7 +86,7 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
     }
 }
 
-/// `delta-every`, unless the spec wants no deltas, or the cluster does not exist or is being recovered.
+/// `delta-every`, unless deltas are disabled, or the cluster does not exist or is being recovered.
 fn wanted_interval(cluster: &Cluster) -> Option<Duration> {
     let every = cluster.spec().ok().flatten()?.backup.as_ref()?.deltas?;
     let state = cluster.control.state();

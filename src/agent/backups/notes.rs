@@ -9,8 +9,9 @@ use disk::Disk;
 use plan::{Observation, Process};
 use spec::ClusterSpec;
 
-/// One line for each earlier cluster with this name that has backups, to be shown before an empty cluster is formed. It blocks.
-/// Places that cannot be listed are reported by the probes of `[backup]`.
+/// Returns one warning line for each earlier cluster with this name that has backups, to show
+/// before an empty cluster is created. Blocks. Locations that cannot be listed are skipped; the
+/// probes of `[backup]` report them.
 #[must_use]
 pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
     let directories = spec.backup.iter().flat_map(|wanted| &wanted.to);
@@ -33,7 +34,7 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
     lines.collect()
 }
 
-/// A warning if any node serves API v2, by the spec or as it runs.
+/// A warning if any node serves API v2, according to the spec or its running configuration.
 #[must_use]
 pub fn v2_warning(spec: &ClusterSpec, observation: Option<&Observation>) -> Option<String> {
     let serving = spec.nodes.iter().filter(|node| {

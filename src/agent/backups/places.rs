@@ -1,5 +1,7 @@
-//! The folders of this host's backups, each judged by itself: one that is full, forbidden, not mounted, or on a machine that does not answer
-//! keeps no other from having the backup, and never holds up a thread that the agent needs.
+//! This host's backup directories, and bounded I/O in them.
+//!
+//! Each directory is checked separately. One that is full, forbidden, unmounted or hanging does not
+//! keep the backup from the others, and never blocks the agent's async threads.
 
 use std::{
     collections::BTreeSet,
@@ -18,19 +20,22 @@ use tokio::{sync::Semaphore, time::timeout};
 use super::error::{BackupError, Failure, Refusal, Transient};
 use crate::cluster::Cluster;
 
-/// A folder that does not answer for so long is on a machine that does not.
+/// The timeout for a quick check. A slower directory is probably on an unreachable file server.
 pub(super) const CHECK_MAX: Duration = Duration::from_secs(5);
-/// The longest that work in a folder may take, besides a second for each so many bytes that it reads or writes.
+/// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
+/// transferred.
 const WORK_MAX: Duration = Duration::from_secs(2 * 60);
 const BYTES_A_SECOND: u64 = 1 << 20;
-/// So much is done in a folder at a time: one that hangs keeps no more threads.
+/// The most concurrent operations per directory, which limits the threads that a hanging one can
+/// occupy.
 const AT_ONCE: usize = 3;
-/// Below the first folder that can be used, if the spec names no other.
+/// The default scratch directory, under the first usable backup directory.
 const SCRATCH: &str = "scratch";
-/// In the agent's state dir: the folders that had a backup once.
+/// The file in the state directory that lists the directories that have held a backup.
 const KNOWN: &str = "backup-folders";
 
-/// Where this host has its backups now.
+/// This host's usable backup directories, with the settings and cluster identity they were resolved
+/// for.
 #[derive(Debug, Clone)]
 pub(super) struct Places {
     pub(super) cluster: Arc<Cluster>,
@@ -38,23 +43,23 @@ pub(super) struct Places {
     pub(super) name: String,
     pub(super) uuid: String,
     pub(super) epoch: u64,
-    /// Those that can be used.
+    /// The stores in the usable directories.
     pub(super) stores: Vec<Store>,
-    /// By which they write and read.
     pub(super) keyring: Keyring,
-    /// Why the other folders cannot be used.
+    /// Why the other directories cannot be used.
     pub(super) faults: Vec<String>,
-    /// Where snapshots and members for tests are for a while.
+    /// The directory for temporary snapshots and test members.
     pub(super) scratch: PathBuf,
-    /// Tells its unfinished files from those of others in a shared folder.
+    /// Distinguishes this host's temporary files in a shared directory.
     pub(super) host: String,
 }
 
 impl Places {
-    /// By the wanted spec.
+    /// Resolves the directories of the current spec.
     ///
     /// # Errors
-    /// Why there are none: none are wanted, no cluster was formed, no folder can be used, or the key file cannot.
+    /// Backups are not configured, there is no cluster, or the key file or every directory is
+    /// unusable.
     pub(super) async fn of(cluster: &Arc<Cluster>) -> Result<Self, BackupError> {
         let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
         let wanted = spec.backup.clone().ok_or(Refusal::NotConfigured)?;
@@ -66,7 +71,7 @@ impl Places {
         let judged = wanted.to.iter().map(|to| async {
             let store =
                 Store::new(disk.clone(), to, &spec.name, &uuid).with_keyring(keyring.clone());
-            // One for staging is on no disk of its own.
+            // A staging directory has no disk of its own that could be unmounted.
             let mounted = Some(store.folder()).filter(|_| !wanted.is_staging);
             let usable = is_usable(cluster, to, mounted).await;
             usable.map(|()| (to.clone(), store))
@@ -99,7 +104,7 @@ impl Places {
         self.cluster.host.settings.disk.clone()
     }
 
-    /// Works in a folder, for a bounded time.
+    /// Runs blocking work in a directory, with a timeout.
     pub(super) async fn work<T: Send + 'static>(
         &self,
         folder: &Path,
@@ -108,7 +113,7 @@ impl Places {
         self.work_on(folder, 0, work).await
     }
 
-    /// The same on so many bytes.
+    /// Like [`Places::work`], with the timeout extended for transferring `bytes`.
     pub(super) async fn work_on<T: Send + 'static>(
         &self,
         folder: &Path,
@@ -119,7 +124,8 @@ impl Places {
         in_folder(&self.cluster, folder, limit, work).await
     }
 
-    /// The manifests of the backups in its folders, the latest state first. A folder that fails is told by who writes to it.
+    /// The manifests of the intact local backups, the latest state first. Unreadable directories
+    /// are skipped; the tasks that write to them report the error.
     pub(super) async fn manifests(&self) -> Vec<Manifest> {
         let results = self.stores.iter().map(|store| {
             let owned = store.clone();
@@ -131,13 +137,13 @@ impl Places {
         all
     }
 
-    /// What this host has for a while, of this cluster and no other.
+    /// A temporary path that is unique to this host and cluster.
     pub(super) fn temporary(&self, name: &str) -> PathBuf {
         let cluster: String = self.uuid.chars().take(8).collect();
         self.scratch.join(format!("{}-{cluster}-{name}", self.host))
     }
 
-    /// Removes all that an earlier try has left; whoever calls it has its turn.
+    /// Removes the temporary files of an earlier attempt. The caller must hold `backups.turn`.
     pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
         let files = ["snapshot.db", "verified.db"].map(|name| self.temporary(name));
         let (disk, member) = (self.disk(), self.temporary("verified"));
@@ -153,7 +159,8 @@ impl Places {
         .await
     }
 
-    /// Has it known that a folder holds a backup: if it is gone later, its disk is not mounted.
+    /// Records that a directory holds a backup. If it disappears later, its disk is assumed to be
+    /// unmounted.
     pub(super) async fn remember(&self, store: &Store) {
         let (disk, file) = (self.disk(), self.cluster.host.settings.state_dir.join(KNOWN));
         let folder = store.folder().to_owned();
@@ -175,7 +182,8 @@ fn known(disk: &dyn Disk, file: &Path) -> io::Result<BTreeSet<PathBuf>> {
     Ok(content.map(|content| serde_json::from_slice(&content)).transpose()?.unwrap_or_default())
 }
 
-/// Whether a folder may be written to, and can; `backups`: that of this cluster's in it.
+/// Checks that a directory is allowed and writable. `backups` is this cluster's subdirectory, which
+/// must exist if it has held a backup before.
 pub(super) async fn is_usable(
     cluster: &Arc<Cluster>,
     folder: &Path,
@@ -198,7 +206,7 @@ pub(super) async fn is_usable(
     in_folder(cluster, folder, CHECK_MAX, work).await?
 }
 
-/// The keys as their file has them now; none if backups are not encrypted.
+/// Loads the key file. The keyring is empty if backups are not encrypted.
 pub(super) async fn keyring(
     cluster: &Cluster,
     wanted: &BackupSpec,
@@ -225,7 +233,8 @@ pub(super) async fn read_secret<T: Send + 'static>(
     in_folder(cluster, file, CHECK_MAX, work).await?
 }
 
-/// Works in a folder on a thread of its own. What takes longer than it may goes on there, and nobody waits for it.
+/// Runs blocking work for a directory on a separate thread. After a timeout the work continues, but
+/// its result is dropped.
 pub(super) async fn in_folder<T: Send + 'static>(
     cluster: &Cluster,
     folder: &Path,

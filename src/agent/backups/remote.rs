@@ -1,4 +1,4 @@
-//! The object stores of the spec, as this host reaches them.
+//! Opens the spec's object stores with this host's credentials.
 
 use backup::{Manifest, Store};
 use bucket::{Bucket, Caveat, Credentials};
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::cluster::Cluster;
 
-/// As their file has them now.
+/// Loads the current credentials for a store.
 pub(super) async fn credentials(
     cluster: &Cluster,
     wanted: &BackupSpec,
@@ -27,7 +27,7 @@ pub(super) async fn credentials(
     .await
 }
 
-/// A client, and what it was made of.
+/// Creates a client. Also returns its credentials, so that the caller can detect a change.
 pub(super) async fn open(
     cluster: &Cluster,
     wanted: &BackupSpec,
@@ -41,13 +41,13 @@ pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, BackupError> {
     blocking(move || Ok(bucket.probe().map_err(Failure::Probe)?)).await
 }
 
-/// This cluster's backups there.
+/// This cluster's store in a bucket.
 pub(super) fn store(places: &Places, bucket: &Bucket) -> Store {
     Store::remote(places.disk(), bucket, &places.name, &places.uuid)
         .with_keyring(places.keyring.clone())
 }
 
-/// All that can be opened, and why the others cannot.
+/// Opens all object stores. Also returns the errors of those that cannot be opened.
 pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
     let (mut stores, mut faults) = (Vec::new(), Vec::new());
     for url in &places.spec.stores {
@@ -59,14 +59,14 @@ pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
     (stores, faults)
 }
 
-/// The manifests of the backups in all stores that answer.
+/// The manifests of the intact backups in all reachable object stores.
 pub(super) async fn manifests(places: &Places) -> Vec<Manifest> {
     let list = |store: Store| blocking(move || Ok(store.list()?));
     let listed = join_all(stores(places).await.0.into_iter().map(list)).await;
     listed.iter().flatten().flatten().filter_map(|backup| backup.whole().cloned()).collect()
 }
 
-/// On a thread of its own. Calls to a store bound their own time.
+/// Runs blocking work on a separate thread. Object store calls have their own timeouts.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {

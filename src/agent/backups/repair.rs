@@ -24,11 +24,13 @@ use crate::cluster::Cluster;
 
 /// The interval at which the directories are listed.
 const PACE: Duration = Duration::from_secs(3);
-/// The other hosts are listed whenever a directory changes in a way that matters, and then at intervals that double between these.
+/// The other hosts are listed whenever a directory's backups or gaps change, and then at intervals
+/// that double between these limits.
 const COMPARE_MIN: Duration = Duration::from_secs(5);
 const COMPARE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Lost deltas are a warning during this period: after a refill has had its chance, and for as long as a gap is.
+/// Lost deltas are a warning during this period after the loss. The delay gives a refill time to
+/// run.
 const LOSS_SHOWN: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(60 * 60);
 
 /// The state of one directory.
@@ -49,11 +51,11 @@ struct Directory {
     lost: Vec<(DeltaId, Instant)>,
 }
 
-/// Repairs whenever backups are wanted, for the agent's life.
+/// Checks and repairs the directories while backups are enabled, for the agent's lifetime.
 pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
     let mut directories: BTreeMap<PathBuf, Directory> = BTreeMap::new();
     loop {
-        // Either reason to wake up is as good.
+        // A timeout and a notification both start a round.
         timeout(PACE, cluster.backups.repair_now.notified()).await.unwrap_or_default();
         let is_free = cluster.control.state().recovery.is_none() && cluster.superseded().is_none();
         // Directories that cannot be used are reported by the backup schedule.
@@ -180,8 +182,9 @@ pub(super) async fn scrub(
     Ok(report)
 }
 
-/// Copies what a directory lacks from the other copies. Returns the errors, and a description of what had been lost and is back.
-/// Backups other than those in `had` are new to the directory.
+/// Copies missing files into a directory from other sources. Returns the errors, and a summary of
+/// the lost files that were restored. Backups that are not in `had` are new, and are left out of
+/// the summary.
 #[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
 pub(super) async fn refill(
     places: &Places,

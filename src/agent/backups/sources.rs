@@ -1,4 +1,4 @@
-//! Which nodes may be asked for all that is in them.
+//! Selects the nodes from which snapshots and deltas can be read.
 
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::Launch;
@@ -6,7 +6,8 @@ use spec::Launch;
 use super::error::{BackupError, Refusal};
 use crate::{cluster::Cluster, hosts};
 
-/// Healthy ones: followers first, for it costs some work, and this host's own before others.
+/// The healthy voters, in order of preference: followers before the leader, to spare it the load,
+/// and then local nodes first.
 pub(super) async fn sources(cluster: &Cluster) -> Result<Vec<(String, Launch)>, BackupError> {
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
     let observation = hosts::observe(cluster, &spec).await;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The wait after the leader has reported a failure.
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// The wait for a verification that nobody has reported on.
+/// The wait for a verification that no agent has reported on.
 const AFTER_SILENCE: Duration = Duration::from_secs(60);
 /// Each host waits this much longer than the one before it in the spec, so that one goes first.
 const STAGGER: Duration = Duration::from_secs(3);
@@ -18,7 +18,7 @@ pub(super) enum Duty {
     Verify,
 }
 
-/// What a follower knows.
+/// The inputs to a follower's decision.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Situation<'a> {
     pub(super) record: &'a BackupRecord,

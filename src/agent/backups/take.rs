@@ -1,5 +1,5 @@
-//! Takes a backup: a healthy follower's snapshot is received into the scratch folder, read through, packed into every folder, read
-//! back, and put on record.
+//! Takes a backup: receives a healthy member's snapshot into the scratch directory, checks it,
+//! stores it in every backup directory and records it in the control log.
 
 use std::{
     path::{Path, PathBuf},
@@ -29,14 +29,14 @@ use crate::{
     cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
 };
 
-/// Longest wait for the answer to a call; a hash of many keys takes its time.
+/// The timeout of a call to a member. Hashing many keys is slow.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// So often is told how far it is.
+/// Progress is reported after every this many bytes.
 const REPORT_BYTES: u64 = 32 * 1024 * 1024;
 
-/// A snapshot in the scratch folder.
+/// A snapshot in the scratch directory.
 struct Received {
-    /// When it was asked for: it holds all that was written before.
+    /// When the snapshot was requested. It contains all earlier writes.
     at_s: u64,
     file: PathBuf,
     node: String,
@@ -45,23 +45,20 @@ struct Received {
     keys: Option<u64>,
     hash: Option<KeysHash>,
     confirmed_by: Vec<String>,
-    /// The cluster's revision, told later than anything that was on record when it began.
+    /// The cluster's revision, read after the last recorded state was determined.
     now: Option<i64>,
 }
 
-/// A backup that was taken.
+/// A backup that is stored in at least one directory.
 pub(super) struct Taken {
-    /// What it is, in a sentence.
+    /// The summary for the operator.
     pub(super) text: String,
-    /// Why it is not in each folder.
+    /// Why some directories, or the control log, lack the backup.
     faults: Vec<String>,
 }
 
 impl Taken {
-    /// What it is.
-    ///
-    /// # Errors
-    /// Where it is not though it should be.
+    /// Returns the summary, or an error if there was any fault.
     pub(super) fn everywhere(self) -> Result<String, BackupError> {
         if self.faults.is_empty() {
             Ok(self.text)
@@ -70,7 +67,7 @@ impl Taken {
         }
     }
 
-    /// What it is, and where it is not.
+    /// Returns the summary, followed by any faults.
     pub(super) fn somewhere(self) -> String {
         let Self { text, faults } = self;
         if faults.is_empty() {
@@ -81,10 +78,7 @@ impl Taken {
     }
 }
 
-/// Takes one now. `by_hand`: it stays for longer.
-///
-/// # Errors
-/// Why there is none.
+/// Takes a backup now. `by_hand` marks it as manual, which keeps it longer.
 pub(super) async fn take(
     cluster: &Arc<Cluster>,
     by_hand: bool,
@@ -93,7 +87,7 @@ pub(super) async fn take(
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     places.clear_temporary().await?;
-    // Another agent may take one meanwhile.
+    // Read the last state before the snapshot, because another agent may take a backup meanwhile.
     let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
     let last = record.and_then(|(last, _)| last.id.parse().ok());
     let last = last.max(last_recorded(&places).await);
@@ -112,7 +106,7 @@ pub(super) async fn take(
     Ok(Taken { text, faults })
 }
 
-/// From the first node that gives its snapshot.
+/// Tries each healthy node until one sends a usable snapshot.
 async fn receive_from_any(
     places: &Places,
     progress: &ProgressSender,
@@ -172,7 +166,7 @@ async fn receive(
     };
     let confirmed = Box::pin(confirm_source(cluster, node, facts.revision)).await;
     let confirmed_by = confirmed.map_err(BackupError::member)?;
-    // A member that answers a linearizable read has all that was written before it.
+    // A member that answers a linearizable read has applied all earlier writes.
     let now = match client.health().await {
         Ok(_) => client.status().await.ok().map(|status| status.revision.get()),
         Err(_) => None,
@@ -181,7 +175,7 @@ async fn receive(
     Ok(Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now })
 }
 
-/// Number of keys and hash at a revision, as far as the node tells: a compaction may have come since.
+/// The key count and hash at a revision. Either may be unavailable, for example after a compaction.
 async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) {
     let revision = Revision::from(revision);
     let (keys, hash) = tokio::join!(client.count_keys(revision), client.hash_kv(revision));
@@ -190,7 +184,7 @@ async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) 
     (keys.ok(), hash.ok())
 }
 
-/// The same of the first other node that tells both: the one that sent the snapshot may have left since.
+/// Asks the other nodes for the key count and hash, in case the sender has left the cluster.
 async fn ask_others(
     cluster: &Arc<Cluster>,
     sender: &str,
@@ -212,11 +206,11 @@ fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
         .map_err(BackupError::member)
 }
 
-/// How far it is.
+/// Tracks the progress, disk space and rate of a snapshot transfer.
 struct Reception<'a> {
     begun: Instant,
     bytes: u64,
-    /// How many find room, and where.
+    /// The bytes that may be written to `folder`.
     room: u64,
     folder: &'a Path,
     rate: Option<u64>,
@@ -228,7 +222,8 @@ impl<'a> Reception<'a> {
         Self { begun: Instant::now(), bytes: 0, room, folder, rate, reported: 0 }
     }
 
-    /// A piece, how long the next one is waited with, and what is to be told.
+    /// Counts a message. Returns its data, the pause that keeps to the rate limit, and a progress
+    /// line if one is due.
     fn count(
         &mut self,
         message: Result<SnapshotResponse, Status>,
@@ -250,7 +245,7 @@ impl<'a> Reception<'a> {
     }
 }
 
-/// Packs it into every folder; returns its manifest, and where it is not.
+/// Stores the snapshot in every directory. Returns its manifest and any faults.
 async fn store(
     places: &Places,
     received: Received,
@@ -261,7 +256,7 @@ async fn store(
     let Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now } = received;
     let epoch = epoch(last, places.epoch, now);
     let mut id = BackupId { epoch, revision: facts.revision, at_s };
-    // The second one within a second, and nothing has changed.
+    // Two backups of the same revision within one second need different IDs.
     while is_taken(places, id).await {
         id.at_s += 1;
     }
@@ -288,7 +283,7 @@ async fn store(
         let (file, draft, disk) = (file.clone(), draft.clone(), places.disk());
         let (to, host) = (store.clone(), places.host.clone());
         let put = places.work_on(folder, draft.snapshot.bytes, move || {
-            // What an earlier try has left is gone then.
+            // This removes the files of an earlier attempt, before the space check.
             to.begin(draft.id, &host)?;
             has_room(&*disk, to.folder(), draft.snapshot.bytes)?;
             to.put(&file, draft, &host)
@@ -313,7 +308,8 @@ async fn store(
     }
 }
 
-/// Has it on record as soon as it is in one folder: others fetch their copies, and the next one is due, by that.
+/// Commits the backup as soon as one directory has it. The entry makes other hosts fetch their
+/// copies, and schedules the next backup.
 async fn record(places: &Places, manifest: &Manifest) -> Result<(), ControlError> {
     let Manifest { id, facts, stored, .. } = manifest;
     let host = places.cluster.host.name().unwrap_or_default().to_owned();
@@ -322,8 +318,9 @@ async fn record(places: &Places, manifest: &Manifest) -> Result<(), ControlError
     note(&places.cluster, BackupEntry::Taken(backup)).await
 }
 
-/// The epoch in a backup's name. Where the members were put back by hand, in the same lineage, it is a new one too: of two names the greater
-/// one is the later state.
+/// The epoch for a backup's ID. If the revision went back within one cluster generation, the
+/// members were restored manually. That also starts a new epoch, so that the greater ID is always
+/// the later state.
 fn epoch(last: Option<BackupId>, lineage: u64, now: Option<i64>) -> u64 {
     let Some(last) = last else { return lineage };
     let went_back = last.epoch >= lineage && now.is_some_and(|now| now < last.revision);

@@ -1,5 +1,6 @@
-//! The agent that leads uploads what its folders get, in a task for each object store: one that is slow or down holds up neither backups
-//! nor another store. The other agents probe the stores, for any of them may lead next.
+//! Uploads backups and deltas from the leader agent's directories to the object stores. Each store
+//! has its own task, so a slow store delays neither backups nor other stores. The other agents
+//! probe the stores, because any of them may become the leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,15 +22,16 @@ use crate::{backups::upload_reports::uploads, cluster::Cluster, hosts, progress:
 
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// So often a store is listed although nothing has happened, and probed by an agent that does not lead.
+/// The interval at which an idle store is listed again, or probed by a follower agent.
 const RECHECK: Duration = Duration::from_secs(60 * 60);
-/// Reading a folder has no limit of its own.
+/// The timeout of a step, because directory reads have none of their own.
 const STEP_MAX: Duration = Duration::from_secs(30 * 60);
-/// Who waits for an upload gives up on a store that has failed for so long, and on one of which nothing new is told.
+/// A caller that waits for an upload gives up after the store has failed for `FAILS_MAX`, or made
+/// no progress for `STALLS_MAX`.
 const FAILS_MAX: Duration = Duration::from_secs(10);
 const STALLS_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Has a task for each object store of the spec, for the agent's life.
+/// Runs one task for each object store in the spec, for the agent's lifetime.
 pub(crate) async fn upload(cluster: Arc<Cluster>) {
     let mut tasks = BTreeMap::new();
     loop {
@@ -47,7 +49,7 @@ pub(crate) async fn upload(cluster: Arc<Cluster>) {
     }
 }
 
-/// None also while there is no cluster, or it went on without this host.
+/// The backup settings; `None` also if there is no cluster or this host is superseded.
 fn wanted(cluster: &Cluster) -> Option<BackupSpec> {
     cluster.control.state().serving_lineage().filter(|_| cluster.superseded().is_none())?;
     cluster.spec().ok()??.backup.clone()
@@ -58,7 +60,7 @@ struct Task {
     url: StoreUrl,
 }
 
-/// What a task began with. When any of it changes, it begins anew.
+/// The settings that a task started with. The task restarts when any of them changes.
 struct Setup {
     places: Places,
     credentials: Credentials,
@@ -115,7 +117,8 @@ impl Task {
             let checks = *cluster.backups.store_checks.lock();
             let (begun, record) =
                 (Instant::now(), (cluster.control.state().backup.clone(), checks));
-            // Somebody may wait for the backup that is new, or have found a copy damaged.
+            // List again after a new backup, which a caller may be waiting for, or after a check
+            // that may have found damage.
             if record != listed.1 || begun > listed.0 + RECHECK {
                 uploader.refresh();
                 listed = (begun, record);
@@ -167,7 +170,7 @@ impl Task {
         Ok(())
     }
 
-    /// The folders that can be used now, if all else is as it was.
+    /// The currently usable directories, or `None` if the setup has changed.
     async fn unchanged(&self, setup: &Setup) -> Option<Places> {
         let (now, then) = (Places::of(&self.cluster).await.ok()?, &setup.places);
         let credentials = remote::credentials(&self.cluster, &now.spec, &self.url).await.ok()?;
@@ -191,17 +194,15 @@ impl Task {
     }
 }
 
-/// From the beginning of a step to that of the next.
+/// The minimum time from the start of one step to the start of the next.
 fn least_time(step: Step, rate: Option<u64>) -> Duration {
     let limited =
         rate.map_or(Duration::ZERO, |rate| Duration::from_millis(step.bytes * 1000 / rate));
     if step.has_more { limited } else { limited.max(PACE) }
 }
 
-/// Waits until every object store has the last backup, whichever agent uploads it. `verified`: and knows that it is.
-///
-/// # Errors
-/// Which have not, and why.
+/// Waits until every object store has the last backup, whichever agent uploads it. With `verified`,
+/// also waits for its verification result.
 pub(super) async fn await_uploads(
     cluster: &Cluster,
     verified: bool,

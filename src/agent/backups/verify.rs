@@ -1,4 +1,5 @@
-//! Verifies a backup: a member that no client reaches is made of it, and what that has is compared with what the cluster had.
+//! Verifies a backup: restores it into an isolated test member, and compares that member's data
+//! with the values recorded from the cluster.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::{cluster::Cluster, maintenance::comparison::confirm, progress::ProgressSender};
 
-/// Longest wait for the deltas up to a backup that was just taken.
+/// The longest wait for the deltas up to a new backup.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
 
 /// The compaction revision that etcd reports with the hash of a store that was never compacted.
@@ -27,14 +28,14 @@ const NOT_COMPACTED: i64 = -1;
 /// Which copies of a backup are verified.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Copies {
-    /// Those of this host. One that is uploaded is read back anyway.
+    /// This host's copies. Uploads are checked by reading them back.
     Local,
-    /// Those in object stores too.
+    /// The copies in object stores too.
     All,
 }
 
 impl Copies {
-    /// The object stores that are meant, and why some cannot be opened.
+    /// The object stores to check, and the errors of those that cannot be opened.
     async fn remote(self, places: &Places) -> (Vec<Store>, Vec<String>) {
         match self {
             Self::Local => Default::default(),
@@ -50,10 +51,11 @@ pub(super) async fn verify_and_log(cluster: &Arc<Cluster>, id: BackupId) {
     }
 }
 
-/// Verifies this backup; says what was seen.
+/// Verifies a backup and the deltas that lead to it. Returns a summary of the checks.
 ///
 /// # Errors
-/// It does not restore, or that cannot be tried here now.
+/// [`Failure::Unrestorable`] if a copy is damaged, [`BackupError::Inconclusive`] if the test could
+/// not run.
 pub(super) async fn verify(
     cluster: &Arc<Cluster>,
     id: BackupId,
@@ -78,7 +80,8 @@ pub(super) async fn verify(
         };
         progress.step(format!("verifying backup {id} in {}", folder.display())).await;
         let tried = match found {
-            // Another copy of what serves.
+            // This snapshot has already passed the test restore, so check only the copy's
+            // checksums.
             Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
                 let read = store.clone();
                 let bytes = manifest.snapshot.bytes;
@@ -188,8 +191,8 @@ async fn note_inconclusive(
     error
 }
 
-/// Puts on record that a backup is verified. An earlier one does not take the place of a later one, except to clear the
-/// warning of a backup that does not restore.
+/// Records that a backup is verified. An earlier backup does not replace a later one, except to
+/// clear a verification failure.
 async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let last = record.verified.and_then(|(last, _)| last.parse::<BackupId>().ok());
@@ -200,7 +203,8 @@ async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), Backu
     noted.map_err(|cause| Transient::VerificationNotRecorded { id, cause }.into())
 }
 
-/// Whether the backup before this one and the deltas between them lead to what this one has.
+/// Checks that the previous backup and the deltas in between reproduce this backup. Deltas that do
+/// not are set aside.
 async fn verify_deltas(
     places: &Places,
     id: BackupId,
@@ -251,7 +255,7 @@ async fn verify_deltas(
     Err(recorded_failure(cluster, None, error.into()).await)
 }
 
-/// Waits for what was written up to a revision to be recorded; not for long.
+/// Waits up to `RECORDED_MAX` for the recorder to store a revision.
 async fn recorded(cluster: &Cluster, revision: i64) {
     let limit = Instant::now() + RECORDED_MAX;
     let is_awaited = || {
@@ -264,7 +268,7 @@ async fn recorded(cluster: &Cluster, revision: i64) {
     }
 }
 
-/// Why a backup is not verified.
+/// Why a copy did not pass its verification.
 enum Fault {
     /// The copy is damaged, or its snapshot does not match the cluster.
     OfBackup { reason: String, differs_from_cluster: bool },
@@ -278,7 +282,7 @@ impl Fault {
     }
 }
 
-/// Damage is the backup's, all else the host's.
+/// Blames invalid data on the backup, and every other error on the host.
 fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
     read.map_err(Fault::OfHost)?.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => Fault::damaged(error.to_string()),
@@ -300,7 +304,7 @@ async fn compare(
     let restored =
         restored(places, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
-        // Who the manager is may have changed since.
+        // The manager's credentials may have changed since the backup.
         progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
     match difference(manifest, &restored, true) {
@@ -309,7 +313,8 @@ async fn compare(
     }
 }
 
-/// Makes a member of a backup and the deltas up to a revision, and asks it for its keys there, by this compaction.
+/// Restores a backup and its deltas up to `revision` into a test member. The member's keys are
+/// hashed with `compacted` as the compaction revision.
 async fn restored(
     places: &Places,
     store: &Store,
@@ -339,8 +344,9 @@ fn is_comparable(manifest: &Manifest, hash: &KvHash) -> bool {
     manifest.hash.is_some_and(|then| then.compact_revision == hash.compact_revision)
 }
 
-/// What a member that was made of it has otherwise than the manifest says. `is_same`: it was made of that very snapshot, and so has as
-/// many versions and leases.
+/// Describes the first difference between a restored member and the manifest. `is_same` means that
+/// the member was restored from that exact snapshot, so its version and lease counts must match
+/// too.
 fn difference(manifest: &Manifest, restored: &Restored, is_same: bool) -> Option<String> {
     let (facts, store) = (&manifest.facts, &restored.store);
     let (keys, hash) = match &restored.keys {

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Longest delay of an agent's start by the first check.
 const FIRST_CHECK_MAX: Duration = Duration::from_secs(1);
 
-/// Who answers at an agent's recorded address.
+/// The process that answers at an agent's recorded address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Occupant {
     /// Another process with the same identity.

@@ -1,5 +1,6 @@
-//! Data dirs that were put away (R4), for the command line on another machine: each agent looks at its own host, and the
-//! one that is asked puts the answers together. Purging is the operator's; an agent only keeps to what it has told of.
+//! Lists and purges archived data directories (R4) for a remote command line. Each agent inspects
+//! its own host, and the agent that received the request merges the results. Only the operator
+//! purges, and only archives that an agent has listed.
 
 use std::{
     collections::BTreeSet,
@@ -20,15 +21,17 @@ use crate::{
     progress::forwarded,
 };
 
-/// How long a host may take: it reads the sizes of all files.
+/// The timeout for listing a host, which reads the sizes of all files.
 const LIST_MAX: Duration = Duration::from_secs(30);
-/// The same for a deletion.
+/// The timeout for a deletion.
 const PURGE_MAX: Duration = Duration::from_secs(120);
 
-/// The archives of all hosts; of this one only, if another agent asks.
+/// Lists the archives of all hosts, or only the local ones for a forwarded request. Hosts that fail
+/// are listed in the response.
 ///
 /// # Errors
-/// `InvalidArgument` if the spec cannot be read, `PermissionDenied` if a folder is not to be looked at, the system's.
+/// For a forwarded request: `InvalidArgument` if the spec cannot be parsed, `PermissionDenied` if a
+/// directory is not allowed.
 pub(crate) async fn list(
     cluster: &Cluster,
     request: ArchivesRequest,
@@ -64,10 +67,10 @@ pub(crate) async fn list(
     Ok(ArchivesResponse { json, silent })
 }
 
-/// Deletes one, on the host that it is on.
+/// Deletes an archive, forwarding the request to its host if necessary.
 ///
 /// # Errors
-/// `NotFound` if it is not there as it was told, `FailedPrecondition` if it must stay, the system's.
+/// `NotFound` if no archive matches the path and time, `FailedPrecondition` if it must be kept.
 pub(crate) async fn purge(
     cluster: &Cluster,
     request: PurgeArchiveRequest,
@@ -99,7 +102,7 @@ pub(crate) async fn purge(
     blocking(move || archives::purge(&archive)).await
 }
 
-/// What is put away on this host.
+/// The archives on this host.
 async fn here(cluster: &Cluster, request: &ArchivesRequest) -> Result<Vec<Archive>, Status> {
     let (folders, specs) = folders(cluster, request)?;
     let host = cluster.host.name().unwrap_or_default().to_owned();
@@ -118,7 +121,7 @@ async fn here(cluster: &Cluster, request: &ArchivesRequest) -> Result<Vec<Archiv
     .await
 }
 
-/// Where to look, and the specs whose places must stay.
+/// The archive directories to search, and the specs whose paths must not be purged.
 fn folders(
     cluster: &Cluster,
     request: &ArchivesRequest,
@@ -143,7 +146,7 @@ fn folders(
     if let Some(group) = &cluster.group {
         let judge =
             |folder: &PathBuf| group.file.allow.permits_archive_folder(folder, &group.file.host);
-        // Nothing of a node's was ever put away where the host does not allow it.
+        // Nothing can have been archived in a directory that the host does not allow.
         folders.retain(|folder| judge(folder).is_ok());
         further.iter().try_for_each(judge).map_err(Status::permission_denied)?;
     }

@@ -48,7 +48,7 @@ enum StepError {
     Order { node: String, reason: String },
 }
 
-/// What the leader agent remembers. The next leader starts from scratch.
+/// The leader agent's state. A new leader starts from scratch.
 #[derive(Debug)]
 struct Comparer {
     schedule: Schedule,
@@ -67,7 +67,7 @@ struct Pass<'a> {
     voters: &'a Voters<'a>,
 }
 
-/// Runs for the agent's life.
+/// Compares the members while this agent is the leader, for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut memory: Option<Comparer> = None;
     loop {
@@ -128,7 +128,8 @@ impl Comparer {
         let (previous, latest) = (self.previous.as_ref(), self.latest.as_ref());
         let case = Case { scene: &scene, previous, latest, records, mandate };
         let (mut steps, is_repeated) = (case.steps(), case.repeated().is_some());
-        // After a long comparison, processes are touched in the next pass, by fresh facts.
+        // After a slow comparison, leave stopping and starting nodes to the next pass, which has a
+        // fresh observation.
         if observed.elapsed() > PACE {
             steps.retain(|step| !matches!(step, Step::TakeOut(_) | Step::StartUnchecked(_)));
         }

@@ -18,7 +18,7 @@ use crate::{cluster::Cluster, hosts, maintenance::space};
 
 const POLL: Duration = Duration::from_secs(3);
 
-/// Runs for the agent's life; only the leader agent acts.
+/// Runs for the agent's lifetime; only the leader agent acts.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut detector = Detector::default();
     loop {
@@ -39,7 +39,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Not during a pause, a request, a recovery or a defragmentation.
+/// False on a follower, and during a pause, a request, a recovery or a defragmentation.
 fn may_act(cluster: &Cluster) -> bool {
     cluster.leader_term().is_some()
         && space::busy(cluster).is_none()

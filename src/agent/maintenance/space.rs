@@ -1,5 +1,6 @@
-//! The room that databases take, looked after by the agent that leads: members are defragmented one after another, and a full space quota
-//! is cured. It keeps to itself what it does: the next agent that leads looks anew. Each host has a ballast besides (`ballast`).
+//! Database space maintenance. The leader agent defragments members one at a time and clears the
+//! NOSPACE alarm. Its progress is not replicated, so a new leader starts from scratch. Each host
+//! also keeps a [`ballast`] file.
 
 pub(crate) mod ballast;
 mod error;
@@ -24,40 +25,41 @@ use crate::{
     progress::{AWAITS_RESTORE, ProgressSender, ProgressStream, in_task},
 };
 
-/// Between two looks.
+/// The interval between rounds.
 const PACE: Duration = Duration::from_secs(2);
-/// Pause after something went wrong; it doubles each time, up to the second.
+/// The first and the longest pause after a failure. The pause doubles in between.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10 * 60));
-/// So often is looked whether keys that fill the quota were deleted.
+/// The interval at which keys are counted while they fill the quota.
 const COUNT: Duration = Duration::from_secs(10);
-/// A member is not defragmented again within this time, however little that gave.
+/// The minimum time between two defragmentations of a member.
 const REST: Duration = Duration::from_secs(60 * 60);
 
-/// What the agent that leads remembers.
+/// The leader agent's state between rounds.
 #[derive(Debug, Default)]
 struct Memory {
-    /// Members that were defragmented, or could not be.
+    /// Members that were recently defragmented, or for which that failed.
     resting: BTreeMap<String, Rest>,
-    /// Which one was to be next at the last look: what is so only once is a moment between two of etcd's own steps.
+    /// The candidate of the previous round. A member must be selected twice in a row, because
+    /// etcd's sizes fluctuate briefly.
     next: Option<String>,
-    /// When a cure was last cut short, and the pause after it.
+    /// When clearing the alarm last failed, and the pause after it.
     failed: Option<(Instant, Duration)>,
-    /// The last cure that found the quota full of keys.
+    /// Set if the last attempt found that live keys fill the quota.
     full_of_keys: Option<FullOfKeys>,
 }
 
 #[derive(Debug)]
 struct Rest {
     until: Instant,
-    /// Why it is as it was.
+    /// Why the defragmentation failed.
     why: Option<String>,
 }
 
-/// A quota that is full of keys. The same is only done again where it may help by now.
+/// A quota that live keys fill. Maintenance is retried only after a change that may help.
 #[derive(Debug)]
 struct FullOfKeys {
     since: Instant,
-    /// When the keys were counted last.
+    /// When the keys were last counted.
     counted: Instant,
     revision: Revision,
     keys: u64,
@@ -65,7 +67,7 @@ struct FullOfKeys {
     cause: QuotaFull,
 }
 
-/// Does what is due, for the agent's life.
+/// Runs automatic space maintenance for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut memory = Memory::default();
     loop {
@@ -79,7 +81,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             continue;
         }
         let trouble = memory.round(&cluster, &spec).await;
-        // Whoever took over meanwhile is no trouble.
+        // An interruption by a request or recovery is not a problem to report.
         if busy(&cluster).is_some() {
             continue;
         }
@@ -92,7 +94,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 }
 
 impl Memory {
-    /// Returns what is in the way.
+    /// Runs one round of space maintenance. Returns the reason if it is blocked.
     async fn round(&mut self, cluster: &Arc<Cluster>, spec: &ClusterSpec) -> Option<String> {
         let before = || cluster.space.trouble.lock().clone();
         let Ok(_turn) = cluster.space.turn.try_lock() else { return before() };
@@ -123,7 +125,7 @@ impl Memory {
         let before = std::mem::replace(&mut self.next, next.clone());
         let Some(next) = next.filter(|next| before.as_ref() == Some(next)) else { return };
         let why = work.defragment(&next).await.err().map(|error| error.to_string());
-        // One that cannot be done keeps no other waiting.
+        // A member that fails must not block the others.
         let pause = if why.is_some() { RETRY.1 } else { REST };
         self.resting.insert(next, Rest { until: Instant::now() + pause, why });
     }
@@ -156,7 +158,7 @@ impl Memory {
 }
 
 impl FullOfKeys {
-    /// Whether a quota is another, or enough keys were deleted.
+    /// Whether a quota has changed or enough keys were deleted.
     async fn may_be_over(
         &mut self,
         work: &Work<'_>,
@@ -174,14 +176,15 @@ impl FullOfKeys {
         Ok(self.has_shrunk(revision, keys, self.counted))
     }
 
-    /// A tenth of the keys were deleted, or any of them and the last try is long ago. Nothing else counts the revision up on a full quota.
+    /// Whether a tenth of the keys was deleted, or any key if the last attempt was long ago. With a
+    /// full quota, only deletions raise the revision.
     fn has_shrunk(&self, revision: Revision, keys: u64, now: Instant) -> bool {
         let is_late = now.duration_since(self.since) > RETRY.1;
         revision != self.revision && (is_late || keys < self.keys - self.keys / 10)
     }
 }
 
-/// Carries out `etcd-manager defrag`, here where the leading agent is, and tells how it goes.
+/// Runs `etcd-manager defrag` on the leader agent, and streams its progress.
 pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(move |progress| async move {
@@ -208,7 +211,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
 
 const NO_CLUSTER: &str = "there is no cluster yet. Run `etcd-manager apply cluster.toml`";
 
-/// Why nothing is done to members now.
+/// Why maintenance must not touch the members now, if anything prevents it.
 pub(crate) fn busy(cluster: &Cluster) -> Option<String> {
     let state = cluster.control.state();
     cluster.superseded().or_else(|| engaged(&state))

@@ -16,7 +16,7 @@ use crate::{
 pub(super) struct Situation {
     /// Set if restarts cannot bring a quorum back.
     quorum_loss: Option<QuorumLoss>,
-    /// Whether the agents are at work on the problem, or will be.
+    /// Whether the agents are handling the problem, or will.
     is_handled: bool,
     /// Whether the operator stopped a node.
     has_stopped_nodes: bool,
@@ -32,12 +32,12 @@ struct QuorumLoss {
     recovery: Recovery,
 }
 
-/// Who can recover the cluster.
+/// How the cluster can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Recovery {
     Automatic,
     ByCommand,
-    /// Stock etcd.
+    /// Stock etcd needs a manual recovery.
     ByHand,
 }
 

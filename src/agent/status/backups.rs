@@ -1,4 +1,4 @@
-//! What `status` says of backups: the last one, and what somebody should see to. Pure.
+//! The backup section of `status`, and its warnings. Pure.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,13 +9,12 @@ use spec::BackupSpec;
 
 use crate::{backups::upload_reports::uploads_of, hosts::HostAnswer, status::BackupReport};
 
-/// A backup that takes long, or that is tried again, is not late yet.
+/// Time for a slow or retried backup before it counts as overdue.
 const GRACE: Duration = Duration::from_secs(10 * 60);
 
-/// By so much an object store may be behind the folders.
+/// How far an object store may lag behind the local directories.
 const UPLOAD_GRACE: Duration = Duration::from_secs(5 * 60);
 
-/// What is known of the last backup.
 pub(crate) fn backup_report(
     record: &BackupRecord,
     recorded_ms: Option<u64>,
@@ -38,7 +37,7 @@ pub(crate) fn backup_report(
     }
 }
 
-/// What keeps backups from being what they are for.
+/// Warnings about failed, overdue and unverified backups.
 pub(crate) fn backup_warnings(
     record: &BackupRecord,
     spec: &BackupSpec,
@@ -76,7 +75,8 @@ pub(crate) fn recorder_warnings(answers: &[HostAnswer]) -> Vec<String> {
     warnings
 }
 
-/// Object stores that fail or are behind, and hosts that could not upload if they led.
+/// Warnings about object stores that fail or lag, and about hosts that could not take over the
+/// uploads.
 pub(crate) fn upload_warnings(
     backup: &BackupReport,
     spec: &BackupSpec,
@@ -91,7 +91,8 @@ pub(crate) fn upload_warnings(
             warnings.push(format!("object store {url}: {why}"));
             continue;
         }
-        // Where backups are frequent the last one is never old: the first that the store lacks counts.
+        // With frequent backups the last one is always recent, so also check the age of the first
+        // one that the store lacks.
         let there = store.backup.as_ref().and_then(|id| id.parse::<BackupId>().ok());
         let lacks_ms = there.map(|id| base::unix_ms(spec.next_after(id.taken())));
         let is_overdue = backup
@@ -119,7 +120,7 @@ pub(crate) fn upload_warnings(
 
 fn describe(failure: &BackupFailure) -> String {
     match failure.id {
-        // It names the backup.
+        // The reason already names the backup.
         Some(_) => failure.reason.clone(),
         None => format!("a backup failed: {}", failure.reason),
     }

@@ -1,4 +1,4 @@
-//! Fills the status document from what all hosts tell and the control state.
+//! Builds the status document from the hosts' reports and the control state.
 
 use std::{
     collections::BTreeMap,
@@ -33,9 +33,9 @@ use crate::{
     },
 };
 
-/// Journal lines shown.
+/// The number of journal lines in the document.
 const JOURNAL_SHOWN: usize = 20;
-/// So long after a recovery its loss is reported with every status.
+/// How long `status` warns about a recovery's possible data loss.
 const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
 async fn add_backups(
@@ -44,7 +44,7 @@ async fn add_backups(
     wanted: &BackupSpec,
     answers: &[HostAnswer],
 ) {
-    // The claims are read before the files, so that they cannot be ahead of the listing.
+    // Read the recorded state before the files, so that it cannot be ahead of the listing.
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let (recorded_ms, revision) = {
         let recorder = cluster.backups.deltas.lock();
@@ -65,7 +65,7 @@ async fn add_backups(
     report.backup = Some(reported);
 }
 
-/// One look at everything, as a document.
+/// Observes the cluster once and builds the status document.
 pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     let state = cluster.control.state();
     let mut report = frame(cluster, &state);
@@ -220,15 +220,16 @@ fn trials(state: &ControlState) -> Vec<TrialReport> {
     trials.collect()
 }
 
-/// By an old record a member that has come since looks like a stranger, and nobody should take it out.
+/// Omits drift notes if the control state is stale: a recently added member would look foreign, and
+/// the operator might remove it.
 fn notes(plan: &Plan, is_current: bool) -> Vec<String> {
     let steps = plan.steps.iter().map(|step| format!("to do: {}: {}", step.action, step.reason));
     let notes = plan.notes.iter().filter(|note| is_current || note.kind != NoteKind::Drift);
     notes.map(ToString::to_string).chain(steps).collect()
 }
 
-/// While the agent of a machine that has left still votes, one more that is down may cost the agents their quorum. One whose
-/// machine got another name stays.
+/// Notes each removed host whose agent is still a voter, because one more failure could then cost
+/// the agents their quorum. Renamed hosts are not affected.
 fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<String> {
     let is_kept = |node: &NodeSpec, host: &str| {
         let before = state.node(&node.name).and_then(|record| record.host.as_deref());
@@ -244,7 +245,7 @@ fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<String> {
 
 fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
     let members = observation.members.known();
-    // Who votes is the member list's to say, as in `placed`.
+    // The member list decides which nodes vote, as in `placed`.
     let votes = |node: &&NodeObservation| match members {
         Some(members) => listed(members, &node.name, node).is_some_and(|member| !member.learner),
         None => node.status.known().is_none_or(|status| status.role != Role::Learner),
@@ -257,12 +258,12 @@ fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let (voters, healthy) = (count(voters), count(healthy));
     let tolerance = i64::from(healthy) - i64::from(voters / 2 + 1);
-    // Only a quorum tells who the members are, also where agents do not see their nodes.
+    // A member list proves that there is a quorum, even if agents cannot observe their nodes.
     let tolerance = if members.is_some() { tolerance.max(0) } else { tolerance };
     QuorumReport { voters, healthy, tolerance }
 }
 
-/// All nodes of the spec in its order, then those that are only on record.
+/// Reports the nodes of the spec in its order, then those that exist only in the control state.
 fn members(
     state: &ControlState,
     spec: &ClusterSpec,
@@ -351,7 +352,7 @@ fn listed<'a>(members: &'a [Member], name: &str, seen: &NodeObservation) -> Opti
     members.iter().find(|member| Some(member.id) == id || member.name == name)
 }
 
-/// What the spec and the member list say.
+/// Adds the values from the spec and the member list.
 fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>) {
     let node: Option<&NodeSpec> = spec.node(&member.name);
     if let Some(node) = node {
@@ -366,7 +367,7 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
     if let Some(listed) = listed {
         member.id = Some(listed.id.to_string());
         member.peer_urls.clone_from(&listed.peer_urls);
-        // A member that was just promoted takes itself for a learner until it has applied that.
+        // A promoted member reports itself as a learner until it has applied the promotion.
         let is_promoted = !listed.learner && member.role.as_deref() == Some("learner");
         if is_promoted {
             member.role = Some("follower".to_owned());
@@ -377,7 +378,7 @@ fn placed(member: &mut MemberReport, spec: &ClusterSpec, listed: Option<&Member>
     }
 }
 
-/// A sentence if the agents are of several builds; agents that have not said what they are do not count.
+/// Lists the agents' builds if they differ. Agents with an unknown build are ignored.
 fn several_builds(hosts: &[HostReport]) -> Option<String> {
     let mut builds: BTreeMap<(u32, &str), Vec<&str>> = BTreeMap::new();
     for host in hosts.iter().filter(|host| host.entry_version > 0) {
@@ -390,7 +391,7 @@ fn several_builds(hosts: &[HostReport]) -> Option<String> {
     let least = builds.keys().next()?.0;
     let differ = builds.keys().any(|(version, _)| *version != least);
     let list = builds.iter().map(|((version, build), hosts)| {
-        // Two builds may bear one version.
+        // Two builds may have the same version number.
         let entries =
             if differ { format!(" (control log version {version})") } else { String::new() };
         format!("{build}{entries} on {}", hosts.join(", "))
@@ -401,7 +402,7 @@ fn several_builds(hosts: &[HostReport]) -> Option<String> {
     Some(format!("agents run different builds: {list}{limit}"))
 }
 
-/// What is reported of a recovery that is under way or needed.
+/// A note about a recovery that is in progress or needed.
 fn recovery_note(
     state: &ControlState,
     spec: &ClusterSpec,
@@ -439,7 +440,7 @@ fn recovery_note(
     Some(format!("{grounds}; {then}"))
 }
 
-/// That something may have been lost not long ago.
+/// A warning if a recent recovery may have lost data.
 fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
     let is_unwanted = |it: &&Recovery| it.phase == Phase::Closed && !it.question.restores();
     let last = state.recoveries.iter().rfind(is_unwanted)?;

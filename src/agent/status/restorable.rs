@@ -1,12 +1,13 @@
-//! What `status` reports about the states that can be restored. Pure.
+//! The part of `status` about the states that can be restored. Pure.
 
 use backup::{BackupId, Catalog};
 use control::BackupRecord;
 
 use crate::status::{BackupReport, RestorableReport};
 
-/// Adds the latest restorable range to the report, and withdraws the recorder's claim if no files support it. Returns warnings.
-/// `recorded` is the last revision that this host's recorder has stored; `is_complete` is false if some place was not listed.
+/// Adds the latest restorable range to the report, and clears `recorded_ms` if no files support it.
+/// Returns warnings. `recorded` is the last revision that this host's recorder has stored;
+/// `is_complete` is false if some location was not listed.
 pub(crate) fn add_restorable(
     report: &mut BackupReport,
     record: &BackupRecord,

@@ -1,15 +1,15 @@
-//! What `status` says of the room that databases take, before and when it is used up. Pure.
+//! The warnings of `status` about database size and the space quota. Pure.
 
 use base::shown_bytes;
 use host::{MemberReport, tells_full_quota};
 
 use crate::status::StatusReport;
 
-/// Percent of the quota from which on somebody should know.
+/// The percentage of the quota at which a warning starts.
 const NEAR: u64 = 80;
-/// A quota that is full sooner is a reason to do something now.
+/// Warn if the quota is projected to be full within this time.
 const SOON_S: u64 = 7 * 24 * 60 * 60;
-/// Fewer revisions are no burden, however old.
+/// Fewer uncompacted revisions than this are harmless, however old.
 const REVISIONS_MIN: u64 = 10_000;
 
 /// Whether the cluster refuses writes because a quota is full.
@@ -33,7 +33,7 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
     }
 }
 
-/// One sentence for each trouble, however many members share it. `is_automatic`: agents do that by themselves.
+/// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
 pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
     let room = if members.iter().any(|member| tells_full_quota(&member.errors)) {
         let then = if is_automatic {

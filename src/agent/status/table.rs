@@ -1,4 +1,4 @@
-//! The status document as a table for people.
+//! Renders the status document as text.
 
 use std::{
     fmt::Write,
@@ -15,7 +15,7 @@ const COLUMNS: [&str; 12] = [
     "UPTIME",
 ];
 
-/// One line per member, with a heading, and below it what is to be known besides.
+/// Renders a heading, one row per member, and then warnings, notes and the next step.
 #[must_use]
 pub fn status_table(report: &StatusReport) -> String {
     let advice = report.advice.as_ref().map(advice_lines).unwrap_or_default();
@@ -71,7 +71,7 @@ fn cluster_lines(report: &StatusReport) -> String {
     if let Some(leader) = report.hosts.iter().find(|host| host.role == "leader") {
         let (all, there) =
             (report.hosts.len(), report.hosts.iter().filter(|it| it.answers).count());
-        // Who led when they last had a quorum leads nobody now.
+        // Without a quorum, the recorded leader is stale.
         let is_led = !report.agents_lack_quorum();
         let leads = if is_led {
             format!("; leader: {}", leader.host)
@@ -103,7 +103,7 @@ fn trial_line(trial: &TrialReport) -> String {
     )
 }
 
-/// Those of certificates first, each with whose it is.
+/// The certificate warnings, each with its owner, followed by all other warnings.
 fn all_warnings(report: &StatusReport) -> Vec<String> {
     let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
     let agents = report.hosts.iter();
@@ -175,7 +175,7 @@ fn row(member: &MemberReport) -> Vec<String> {
     ]
 }
 
-/// The last backup; its name says when it was taken.
+/// The lines about backups and uploads. The backup's ID includes its time.
 fn backup_line(backup: &BackupReport) -> Option<String> {
     let id = backup.id.as_ref()?;
     let mut line = match &backup.verified {

@@ -1,4 +1,4 @@
-//! The status document against its page, and the table of a cluster in trouble.
+//! Checks the status document against its reference page, and the table of an unhealthy cluster.
 
 use host::LastExit;
 
@@ -45,7 +45,7 @@ fn member(name: &str) -> MemberReport {
     }
 }
 
-/// One that was killed.
+/// A member that was killed.
 fn fallen() -> MemberReport {
     MemberReport {
         state: "backing-off".to_owned(),

@@ -14,7 +14,8 @@ use crate::{
     status::{Advice, StatusReport},
 };
 
-/// Fills the report if this host has members of a cluster that is not on record. Returns whether it has.
+/// Fills the report if this host has members of a cluster that is missing from the control state.
+/// Returns whether it has.
 pub(super) async fn describe(
     cluster: &Cluster,
     state: &ControlState,

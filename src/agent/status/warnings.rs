@@ -1,21 +1,20 @@
-//! What somebody should see to before it becomes an outage. Pure.
+//! Warnings about member problems that could become an outage. Pure.
 
 use base::shown_bytes;
 use host::MemberReport;
 
 use crate::status::StatusReport;
 
-/// Free bytes below which a log, which grows by 64 MiB at a time, soon finds no room.
+/// Warn below this much free disk space. The WAL grows by 64 MiB at a time.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
-/// Versions of etcd with data that may differ between members after a crash.
+/// etcd versions whose members can become inconsistent after a crash.
 const UNSOUND: [&str; 3] = ["3.5.0", "3.5.1", "3.5.2"];
-/// So many restarts, the last one not long ago, are no accident.
+/// A node is flapping after this many restarts, if the last one is recent.
 const RESTARTS_MAX: u64 = 3;
 const RECENT_S: u64 = 3600;
 
-/// All warnings of a status.
 pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
-    // One or two members never survive a failure, and their owner knows.
+    // A cluster of one or two members never survives a failure, so a warning would be noise.
     let is_thin = report.members.len() >= 3 && report.quorum.tolerance == 0;
     let thin = is_thin.then(|| {
         let votes = |member: &&MemberReport| {
@@ -35,7 +34,7 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
     thin.into_iter().chain(members).chain(unsound(report)).chain(adopted(report)).collect()
 }
 
-/// Members of the first patches of etcd 3.5: what one has applied may differ from the others' after a crash.
+/// Warns about members that run an `UNSOUND` version.
 fn unsound(report: &StatusReport) -> Option<String> {
     let members = report.members.iter();
     let unsound: Vec<String> = members
@@ -52,7 +51,7 @@ fn unsound(report: &StatusReport) -> Option<String> {
     })
 }
 
-/// What cannot be known of processes that somebody else has started.
+/// Warns about adopted processes, whose exit status the manager cannot observe.
 fn adopted(report: &StatusReport) -> Option<String> {
     let adopted = report.members.iter().filter(|member| member.adopted);
     let each: Vec<String> = adopted

@@ -1,4 +1,5 @@
-//! What the metrics port tells, in Prometheus' text format 0.0.4: everything from one status document and the control state.
+//! Renders the agent's metrics in Prometheus text format 0.0.4, from one status document and the
+//! control state.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use crate::{
     status::{StatusReport, gather::gather},
 };
 
-/// States of a node, as docs/status-json.md has them.
+/// The node states listed in docs/status-json.md.
 const STATES: [&str; 10] = [
     "running",
     "starting",
@@ -33,7 +34,7 @@ const STATES: [&str; 10] = [
     "unknown",
 ];
 
-/// The page. `sizes` are of the archives that were there the last time.
+/// Renders all metrics. `sizes` caches the sizes of archives between scrapes.
 pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) -> String {
     let report = gather(cluster).await;
     let state = cluster.control.state();
@@ -49,7 +50,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     backups(&mut page, &report, &state);
     events(&mut page, &state);
     if let Ok(Some(spec)) = cluster.spec() {
-        // A folder may be large; the other tasks of this thread go on.
+        // Walking a large directory must not block the other tasks of this thread.
         let sizes = sizes.clone();
         let count = move || sizes.lock().total(&archives::folders(&spec));
         if let Ok(Ok((count, bytes))) = tokio::task::spawn_blocking(count).await {
@@ -165,7 +166,7 @@ fn clocks(page: &mut Page, report: &StatusReport) {
 
 fn databases(page: &mut Page, report: &StatusReport) {
     let each = |page: &mut Page, name: &str, value: fn(&MemberReport) -> Option<u64>| {
-        // What is not known of a node has no sample.
+        // An unknown value has no sample.
         for (member, value) in report.members.iter().filter_map(|it| Some((it, value(it)?))) {
             page.sample(name, &[("node", &member.name)], value);
         }
@@ -233,7 +234,7 @@ fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
     }
 }
 
-/// From the last request to its end; nothing if one is under way, or the beginning is dropped already.
+/// The duration of the last finished request; `None` if its events are no longer retained.
 fn duration(state: &ControlState) -> Option<f64> {
     let mut newest = state.events.iter().rev();
     let ended = newest.find(|event| event.kind == "settled")?;

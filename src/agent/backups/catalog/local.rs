@@ -25,7 +25,7 @@ use crate::{
 
 const READ_MAX: Duration = Duration::from_secs(60);
 
-/// Where to look.
+/// The locations to list.
 struct Scope {
     cluster: String,
     directories: Vec<PathBuf>,
@@ -34,7 +34,7 @@ struct Scope {
 }
 
 impl Scope {
-    /// By the spec in force. The caller's directories count only while there is none.
+    /// Uses the current spec. The caller's directories are used only if there is no spec.
     fn of(cluster: &Cluster, given: Option<&BackupDirectories>) -> Option<Self> {
         let Some(spec) = cluster.spec().ok()? else {
             let directories = given?.paths.iter().map(PathBuf::from).collect();
@@ -54,14 +54,15 @@ impl Scope {
     }
 }
 
-/// The places that have backups of a cluster with this name, and why others could not be listed.
+/// Lists the locations that have backups of a cluster with this name. Also returns the errors of
+/// locations that could not be listed.
 pub(super) async fn list(
     cluster: &Cluster,
     stores: StoreListing,
     given: Option<&BackupDirectories>,
 ) -> (Vec<Source>, Vec<String>) {
     let Some(scope) = Scope::of(cluster, given) else { return Default::default() };
-    // The claim is read before the files, so that it cannot be ahead of the listing.
+    // Read the recorder's position before the files, so that it cannot be ahead of the listing.
     let recorded = cluster.backups.deltas.lock().recorded();
     let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
     let directories = scope.directories.iter().map(|to| async {

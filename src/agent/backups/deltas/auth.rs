@@ -39,7 +39,7 @@ pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> 
     last
 }
 
-/// Polls while deltas are wanted, for the agent's life.
+/// Polls while deltas are enabled, for the agent's lifetime.
 pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
     let (mut member, mut failures) = (None::<(Launch, Client)>, 0);
     loop {

@@ -52,7 +52,7 @@ pub(super) async fn add_to_all(places: &Places, delta: &Delta, epoch: u64) -> Ve
     join_all(added).await.into_iter().flatten().collect()
 }
 
-/// Where what was recorded ends, in the folder that has the most.
+/// The positions from which recording can continue, in the directory that reaches furthest.
 pub(super) async fn ends(places: &Places) -> Result<Vec<(BackupId, Position)>, BackupError> {
     let results = places.stores.iter().map(|store| {
         let owned = store.clone();
@@ -65,7 +65,8 @@ pub(super) async fn ends(places: &Places) -> Result<Vec<(BackupId, Position)>, B
     furthest.ok_or_else(|| Failure::Directories(faults.collect()).into())
 }
 
-/// Gives each folder what others have beyond it: it may have been away.
+/// Fills each directory with the later deltas of the others, in case it was unavailable for a
+/// while.
 pub(super) async fn even_out(places: &Places, epoch: u64) {
     for store in &places.stores {
         let (cleared, host) = (store.clone(), places.host.clone());
@@ -76,7 +77,8 @@ pub(super) async fn even_out(places: &Places, epoch: u64) {
     }
 }
 
-/// Copies what other folders have and this one lacks. One of them that hangs holds up itself alone.
+/// Copies deltas up to revision `until` from the other directories. The work counts against the
+/// source directory's thread limit, in case that one hangs.
 async fn fill(places: &Places, store: &Store, epoch: u64, until: i64) -> Result<(), BackupError> {
     for other in places.stores.iter().filter(|it| it.folder() != store.folder()) {
         let (from, to, host) = (other.clone(), store.clone(), places.host.clone());
@@ -86,14 +88,14 @@ async fn fill(places: &Places, store: &Store, epoch: u64, until: i64) -> Result<
     Ok(())
 }
 
-/// Adds a delta to a folder, after those that it lacks.
+/// Adds a delta to a directory, after any earlier deltas that it lacks.
 async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Result<(), BackupError> {
     let (owned, before) = (store.clone(), delta.after.revision);
     if places.work(store.folder(), move || owned.lacks_deltas(epoch, before)).await? {
         fill(places, store, epoch, before).await?;
     }
     let (to, new, host, disk) = (store.clone(), delta.clone(), places.host.clone(), places.disk());
-    // The next backup must find room, too: without it no delta may go.
+    // Leave space for the next backup: without it, no delta can be pruned.
     let record = places.cluster.control.state().backup.clone().and_then(|record| record.taken);
     let next = record.map_or(0, |(last, _)| last.bytes);
     let work = move || {

@@ -129,7 +129,7 @@ impl Endpoints {
         }
     }
 
-    /// Refreshes the list while deltas are wanted, for the agent's life.
+    /// Refreshes the list while deltas are enabled, for the agent's lifetime.
     pub(super) async fn keep_current(&self) {
         loop {
             if self.cluster.backups.deltas.lock().activity.is_none() {

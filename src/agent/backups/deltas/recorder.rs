@@ -54,10 +54,11 @@ impl<'a> Recorder<'a> {
         self.watcher.revision()
     }
 
-    /// Records until a revision cannot be had, or the settings change (`None`). Everything received is stored before it returns.
+    /// Records until the next revision is unavailable, or the settings change (`None`). Everything
+    /// received is stored before it returns.
     ///
     /// # Errors
-    /// No directory took the last delta.
+    /// The last delta could not be stored in any directory.
     pub(super) async fn run(&self) -> Result<Option<Break>, BackupError> {
         let receive = async {
             let cause = tokio::select! {

@@ -126,7 +126,7 @@ impl<'a> Watcher<'a> {
         *self.received.borrow()
     }
 
-    /// Follows the cluster, through any of its members, until a revision cannot be had.
+    /// Watches the cluster, through any of its members, until the next revision is unavailable.
     pub(super) async fn follow(&self) -> Break {
         let mut connection = self.connect(None).await;
         loop {

@@ -1,4 +1,5 @@
-//! Has other members confirm the data of a backup's source. A backup without confirmation is never verified.
+//! Confirms the data of a backup's source against other members. A backup without confirmation is
+//! never verified.
 
 use std::{sync::atomic::Ordering, time::Duration};
 

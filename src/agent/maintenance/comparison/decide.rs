@@ -1,4 +1,4 @@
-//! Decides what follows from the last two comparisons. Pure.
+//! Decides which steps follow from the last two comparisons. Pure.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ pub(super) enum Standing {
     },
     /// It runs and does not answer, as before a quorum forms.
     Starting,
-    /// Its initial corruption check ended its last run, at this time.
+    /// Its last run failed the initial corruption check, at this time.
     Barred {
         ended_ms: u64,
     },
@@ -30,7 +30,7 @@ pub(super) enum Standing {
     Unknown,
 }
 
-/// The cluster as far as a comparison depends on it. A change makes the last comparison obsolete.
+/// The cluster state that a comparison depends on. A change makes the last comparison obsolete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scene {
     /// The number of all voters.
@@ -63,7 +63,7 @@ pub(super) enum Record {
     Replaced,
 }
 
-/// What the manager may do unattended.
+/// Which actions the manager may take unattended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mandate {
     Paused,
@@ -72,7 +72,7 @@ pub(super) enum Mandate {
     Auto,
 }
 
-/// One effect.
+/// An action for the leader agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Record {
@@ -226,8 +226,9 @@ impl Case<'_> {
         (is_active && may_stop).then(|| Step::TakeOut(node.to_owned()))
     }
 
-    /// Stock etcd refuses to start beside any peer with another hash, so one bad member can bar all the good ones. They skip
-    /// that check if a correct majority is possible with them, unless the running members have already shown one.
+    /// Stock etcd refuses to start if any peer has a different hash, so one bad member can block
+    /// all the good ones. They skip that check if a correct majority is possible with them, unless
+    /// the running members have already shown one.
     fn needs_the_barred(&self) -> bool {
         let (running, quorum) = (self.scene.running().len(), self.scene.voters / 2 + 1);
         let disagree = self.latest.is_some_and(|it| {

@@ -11,7 +11,7 @@ const PACE: Duration = Duration::from_secs(1);
 /// An examination reads the whole store.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Runs for the agent's life.
+/// Runs for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     loop {
         tokio::time::sleep(PACE).await;

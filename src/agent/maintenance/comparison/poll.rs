@@ -63,7 +63,7 @@ enum PollError {
 }
 
 impl<'a> Voters<'a> {
-    /// By the member list, or by the record while no quorum answers.
+    /// Uses the member list, or the control state while there is no quorum.
     pub(crate) fn of(observation: &'a Observation, state: &ControlState) -> Self {
         let lineage = state.lineage();
         let listed = observation.members.known();

@@ -1,4 +1,4 @@
-//! When the members are compared next, and when it is overdue. Pure.
+//! Schedules the comparisons of the members' data, and detects when one is overdue. Pure.
 
 use tokio::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ impl Schedule {
         }
     }
 
-    /// A result needs confirmation.
+    /// Makes the next comparison due now, to confirm a result.
     pub(super) fn repeat(&mut self, now: Instant) {
         self.due = now;
     }

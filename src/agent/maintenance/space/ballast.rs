@@ -1,5 +1,6 @@
-//! A file on each disk that this host's nodes and agent write to, which only takes room. When a disk is full it is deleted: the nodes go
-//! on, or start again, while somebody makes room.
+//! Keeps a ballast file on each disk that this host's nodes and agent write to. When a disk fills
+//! up, the file is deleted, so that the nodes can continue or restart while the operator frees
+//! space.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,34 +19,34 @@ use tokio::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
 
-/// Between two looks at the disks.
+/// The interval between disk checks.
 const PACE: Duration = Duration::from_secs(1);
-/// With less a disk counts as full: the next segment of a log finds no room.
+/// A disk with less free space counts as full, because the next WAL segment would not fit.
 const FULL: u64 = 64 << 20;
-/// Pause after one could not be made.
+/// The pause after a ballast file could not be created.
 const RETRY: Duration = Duration::from_secs(60);
 const NAME: &str = "ballast";
-/// In the agent's state dir: the files that were made.
+/// The file in the state directory that lists the ballast files.
 const KNOWN: &str = "ballasts";
 
-/// What is to be done about the ballast of a disk.
+/// The action for one disk's ballast file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Keep,
     Make,
     /// The disk is full.
     GiveUp,
-    /// It has another size than it should.
+    /// The file has the wrong size.
     Remove,
-    /// There is no room for it.
+    /// There is not enough space to create it.
     Wait,
 }
 
-/// `there`: the size of the one that is there; 0 if there is none.
+/// `there` is the size of the existing file, or 0 if there is none.
 fn next_step(free: u64, there: u64, wanted: u64) -> Step {
     match there {
         0 if wanted == 0 => Step::Keep,
-        // Else it would be given up again at once.
+        // With less space, the new file would soon be deleted again.
         0 if free < wanted.saturating_mul(2).saturating_add(FULL) => Step::Wait,
         0 => Step::Make,
         _ if free < FULL => Step::GiveUp,
@@ -54,18 +55,18 @@ fn next_step(free: u64, there: u64, wanted: u64) -> Step {
     }
 }
 
-/// What a look came to.
+/// The result of checking all disks.
 #[derive(Debug, Default)]
 struct Found {
-    /// The disks that were full.
+    /// One event text for each disk that was full.
     given_up: Vec<String>,
-    /// Why a disk has none.
+    /// One warning for each disk without a ballast file.
     missing: Vec<String>,
-    /// Whether one could not be made though there is room.
+    /// Whether creating or removing a file failed.
     has_failed: bool,
 }
 
-/// Looks at all disks again and again, for the agent's life.
+/// Checks all disks regularly, for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut failed: Option<Instant> = None;
     loop {
@@ -84,7 +85,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             failed = found.has_failed.then(Instant::now);
         }
         let trouble = (!found.missing.is_empty()).then(|| found.missing.join("; "));
-        // Until the next try the last one's reason stands.
+        // Keep the last attempt's warning until the next attempt.
         if may_make || trouble.is_some() {
             *cluster.space.unballasted.lock() = trouble;
         }
@@ -101,7 +102,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Those that found no room need not wait for their next try.
+/// Restarts nodes that are backing off, because they may have failed for lack of space.
 async fn start_again(cluster: &Cluster) {
     for (name, node) in cluster.host.nodes() {
         let is_waiting = matches!(node.state.borrow().phase, Phase::BackingOff { .. });
@@ -121,7 +122,7 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
         content.map(|content| serde_json::from_slice(&content)).transpose()?;
     let known = known.unwrap_or_default();
     let mut found = Found::default();
-    // First: on a full disk nothing else can be written either.
+    // Release ballast first: on a full disk, the list below cannot be written either.
     for file in &known {
         let size = size_of(disk, file);
         drop(size.and_then(|size| tend(disk, file, size, false, &mut found)));
@@ -137,7 +138,7 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
     let mut kept = BTreeSet::new();
     for file in all {
         let size = wanted.get(&file).copied().unwrap_or(0);
-        // One disk that fails keeps no other from getting its room.
+        // One failing disk must not affect the others.
         let tended = tend(disk, &file, size, may_make, &mut found);
         if let Err(error) = &tended {
             found.missing.push(format!("ballast file {}: {error}", file.display()));
@@ -153,7 +154,7 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
     Ok(found)
 }
 
-/// One file on each disk that is written to.
+/// The ballast paths: one on each disk that is written to.
 fn places(cluster: &Cluster, spec: &ClusterSpec) -> io::Result<impl Iterator<Item = PathBuf>> {
     let settings = &cluster.host.settings;
     let mut disks =
@@ -161,10 +162,11 @@ fn places(cluster: &Cluster, spec: &ClusterSpec) -> io::Result<impl Iterator<Ite
     let nodes = spec.nodes.iter().filter(|node| cluster.host.keeps(&node.name));
     let folders = nodes.flat_map(|node| [Some(&node.data_dir), node.wal_dir.as_ref()]);
     for folder in folders.flatten().chain([&settings.records]) {
-        // One that does not exist yet is looked at when it does.
+        // A directory that does not exist yet is picked up later.
         let Ok(found) = fs::metadata(folder) else { continue };
         if let std::collections::btree_map::Entry::Vacant(disk) = disks.entry(found.dev()) {
-            // One that cannot be looked at has no ballast, and keeps no other from having one.
+            // Skip a directory that cannot be inspected, so that the others still get a ballast
+            // file.
             let Ok(folder) = Folder::find(folder) else { continue };
             disk.insert(folder.beside(NAME));
         }
@@ -172,11 +174,11 @@ fn places(cluster: &Cluster, spec: &ClusterSpec) -> io::Result<impl Iterator<Ite
     Ok(disks.into_values())
 }
 
-/// 0 if it is not there.
+/// The file's size, or 0 if it does not exist.
 fn size_of(disk: &dyn Disk, file: &Path) -> io::Result<u64> {
     match disk.open(file, Open::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        // One that was just begun has no length yet.
+        // A newly created file may still be empty.
         there => Ok(there?.len()?.max(1)),
     }
 }

@@ -1,4 +1,4 @@
-//! Which members there are, how much room their databases take, and which of them is defragmented next. The choice is pure.
+//! Observes the members' database sizes, and selects the next member to defragment.
 
 use std::{path::Path, time::Duration};
 
@@ -11,13 +11,13 @@ use spec::{Binary, ClusterSpec, Launch, SpaceSpec};
 
 use crate::{cluster::Cluster, hosts};
 
-/// In the environment of a node that the manager has started.
+/// The variable that sets the quota of a node started by the manager.
 const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES";
 
-/// Longest wait for a member's word on itself.
+/// The timeout of a member's status call.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// A voter that answers; learners take no such calls.
+/// A reachable voter. Learners do not accept maintenance calls.
 #[derive(Debug, Clone)]
 pub(super) struct Member {
     pub(super) name: String,
@@ -25,19 +25,19 @@ pub(super) struct Member {
     pub(super) launch: Launch,
     pub(super) role: Role,
     pub(super) is_healthy: bool,
-    /// Whether it goes on serving while it is defragmented.
+    /// Whether the member keeps serving during defragmentation, as `etcd-node` does.
     pub(super) defragments_online: bool,
-    /// What its database takes.
+    /// The database size.
     pub(super) bytes: u64,
-    /// Of these in use.
+    /// Database bytes in use, excluding free pages.
     pub(super) in_use: u64,
-    /// The most that it may take, 0 if it has no limit; none while that is not known.
+    /// The space quota: 0 if unlimited, `None` if unknown.
     pub(super) quota: Option<u64>,
-    /// What its disk has left.
+    /// Free space on the member's disk.
     pub(super) disk_free: Option<u64>,
-    /// Restarts after ends that nobody asked for.
+    /// Restarts after unexpected exits.
     pub(super) restarts: u64,
-    /// What it complains about.
+    /// The errors in the member's status, such as alarms.
     pub(super) errors: Vec<String>,
 }
 
@@ -46,7 +46,7 @@ impl Member {
         self.role == Role::Leader
     }
 
-    /// Whether it says that the quota of some member is full.
+    /// Whether the member reports the NOSPACE alarm, which any member may have raised.
     pub(super) fn is_full(&self) -> bool {
         tells_full_quota(&self.errors)
     }
@@ -55,13 +55,14 @@ impl Member {
         self.bytes.saturating_sub(self.in_use)
     }
 
-    /// Whether so many bytes leave a tenth of its quota, so that it is not full again at once.
+    /// Whether `bytes` leaves a tenth of the quota free, so that it does not fill up again
+    /// immediately.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         self.quota.is_some_and(|quota| quota == 0 || bytes < quota - quota / 10)
     }
 }
 
-/// All voters that answer, followers first.
+/// All reachable voters, followers first.
 pub(super) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let manager = &cluster.host.settings.manager;
@@ -79,7 +80,7 @@ pub(super) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member
     members
 }
 
-/// Another host whose agent takes a backup from some member.
+/// Another host whose agent is taking a backup.
 pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let own = cluster.host.name().unwrap_or_default();
@@ -90,14 +91,15 @@ pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<Stri
         .next()
 }
 
-/// With what it says itself now: a look at a host may be a second old, which is long after a defragmentation.
+/// Updates a member from its own status. A host's report may be a second old, and so predate a
+/// defragmentation.
 async fn refreshed(cluster: &Cluster, member: Member) -> Member {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let launch = std::slice::from_ref(&member.launch);
     let Ok(client) = host::client_of(&cluster.host, launch, options) else { return member };
     match client.status().await {
         Ok(status) => Member {
-            // Who led a second ago may have made way for another since.
+            // Leadership may have moved since the host's report.
             role: if status.leader == Some(member.id) { Role::Leader } else { Role::Follower },
             bytes: status.db_bytes,
             in_use: status.db_in_use_bytes,
@@ -112,7 +114,7 @@ fn member(seen: &NodeObservation, report: &MemberReport, own: &Path) -> Option<M
     let Fact::Known(Process::Running(running)) = &seen.process else { return None };
     let status = seen.status.known().filter(|status| status.role != Role::Learner)?;
     let given = running.launch.environment.get(QUOTA).and_then(|given| given.parse::<i64>().ok());
-    // 0 is etcd's own default, and less is no limit.
+    // 0 selects etcd's default, and a negative value disables the quota.
     let given = given.filter(|given| *given != 0).map(|given| u64::try_from(given).unwrap_or(0));
     Some(Member {
         name: seen.name.clone(),
@@ -130,7 +132,7 @@ fn member(seen: &NodeObservation, report: &MemberReport, own: &Path) -> Option<M
     })
 }
 
-/// The one that gives most room back, if any has enough to give; the leader only after all others.
+/// The member with the most reclaimable space above the thresholds. The leader comes last.
 pub(super) fn next<'a>(
     members: impl Iterator<Item = &'a Member>,
     spec: &SpaceSpec,

@@ -1,4 +1,4 @@
-//! Compacts, defragments, and lowers the alarm of a full quota.
+//! Compacts and defragments members, and clears the NOSPACE alarm.
 
 use std::sync::Arc;
 
@@ -16,31 +16,32 @@ use super::{
 };
 use crate::{cluster::Cluster, maintenance::has_corrupt_alarm, progress::ProgressSender};
 
-/// Longest wait for a call that does not depend on the size of a database.
+/// The timeout of a call that does not depend on the database size.
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// The same for one that does, besides a second for each so many bytes.
+/// The timeout of a call that does, plus one second for every `BYTES_A_SECOND`.
 const LONG_CALL_MAX: Duration = Duration::from_secs(2 * 60);
 const BYTES_A_SECOND: u64 = 4 << 20;
-/// Between two looks at something that is waited for.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Members delete what was compacted in their own time. That is over once nothing came free between two looks.
+/// The longest wait for members to finish a compaction in the background. It has finished when no
+/// space is freed between two polls.
 const COMPACTED_MAX: Duration = Duration::from_secs(10 * 60);
 const COMPACTED_PAUSE: Duration = Duration::from_secs(1);
-/// Each host has recorded by then what was written before: what is compacted can be in no delta any more.
+/// The delay before a compaction, so that every host can record the revisions in deltas first.
 const RECORDED: Duration = Duration::from_secs(3);
-/// What a copy leaves of its disk, for the log.
+/// The disk space that defragmentation must leave free for the WAL.
 const SPARE: u64 = 64 << 20;
 
-/// What it works with.
+/// The context of one maintenance run.
 pub(super) struct Work<'a> {
     pub(super) cluster: &'a Arc<Cluster>,
     pub(super) spec: &'a ClusterSpec,
     pub(super) progress: &'a ProgressSender,
-    /// The term in which this agent leads: in a later one another does the work.
+    /// The leader term in which the run started. The run stops if it changes.
     pub(super) term: Option<u64>,
 }
 
-/// While it lives no other member is stopped.
+/// Prevents other members from being stopped until it is dropped.
 struct Hold<'a>(&'a Cluster);
 
 impl Drop for Hold<'_> {
@@ -51,10 +52,8 @@ impl Drop for Hold<'_> {
 }
 
 impl Work<'_> {
-    /// All members, one after another; history goes before, if that is asked for.
-    ///
-    /// # Errors
-    /// What was not done, and why.
+    /// Defragments all members one at a time, after a compaction if `compact` is set. Returns a
+    /// summary.
     pub(super) async fn defragment_all(&self, compact: bool) -> Result<String, SpaceError> {
         self.check_may_continue()?;
         let members = members::observe(self.cluster, self.spec).await;
@@ -75,13 +74,13 @@ impl Work<'_> {
                 self.progress.note(error.to_string()).await;
                 failed.push(error.to_string());
             }
-            // Somebody wants something else by now.
+            // Another request may have arrived.
             self.check_may_continue()?;
         }
         let left_out = |name| format!("{name} was skipped: it is not running or is a learner");
         failed.extend(self.missing(&members).map(left_out));
         match if is_full { self.disarm(compact).await } else { Ok(()) } {
-            // The quota may be full for want of that.
+            // The skipped members may be the reason why the quota is still full.
             Ok(()) | Err(SpaceError::QuotaFull(_)) if !failed.is_empty() => {
                 Err(SpaceError::Incomplete(failed))
             }
@@ -93,15 +92,13 @@ impl Work<'_> {
         }
     }
 
-    /// Does as little as makes room: a quota that was raised needs nothing, and holes in the databases cost no history.
-    ///
-    /// # Errors
-    /// Why the cluster takes no writes still.
+    /// Clears the NOSPACE alarm with the least invasive steps. A raised quota needs no work, and
+    /// history is compacted only if defragmentation is not enough.
     pub(super) async fn clear_full_quota(&self, members: &[Member]) -> Result<(), SpaceError> {
         check_not_corrupt(members)?;
         check_quotas_known(members)?;
         let crowded: Vec<&Member> = members.iter().filter(|it| !it.fits(it.bytes)).collect();
-        // What cannot be brought to its end must not cost the history.
+        // Do not compact the history unless the defragmentation can follow.
         for member in &crowded {
             self.check_can_defragment(member, members)?;
         }
@@ -116,7 +113,7 @@ impl Work<'_> {
             Err(SpaceError::QuotaFull(_)) if !has_history => {}
             done => return done,
         }
-        // What is in use fitted by a hair, and what it takes does not.
+        // The bytes in use barely fit, but the defragmented file does not.
         self.compact(members).await?;
         for member in crowded {
             self.defragment(&member.name).await?;
@@ -124,7 +121,7 @@ impl Work<'_> {
         self.disarm(true).await
     }
 
-    /// The revision of the key space, and how many keys it has.
+    /// The current revision and the number of keys.
     pub(super) async fn keys(&self, members: &[Member]) -> Result<(Revision, u64), SpaceError> {
         let client = self.client(members.iter(), CALL_MAX)?;
 
@@ -132,7 +129,7 @@ impl Work<'_> {
         Ok((revision, client.count_keys(revision).await?))
     }
 
-    /// Drops all history before now.
+    /// Compacts to the current revision, and waits for the members to finish.
     async fn compact(&self, members: &[Member]) -> Result<(), SpaceError> {
         self.progress.step("compacting old revisions".to_owned()).await;
         let (revision, _) = self.keys(members).await?;
@@ -144,7 +141,7 @@ impl Work<'_> {
         let client = self.client(members.iter(), long_call(biggest))?;
         match client.compact(revision, true).await {
             Ok(()) => {}
-            // Nothing was written since.
+            // There were no writes since the last compaction.
             Err(error) if is_already_compacted(&error) => {}
             Err(error) => return Err(error.into()),
         }
@@ -163,10 +160,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// One member, while no other is stopped, and no backup reads from it: a real etcd would wait for that, and stand still.
-    ///
-    /// # Errors
-    /// Why it is as it was.
+    /// Defragments one member while no other is stopped and no backup is running. Stock etcd would
+    /// block until the backup has finished.
     pub(super) async fn defragment(&self, name: &str) -> Result<(), SpaceError> {
         if self.cluster.backups.turn.try_lock().is_err() {
             self.progress.waiting("waiting for a backup to finish".to_owned());
@@ -174,7 +169,7 @@ impl Work<'_> {
         let _no_backup = self.cluster.backups.turn.lock().await;
         *self.cluster.space.defragmenting.lock() = Some(name.to_owned());
         let _hold = Hold(self.cluster);
-        // Whatever is asked for from here on sees the hold.
+        // Any request that starts after this check sees the hold.
         self.check_may_continue()?;
         self.await_readers(name).await?;
         let members = members::observe(self.cluster, self.spec).await;
@@ -200,7 +195,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Agents of other hosts take backups too.
+    /// Waits for backups on other hosts to finish.
     async fn await_readers(&self, name: &str) -> Result<(), SpaceError> {
         let deadline = Instant::now() + LONG_CALL_MAX;
         while let Some(host) = members::reader(self.cluster, self.spec).await {
@@ -213,7 +208,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Whether there is room for the copy, and the cluster can do without the member for a while.
+    /// Checks that there is disk space for the copy, and that the cluster can spare the member
+    /// meanwhile.
     fn check_can_defragment(&self, member: &Member, all: &[Member]) -> Result<(), SpaceError> {
         let (name, needed) = (&member.name, member.in_use + SPARE);
         if let Some(free) = member.disk_free.filter(|free| *free < needed) {
@@ -229,7 +225,7 @@ impl Work<'_> {
         }
     }
 
-    /// Tried for a bounded time: a leader that stands still holds up all writes.
+    /// Tries to transfer leadership, because a leader that stops serving blocks all writes.
     async fn hand_over(&self, leader: &Member, all: &[Member]) {
         let next = all.iter().find(|it| it.name != leader.name && it.is_healthy);
         let client = self.client([leader].into_iter(), MOVE_LEADER_MAX);
@@ -255,7 +251,8 @@ impl Work<'_> {
         }
     }
 
-    /// Lowers the alarm of each member if all have room, and tries a write on each. `compacted`: there is no history any more.
+    /// Clears the NOSPACE alarms if every database fits its quota, and tests a write on each
+    /// member. `compacted` means that the history has been compacted.
     async fn disarm(&self, compacted: bool) -> Result<(), SpaceError> {
         self.check_may_continue()?;
         let members = members::observe(self.cluster, self.spec).await;
@@ -273,7 +270,7 @@ impl Work<'_> {
         let full = alarms.into_iter().filter(|alarm| alarm.kind == AlarmKind::Nospace);
         for alarm in full {
             let is_seen = members.iter().any(|member| member.id == alarm.member);
-            // Else it was of a member that has left.
+            // If all nodes are reachable, an unknown ID belongs to a removed member.
             if let Some(silent) = self.missing(&members).next().filter(|_| !is_seen) {
                 return Err(SpaceError::UsageUnknown(silent.to_owned()));
             }
@@ -299,7 +296,7 @@ impl Work<'_> {
         names.filter(|name| !members.iter().any(|member| member.name == *name))
     }
 
-    /// Whether this agent leads still, and nobody wants anything else of the members.
+    /// Checks that this agent is still the leader and that nothing else needs the members.
     fn check_may_continue(&self) -> Result<(), SpaceError> {
         if self.cluster.leader_term() != self.term || self.term.is_none() {
             return Err(SpaceError::NotLeader);
@@ -318,7 +315,7 @@ impl Work<'_> {
             .map_err(|error| SpaceError::NoClient(error.to_string()))
     }
 
-    /// For the events, and for whoever listens.
+    /// Records an event and reports the step as done.
     async fn report(&self, member: Option<&Member>, text: String) {
         note(self.cluster, member, text.clone()).await;
         let whose = member.map(|member| format!("{}: ", member.name)).unwrap_or_default();
@@ -326,7 +323,7 @@ impl Work<'_> {
     }
 }
 
-/// Has it in the events, as far as that can be.
+/// Records an event, or logs the failure to do so.
 pub(super) async fn note(cluster: &Cluster, member: Option<&Member>, text: String) {
     let node = member.map(|member| member.name.clone()).unwrap_or_default();
     let restarts = member.map_or(0, |member| member.restarts);
@@ -345,7 +342,7 @@ fn long_call(bytes: u64) -> Duration {
     LONG_CALL_MAX + Duration::from_secs(bytes / BYTES_A_SECOND)
 }
 
-/// A real etcd that is told that its quota has room forgets that it is to take no writes for the sake of a corrupt member.
+/// Clearing NOSPACE on stock etcd also lifts the write block of a CORRUPT alarm.
 fn check_not_corrupt(members: &[Member]) -> Result<(), SpaceError> {
     if !members.iter().any(|member| has_corrupt_alarm(&member.errors)) {
         return Ok(());
@@ -353,7 +350,7 @@ fn check_not_corrupt(members: &[Member]) -> Result<(), SpaceError> {
     Err(SpaceError::Corrupt)
 }
 
-/// Without them nobody can say what is full.
+/// Without the quotas, it is unknown which databases are full.
 fn check_quotas_known(members: &[Member]) -> Result<(), SpaceError> {
     let unknown = members.iter().find(|member| member.quota.is_none());
     unknown.map_or(Ok(()), |it| Err(SpaceError::QuotaUnknown(it.name.clone())))
