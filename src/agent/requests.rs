@@ -103,7 +103,7 @@ impl RequestRouter {
         let loaded = load_draft(&self.cluster, source, text)?;
         backups::check(&self.cluster, &loaded.spec, true)
             .await
-            .map_err(|why| (Outcome::Refused, why))?;
+            .map_err(|error| (Outcome::Refused, error.to_string()))?;
         let version = moved_nodes::check(&self.cluster, &loaded).await;
         let version = version.map_err(|reason| (Outcome::Refused, reason))?;
         let known = self.cluster.control.all_understand(version).await;

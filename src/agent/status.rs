@@ -22,6 +22,7 @@ pub(crate) const STATUS_SCHEMA: u32 = 1;
 
 /// The status document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a JSON document")]
 pub struct StatusReport {
     pub schema: u32,
     /// The cluster's name; empty before the first apply.

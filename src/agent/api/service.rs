@@ -119,7 +119,7 @@ impl Agent for Service {
                 _ => Status::failed_precondition(text),
             })?;
         let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-        let mut backup_notes = backups.map_err(Status::failed_precondition)?;
+        let mut backup_notes = backups?;
         if asks_programs {
             backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
         }

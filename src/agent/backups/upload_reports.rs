@@ -9,7 +9,7 @@ pub(crate) fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadRep
     answer.facts.iter().flat_map(|facts| &facts.uploads)
 }
 
-/// Each object store of the spec, as the agent that leads tells it.
+/// The state of each object store in the spec, as reported by the leader agent.
 pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadReport> {
     let of = |url: String| {
         let mut told = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);

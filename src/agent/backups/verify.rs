@@ -65,9 +65,9 @@ pub(super) async fn verify(
     let _turn = cluster.backups.turn.lock().await;
     let places = Places::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
-    let (mut served, mut damage, mut has_compared_keys) = (None, Vec::new(), false);
+    let (mut served, mut damage) = (None, Vec::new());
     let (remote, mut faults) = copies.remote(&places).await;
-    let mut needs_new_backup = false;
+    let (mut has_compared_keys, mut needs_new_backup) = (false, false);
     for store in places.stores.iter().chain(&remote) {
         let (folder, owned) = (store.folder(), store.clone());
         let found = match places.work(folder, move || owned.find(id)).await {
@@ -96,12 +96,8 @@ pub(super) async fn verify(
             }
             Err(fault) => Err(fault),
         };
-        let noted = store.clone();
         let tried = match tried {
-            Ok(()) => {
-                let note = move || noted.note_verified(id, &Verified::new(at_ms));
-                places.work(folder, note).await.map_err(Fault::OfHost)
-            }
+            Ok(()) => mark_verified(&places, store, id, at_ms).await.map_err(Fault::OfHost),
             failed => failed,
         };
         match tried {
@@ -119,12 +115,8 @@ pub(super) async fn verify(
         }
     }
     if !damage.is_empty() {
-        return Err(recorded_failure(
-            cluster,
-            Some(id),
-            Failure::Unrestorable { id, damage }.into(),
-        )
-        .await);
+        let error = Failure::Unrestorable { id, damage }.into();
+        return Err(recorded_failure(cluster, Some(id), error).await);
     }
     if served.is_none() || !faults.is_empty() {
         let why =
@@ -134,6 +126,16 @@ pub(super) async fn verify(
     note_verified(cluster, id).await?;
     verify_deltas(&places, id, progress).await?;
     Ok(verdict(id, has_compared_keys))
+}
+
+async fn mark_verified(
+    places: &Places,
+    store: &Store,
+    id: BackupId,
+    at_ms: u64,
+) -> Result<(), BackupError> {
+    let marked = store.clone();
+    places.work(store.folder(), move || marked.note_verified(id, &Verified::new(at_ms))).await
 }
 
 /// Stores a failed result, unless the copy was pruned during the verification.

@@ -92,7 +92,8 @@ fn refusal(cluster: &Cluster, state: &ControlState, original: &str) -> String {
 /// # Errors
 /// Why it is, or may be, a clone.
 pub(crate) async fn check_moved(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     spec: &ClusterSpec,
     recorded: &AgentRecord,
     claimant: &GreetResponse,

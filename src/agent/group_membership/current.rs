@@ -43,13 +43,13 @@ async fn is_unlisted(cluster: &Cluster) -> bool {
 ///
 /// # Errors
 /// Why what is known here may be old, in a sentence.
-pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), String> {
+pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), StaleState> {
     let leader = match cluster.control.leadership() {
         Leadership::NoGroup | Leadership::Own(_) => return Ok(()),
         Leadership::Nobody if was_let_go(cluster) || is_unlisted(cluster).await => {
-            return Err(LET_GO.to_owned());
+            return Err(StaleState::Removed);
         }
-        Leadership::Nobody => return Err(NO_QUORUM.to_owned()),
+        Leadership::Nobody => return Err(StaleState::NoQuorum),
         Leadership::Other(leader) => leader,
     };
     let state = cluster.control.state();
@@ -64,6 +64,17 @@ pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), String> {
     waited.map_err(|_elapsed| old("it has not caught up with the other agents"))
 }
 
-fn old(reason: &str) -> String {
-    format!("what this agent knows may be of an earlier time: {reason}")
+fn old(reason: &str) -> StaleState {
+    StaleState::Behind(reason.to_owned())
+}
+
+/// Why this agent's control state may be out of date.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StaleState {
+    #[error("{NO_QUORUM}")]
+    NoQuorum,
+    #[error("{LET_GO}")]
+    Removed,
+    #[error("this agent's state may be out of date: {0}")]
+    Behind(String),
 }

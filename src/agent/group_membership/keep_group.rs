@@ -172,7 +172,7 @@ async fn keep_group(
         let answering = state.group.agents.get(&greeting.member);
         // Its machine has got this name, which may still be another's in the log.
         if let Some(recorded) = answering.filter(|agent| agent.host != *host) {
-            match clones::check_moved((cluster, group), spec, recorded, &greeting).await {
+            match clones::check_moved(cluster, group, spec, recorded, &greeting).await {
                 Ok(()) => return rename(cluster, greeting, address).await,
                 Err(clone) => suspects.insert(greeting.host, clone.to_string()),
             };

@@ -95,7 +95,7 @@ async fn is_same_machine(
     if let Some((member, recorded)) = state.group.of_host(before) {
         if member == greeting.member
             && let Err(clone @ CloneError::Certain { .. }) =
-                clones::check_moved((cluster, group), spec, recorded, &greeting).await
+                clones::check_moved(cluster, group, spec, recorded, &greeting).await
         {
             return Err(clone.to_string());
         }

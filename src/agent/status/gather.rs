@@ -117,9 +117,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.hosts = hosts(cluster, &state, &answers);
     report.builds = several_builds(&report.hosts);
     let is_current = current.is_ok();
-    if let Err(reason) = current {
-        report.notes.insert(0, reason);
-    }
+    report.control_quorum_lost = current == Err(current::StaleState::NoQuorum);
+    report.notes.splice(0..0, current.err().map(|stale| stale_note(&stale)));
     report.notes.extend(answers.iter().flat_map(agent_notes));
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
     report.notes.extend(cluster.clock_complaints());
@@ -137,6 +136,14 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
     report.advice = advice::next_step(&report, &situation, is_current);
     report
+}
+
+/// Older command lines recognise a lost quorum only by the exact text of its note.
+fn stale_note(stale: &current::StaleState) -> String {
+    match stale {
+        current::StaleState::NoQuorum => super::LEGACY_NO_QUORUM_NOTE.to_owned(),
+        other => other.to_string(),
+    }
 }
 
 fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {

@@ -62,8 +62,8 @@ fn draft(at_s: u64, taken: (SnapshotFacts, Content)) -> Manifest {
 }
 
 fn store(disk: &SimDisk) -> Store {
-    let cluster = ("shop", "0e88c01b-0ee3-4415-bd33-edbf5ddc6bad");
-    Store::new(Arc::new(disk.clone()), "/backups".as_ref(), cluster)
+    let (cluster, uuid) = ("shop", "0e88c01b-0ee3-4415-bd33-edbf5ddc6bad");
+    Store::new(Arc::new(disk.clone()), "/backups".as_ref(), cluster, uuid)
 }
 
 #[test]
