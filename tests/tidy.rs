@@ -20,6 +20,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("consensus", &["base", "wire", "wal"]),
     ("lineage", &["base"]),
     ("records", &["base", "disk", "lineage"]),
+    ("port", &["base", "tls", "wire"]),
+    ("peer", &["base", "disk", "tls", "wire", "bolt", "port"]),
+    ("datadir", &["base", "disk", "wire", "wal", "backend", "bolt", "state", "lineage", "records"]),
     (
         "node",
         &[
@@ -34,6 +37,9 @@ const LAYERS: &[(&str, &[&str])] = &[
             "consensus",
             "lineage",
             "records",
+            "port",
+            "peer",
+            "datadir",
         ],
     ),
     ("client", &["base", "tls", "wire"]),
@@ -228,7 +234,19 @@ fn no_crate_imports_upwards() {
 }
 
 /// Crates in which no two files import each other, but for a module and its children.
-const WITHOUT_CIRCLES: &[&str] = &["spec", "plan", "supervise", "control", "host", "agent", "cli"];
+const WITHOUT_CIRCLES: &[&str] = &[
+    "port",
+    "peer",
+    "datadir",
+    "node",
+    "spec",
+    "plan",
+    "supervise",
+    "control",
+    "host",
+    "agent",
+    "cli",
+];
 
 /// What a text names behind `crate::` or `super::`, to the end of each branch of a `use` tree.
 fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {

@@ -6,6 +6,7 @@ pub mod flags;
 mod hex;
 mod ids;
 pub mod limits;
+pub mod metrics;
 mod size;
 mod table;
 

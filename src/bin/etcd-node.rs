@@ -10,13 +10,14 @@ use std::{
 };
 
 use base::SystemClock;
+use datadir::{
+    Layout, image,
+    inspect::{self, command},
+};
 use node::{
     config::{self, Command, Config},
-    image,
-    inspect::{self, command},
     logging, restore,
     run::{self, Ended, Signals},
-    startup::Layout,
 };
 
 fn main() -> ExitCode {

@@ -1,57 +1,29 @@
-//! The client port: gRPC services, the HTTP endpoints beside them, and the loop that serves both on one listener.
-//! Everything here is thin: it checks, asks the [`Server`], and words the answer as etcd does.
+//! Request handlers: gRPC, plain HTTP and API v2 on the client port, and the endpoints of the peer port other than raft's.
+//! A handler validates the request, calls the [`Server`] and formats the response as etcd does.
 
-mod access;
-mod auth;
-mod authority;
-mod closed;
-mod cluster;
-mod connection;
-mod election;
-mod executor;
-mod gateway;
-mod guard;
-mod health;
-mod health_service;
+mod grpc;
 mod http;
-mod kv;
-mod large;
-mod lease;
-mod listen;
-mod listener;
-mod lock;
-mod loopback;
-mod maintenance;
-mod measure;
-mod members;
-mod messages;
-mod metered;
-mod probes;
-mod routes;
-mod services;
-mod status;
-mod unread;
-mod watch;
-mod wording;
-
-pub(crate) use self::{
-    http::refuse_method,
-    listen::{Terms, serve},
-    listener::{Listener, SocketFile},
-    routes::Routes,
-};
+pub(crate) mod peer;
+mod v2;
 
 use std::sync::Arc;
 
 use axum::Router;
 use base::limits;
+use port::{compat, gateway};
 
-use self::services::Services;
+use self::grpc::Services;
 use crate::{
     config::ClientPort,
     server::Server,
     traces::{self, Tracer},
 };
+
+/// The routes of a client port.
+pub(crate) type Routes = port::Routes<Services>;
+
+/// What a member says of itself until a backup is restored into its cluster.
+const AWAITS_RESTORE: &str = "the cluster is waiting for a backup to be restored";
 
 /// What a client port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +38,7 @@ pub(crate) enum Traffic {
 
 /// What one port is to be.
 #[derive(Debug, Clone)]
-pub(crate) struct Offer {
+pub(crate) struct PortOptions {
     /// The port has TLS.
     pub(crate) tls: bool,
     /// What it serves.
@@ -76,8 +48,8 @@ pub(crate) struct Offer {
 }
 
 /// All that a client port answers, for gRPC (by content type), the JSON gateway and plain HTTP.
-pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, offer: Offer) -> Routes {
-    let Offer { tls, traffic, tracer } = offer;
+pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, options: PortOptions) -> Routes {
+    let PortOptions { tls, traffic, tracer } = options;
     let largest = server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
     let services = Services::new(server, largest);
     let direct = (traffic != Traffic::Http && tracer.is_none()).then(|| services.clone());
@@ -86,16 +58,16 @@ pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, offer: Offer) 
         services = services.layer(axum::middleware::from_fn_with_state(tracer, traces::follow));
     }
     if traffic == Traffic::Grpc {
-        return Routes::new(direct, services.fallback(wording::fallback));
+        return Routes::new(direct, services.fallback(compat::fallback));
     }
-    let gate = access::Gate { access: Arc::new(settings.access.clone()), tls };
-    let control = || axum::middleware::from_fn_with_state(gate.clone(), access::control);
+    let gate = http::access::Gate { access: Arc::new(settings.access.clone()), tls };
+    let control = || axum::middleware::from_fn_with_state(gate.clone(), http::access::control);
     let mut plain = http::router(server);
     if settings.gateway {
-        let called = services.clone().fallback(wording::fallback);
+        let called = services.clone().fallback(compat::fallback);
         plain = plain.merge(gateway::router(called, largest));
     }
-    let fallback = Router::new().fallback(wording::fallback).layer(control());
+    let fallback = Router::new().fallback(compat::fallback).layer(control());
     let plain = plain.layer(control());
     let all = if traffic == Traffic::Http { plain } else { services.merge(plain) };
     Routes::new(direct, all.fallback_service(fallback))

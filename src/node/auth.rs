@@ -5,17 +5,13 @@
 
 mod credentials;
 #[cfg(test)]
-pub(crate) mod fuzz;
+mod fuzz;
 mod jwt;
 mod login;
 mod settings;
 mod simple;
 
-pub(crate) use self::{
-    credentials::{CertifiedName, Credentials},
-    login::salt,
-    simple::issue as simple_token,
-};
+pub(crate) use self::{credentials::Credentials, login::salt, simple::issue as simple_token};
 pub use self::{
     jwt::Jwt,
     settings::{AuthSettings, TokenKind},

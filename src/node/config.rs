@@ -18,10 +18,11 @@ use std::{
 
 pub use base::flags::Refusal;
 use base::flags::{self, Given};
+use peer::Timeouts;
 
 pub(crate) use self::traces::endpoint as traces_endpoint;
 pub use self::{
-    client_port::{Access, ClientPort, KeepAlive},
+    client_port::{Access, ClientPort},
     cluster::{InitialCluster, InitialState, Source},
     command::command,
     disposition::{Disposition, of as disposition_of},
@@ -31,7 +32,6 @@ pub use self::{
 };
 use crate::{
     auth::AuthSettings,
-    peer::Timeouts,
     server::{AutoCompaction, Housekeeping, LeaseCheckpoints, Settings},
 };
 
@@ -289,7 +289,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         auth: auth(given, notes)?,
         peer_timeouts: peer_timeouts(given, notes),
         peer_tls: None,
-        lease_questions: crate::admission::LEASE_QUESTIONS_MIN,
+        lease_questions: port::admission::LEASE_QUESTIONS_MIN,
         awaits_restore: None,
     })
 }

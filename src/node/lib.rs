@@ -1,25 +1,29 @@
-//! An etcd member: the server round consensus and state. `run` is the life of its process.
+//! The etcd server behind `etcd-node`: joins raft (`consensus`), the state machine (`state`), client connections (`port`)
+//! and the peer protocol (`peer`).
+//!
+//! [`run::run`] is the entry point. It takes the settings from [`config::load`], binds the ports, lets [`startup`] open
+//! the data directory or bootstrap it, and runs a [`server::Server`] until a signal arrives, the member is removed or it
+//! fails. [`restore`] builds a data directory offline.
 //!
 //! ```text
-//!  config ──> startup ──> server <── api   (clients)
-//!                           ▲ └────> peer  (members)
-//!                          run, logging
+//!  port ──> api ──> server ──> raft thread ──> apply thread ──> waiting calls, watch thread
+//!                                 ▲ │
+//!                                 │ ▼
+//!                                 peer
 //! ```
+//!
+//! A write is proposed to the raft thread and waits under its request ID. The raft thread sends committed entries over a
+//! bounded channel to the apply thread, which alone changes the state. It completes the waiting calls and wakes the watch
+//! thread. Clients and peers are served by separate tokio runtimes, so client load does not delay heartbeats.
 
-mod admission;
 pub mod allocator;
 mod api;
 pub mod auth;
 pub mod config;
 pub mod discovery;
 mod expiry;
-pub mod image;
-pub mod inspect;
-mod leases_http;
 pub mod logging;
 pub mod managed;
-mod members_http;
-pub mod peer;
 pub mod restore;
 pub mod run;
 pub mod server;

@@ -52,7 +52,19 @@ pub fn init(config: &LogConfig, clock: Arc<dyn Clock>) -> Result<(), LoggingErro
     let level = level(&config.level);
     // What libraries say below a warning is of no use to an operator.
     let libraries = level.min(LevelFilter::WARN);
-    let ours = ["node", "consensus", "wal", "backend", "bolt", "state", "disk", "etcd_node"];
+    let ours = [
+        "node",
+        "port",
+        "peer",
+        "datadir",
+        "consensus",
+        "wal",
+        "backend",
+        "bolt",
+        "state",
+        "disk",
+        "etcd_node",
+    ];
     let filter = Targets::new()
         .with_default(libraries)
         .with_targets(ours.into_iter().map(|target| (target, level)));

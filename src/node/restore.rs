@@ -23,6 +23,7 @@ use std::{
 
 use backend::Backend;
 use base::{ClusterId, MemberId};
+use datadir::{GUARD, Layout, UNFINISHED, image::ImageError};
 use disk::Disk;
 use prost::Message;
 use state::{LeaseOptions, Machine, MachineOptions, StateError};
@@ -36,8 +37,7 @@ pub use self::source::Source;
 use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
 use crate::{
     config::Config,
-    image::ImageError,
-    startup::{GUARD, Layout, NewCluster, StartupError, UNFINISHED},
+    startup::{NewCluster, StartupError},
 };
 
 /// Why there is no data dir. Nothing that starts was left.

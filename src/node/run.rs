@@ -15,6 +15,8 @@ use nix::sys::{
     mman::{MlockAllFlags, mlockall},
     signal::Signal,
 };
+use peer::fetch::Fetcher;
+use port::admission::{self, Shares, TooFewDescriptors};
 use tokio::{
     runtime::{Handle, Runtime},
     sync::watch,
@@ -22,12 +24,9 @@ use tokio::{
 
 pub use self::{listeners::ListenError, signals::Signals};
 use self::{listeners::Listeners, ports::Ports, tls::Tls};
-pub use crate::admission::TooFewDescriptors;
 use crate::{
-    admission::{self, Shares},
     config::{ClientPort, Config},
     managed::Forbidden,
-    peer::fetch::Fetcher,
     server::{
         InitialCheckError, Metrics, Server, Settings, StartError, StopReason, check_initial_hash,
         connector,

@@ -8,6 +8,7 @@
 //!   publish, version, corrupt, auto_compact: tasks that propose of their own accord
 //! ```
 
+mod applier;
 mod apply;
 mod auth;
 mod auto_compact;
@@ -19,7 +20,6 @@ mod corrupt;
 mod defrag;
 mod downgrade;
 mod evaluate;
-pub(crate) mod export;
 mod first_election;
 mod heartbeats;
 mod host;
@@ -58,6 +58,7 @@ use consensus::{Raft, Status};
 use crossbeam_channel::Sender;
 use disk::Disk;
 use parking_lot::Mutex;
+use peer::{Transport, fetch::Fetcher};
 use state::{Alarms, Kv, Lessor, Membership, quota::Quota};
 use tokio::sync::{Semaphore, mpsc, watch};
 use wire::etcdserverpb::ResponseHeader;
@@ -67,20 +68,12 @@ pub use self::{
     members::{Standing, parse_peer_urls},
     metrics::{DiskHistogram, Metrics},
     settings::{AutoCompaction, Housekeeping, LeaseCheckpoints, Settings},
-    snapshot::import_snapshot_db,
     start::{Parts, StartError},
     stop::StopReason,
 };
 use self::{ids::Ids, waiters::Waiters};
-pub(crate) use self::{
-    leases::LeaseError, metrics::GrpcMetrics, snapshot::received_index, start::connector,
-};
-use crate::{
-    auth::Accounts,
-    expiry::Expiry,
-    peer::{Transport, fetch::Fetcher},
-    watch::Hub,
-};
+pub(crate) use self::{leases::LeaseError, metrics::GrpcMetrics, start::connector};
+use crate::{auth::Accounts, expiry::Expiry, watch::Hub};
 
 /// One member of a cluster, shared by the ports and its own tasks.
 pub struct Server {
@@ -112,7 +105,7 @@ pub struct Server {
     renewals: mpsc::Sender<leases::batch::Waiting>,
     /// Turns of single questions to the leader about a lease.
     lease_questions: leases::forward::Turns,
-    apply: Sender<apply::Input>,
+    apply: Sender<applier::Input>,
     /// Written by the apply thread after each batch.
     applied: watch::Sender<u64>,
     /// Term of the last applied entry; written by the apply thread.

@@ -10,11 +10,12 @@
 
 mod bootstrap;
 mod damage;
+mod data_dir;
 mod error;
 mod force;
 mod from_peer;
 mod join;
-mod layout;
+mod log;
 mod restart;
 mod store;
 
@@ -22,24 +23,20 @@ use std::{borrow::Cow, sync::Arc};
 
 use base::{Clock, ClusterId, Index, MemberId, Term};
 use consensus::Durable;
+use datadir::Layout;
 use disk::{Disk, DiskLock};
 use lineage::{EntryId, LogPosition};
+use peer::fetch::Fetcher;
 use wal::WalConfig;
 use wire::raftpb;
 
-use self::layout::Found;
-pub(crate) use self::{bootstrap::NewCluster, layout::UNFINISHED};
-pub use self::{
-    damage::note_clean_stop,
-    error::StartupError,
-    layout::{GUARD, Layout},
-    store::store_options,
-};
+pub(crate) use self::bootstrap::NewCluster;
+use self::data_dir::Found;
+pub use self::{damage::note_clean_stop, error::StartupError, store::store_options};
 use crate::{
     config::{Config, InitialState, Source},
     discovery,
     managed::Managed,
-    peer::fetch::Fetcher,
     server::{Metrics, Parts},
 };
 
@@ -118,7 +115,7 @@ struct Start<'a> {
 /// See [`StartupError`]; unless it says so the data dir is as it was.
 pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, StartupError> {
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
-    let found = layout.look(&*around.disk)?;
+    let found = data_dir::examine(&layout, &*around.disk)?;
     let mut managed = Managed::open(&around.disk, &config.data_dir)?;
     if managed.is_some() && config.cluster.is_forced {
         return Err(config.refuse_to_force().into()); // R1
@@ -127,23 +124,23 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
         managed.may_begin(&layout.wal)?;
     }
     if found == Found::Nothing {
-        layout.has_no_store(&*around.disk)?;
+        data_dir::require_no_store(&layout, &*around.disk)?;
     }
     let config = &discovered(config, (found, &layout), &around.disk).await?;
     let start = Start { config, layout: &layout, around };
     let (begun, lock) = match (found, config.cluster.state) {
         (Found::Formed, _) => {
-            let lock = layout.take(&*around.disk)?;
+            let lock = data_dir::acquire(&layout, &*around.disk)?;
             (restart::restart(&start, managed.as_ref()).await?, lock)
         }
         (Found::Nothing, InitialState::New) => {
             let cluster = bootstrap::check(&start).await?;
-            let lock = layout.take(&*around.disk)?;
+            let lock = data_dir::acquire(&layout, &*around.disk)?;
             (bootstrap::form(&start, &cluster)?, lock)
         }
         (Found::Nothing, InitialState::Existing) => {
             let joined = join::check(&start).await?;
-            let lock = layout.take(&*around.disk)?;
+            let lock = data_dir::acquire(&layout, &*around.disk)?;
             (join::begin(&start, joined)?, lock)
         }
     };
@@ -232,4 +229,4 @@ impl Start<'_> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

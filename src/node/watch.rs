@@ -21,11 +21,12 @@ use std::sync::{
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
+use port::admission::{Account, Charge};
 use state::{EventsError, Kv, StateError};
 use wire::etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType};
 
 pub(crate) use self::{
-    groups::{Census, Wishes},
+    groups::{Census, WatchOptions},
     outbox::{End, Events, Outbox, Reply},
 };
 use self::{
@@ -33,7 +34,6 @@ use self::{
     outbox::Tally,
     span::Span,
 };
-use crate::admission::{Account, Charge};
 
 /// A stream of a client, as the hub knows it.
 #[derive(Debug, Clone)]
@@ -115,7 +115,7 @@ impl Hub {
             id: request.watch_id,
             span: Span::new(&request.key, &request.range_end),
             start: request.start_revision,
-            wishes: Wishes {
+            options: WatchOptions {
                 no_put: filters(FilterType::Noput),
                 no_delete: filters(FilterType::Nodelete),
                 prev_kv: request.prev_kv,

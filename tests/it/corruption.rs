@@ -270,7 +270,7 @@ async fn hashes_match(kinds: &[Kind]) -> Result<()> {
         cluster.nodes[0].stop()?;
         let dir = cluster.nodes[0].data_dir().display().to_string();
         let arguments = ["--json", "--hash-at", "7", &dir].map(str::to_owned);
-        let report: Value = serde_json::from_str(&node::inspect::command::run(&arguments).out)?;
+        let report: Value = serde_json::from_str(&datadir::inspect::command::run(&arguments).out)?;
         ensure!(report["backend"]["hash"].is_u64(), "{kind:?}: {report:#}");
         assert_eq!(report["backend"]["hash"], served[0]["HashKV"]["hash"], "{kind:?}");
     }

@@ -1,5 +1,9 @@
 //! Plain HTTP on the client port: /version, /health, /metrics, /v2/members, with etcd's bodies.
 
+pub(super) mod access;
+mod health;
+mod probes;
+
 use std::{sync::Arc, time::Duration};
 
 use axum::{
@@ -10,8 +14,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
+use port::compat::{plain, refuse_method};
 
-use super::{health, members, probes};
+use super::v2::members;
 use crate::server::Server;
 
 /// The plain HTTP endpoints.
@@ -54,13 +59,6 @@ fn probes() -> Router<Arc<Server>> {
         .route("/readyz/{check}", any(probes::readyz))
 }
 
-/// The answer to any method but GET, as Go gives it: 405 with `Allow`.
-pub(crate) fn refuse_method(method: &Method) -> Option<Response> {
-    let allow = [(header::ALLOW, "GET")];
-    let refusal = (StatusCode::METHOD_NOT_ALLOWED, allow, "Method Not Allowed\n");
-    (method != Method::GET).then(|| refusal.into_response())
-}
-
 /// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0"}`.
 async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {
     if let Some(refused) = refuse_method(&method) {
@@ -76,13 +74,4 @@ async fn metrics(State(server): State<Arc<Server>>, method: Method) -> Response 
     }
     let text = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     (text, server.metrics_text()).into_response()
-}
-
-/// Go's `http.Error`: plain text that browsers do not guess at.
-pub(super) fn plain(status: StatusCode, text: &str) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    (status, headers, format!("{text}\n")).into_response()
 }

@@ -4,10 +4,7 @@
 use std::{fmt, sync::Arc};
 
 use http::{Extensions, HeaderMap};
-
-/// Common name of the connection's verified client certificate; put into each request's extensions where it is accepted.
-#[derive(Debug, Clone)]
-pub(crate) struct CertifiedName(pub(crate) Arc<str>);
+use port::CertifiedName;
 
 /// Who calls, unchecked.
 pub(crate) struct Credentials {

@@ -1,4 +1,4 @@
-//! The part of the fuzz target `request` that checks JWT. It signs the input, so that the claims are read.
+//! The fuzz target `jwt`. It signs the input, so that the claims are parsed.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,8 +12,13 @@ use super::jwt::{Jwt, Method};
 const SECRET: &[u8] = b"a secret";
 const NOW_SECONDS: u32 = 1000;
 
+#[test]
+fn jwt_is_accepted_only_if_signed_and_current() {
+    fuzzer::run("jwt", check);
+}
+
 /// Checks the token whose header is the first line, and whose claims are the rest.
-pub(crate) fn check(input: &[u8]) -> Outcome {
+fn check(input: &[u8]) -> Outcome {
     let now = UNIX_EPOCH + Duration::from_secs(NOW_SECONDS.into());
     let method = Method::find("HS256").unwrap();
     let jwt = Jwt::new(method, None, Some(SECRET), Duration::from_secs(300)).unwrap();

@@ -1,8 +1,9 @@
 //! Settings of the client port: the gateway, whom plain HTTP answers, and what a connection may ask of the server.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use base::flags::{self, Given};
+use port::KeepAlive;
 
 use super::{Refusal, traces};
 use crate::traces::TracesConfig;
@@ -20,19 +21,6 @@ pub struct ClientPort {
     pub traces: Option<TracesConfig>,
     /// [`flags::CLIENT_MEMORY`]; without it, a share of the machine's.
     pub memory_bytes: Option<usize>,
-}
-
-/// What an HTTP/2 connection may ask, and how it is known to live.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeepAlive {
-    /// `--grpc-keepalive-min-time`: a client that pings sooner than this after its last ping is cut off.
-    pub ping_interval_min: Duration,
-    /// `--grpc-keepalive-interval`: how long a connection may be silent before it is pinged.
-    pub interval: Duration,
-    /// `--grpc-keepalive-timeout`: how long the answer may take.
-    pub timeout: Duration,
-    /// `--max-concurrent-streams`.
-    pub streams_max: u32,
 }
 
 /// Two lists; `*` in one lets all in, and so does an empty one.

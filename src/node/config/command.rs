@@ -178,9 +178,9 @@ mod tests {
         use std::collections::BTreeSet;
         let described = command();
         for (name, usage) in [
-            ("inspect", crate::inspect::command::USAGE),
+            ("inspect", datadir::inspect::command::USAGE),
             ("restore", crate::restore::command::USAGE),
-            ("image", crate::image::command::USAGE),
+            ("image", datadir::image::command::USAGE),
         ] {
             let command = described.find_subcommand(name).unwrap();
             let longs = command.get_arguments().filter_map(Arg::get_long);

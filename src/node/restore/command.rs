@@ -3,14 +3,11 @@
 use std::{path::PathBuf, sync::Arc};
 
 use base::ErrorChain;
+use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
 use super::{Restored, Source, Terms, restore};
-use crate::{
-    config::{self, Command},
-    inspect::command::Outcome,
-    startup::Layout,
-};
+use crate::config::{self, Command};
 
 /// How the command is called.
 pub const USAGE: &str = "\
@@ -57,7 +54,7 @@ const OF_A_MEMBER: [(&str, &str); 6] = [
 
 /// The command line, read.
 #[derive(Debug, Default)]
-struct Wish {
+struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
     /// Flag and value of [`OF_A_MEMBER`].
@@ -73,24 +70,24 @@ pub fn run(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h" | "-help")) {
         return Outcome::done(USAGE.to_owned());
     }
-    let wish = match Wish::read(arguments) {
-        Ok(wish) => wish,
+    let parsed = match Arguments::read(arguments) {
+        Ok(parsed) => parsed,
         Err(text) => return Outcome::failed(format!("{text}\nSee 'etcd-node restore --help'."), 2),
     };
-    match wish.carry_out() {
+    match parsed.carry_out() {
         Ok(out) => Outcome::done(out),
         Err(text) => Outcome::failed(text, 1),
     }
 }
 
-impl Wish {
+impl Arguments {
     fn read(arguments: &[String]) -> Result<Self, String> {
-        let mut wish = Self::default();
+        let mut parsed = Self::default();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))
             else {
-                if wish.source.replace(PathBuf::from(argument)).is_some() {
+                if parsed.source.replace(PathBuf::from(argument)).is_some() {
                     return Err("one SOURCE at a time".to_owned());
                 }
                 continue;
@@ -100,8 +97,8 @@ impl Wish {
                 None => (flag, None),
             };
             match name {
-                "skip-hash-check" => wish.skip_hash_check = switch(name, given)?,
-                "mark-compacted" => wish.mark_compacted = switch(name, given)?,
+                "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
+                "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(name, "bump-revision" | "source-wal-dir")
                         || OF_A_MEMBER.iter().any(|(known, _)| *known == name);
@@ -111,18 +108,18 @@ impl Wish {
                     let next = || rest.next().map(String::as_str);
                     let value =
                         given.or_else(next).ok_or_else(|| format!("--{name} needs a value"))?;
-                    wish.take(name, value)?;
+                    parsed.take(name, value)?;
                 }
             }
         }
-        match (wish.bump.unwrap_or(0), wish.mark_compacted) {
+        match (parsed.bump.unwrap_or(0), parsed.mark_compacted) {
             (0, true) => Err("--mark-compacted requires --bump-revision > 0".to_owned()),
             (1.., false) => {
                 Err("--bump-revision needs --mark-compacted: watchers must not miss what was lost"
                     .to_owned())
             }
-            _ if wish.source.is_none() => Err("which SOURCE? A backup or a data dir".to_owned()),
-            _ => Ok(wish),
+            _ if parsed.source.is_none() => Err("which SOURCE? A backup or a data dir".to_owned()),
+            _ => Ok(parsed),
         }
     }
 

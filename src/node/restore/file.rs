@@ -4,10 +4,10 @@ use std::path::Path;
 
 use aws_lc_rs::digest;
 use base::ErrorChain;
+use datadir::GUARD;
 use disk::{Disk, Open};
 
 use super::{RestoreError, disk_error};
-use crate::startup::GUARD;
 
 /// A database is whole sectors; what is behind them is the checksum.
 const SECTOR_BYTES: u64 = 512;

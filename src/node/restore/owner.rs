@@ -5,9 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use datadir::Layout;
 use disk::Disk;
-
-use crate::startup::Layout;
 
 /// The owner of the data dir or, where there is none yet, of the folder that it will be in.
 #[derive(Debug)]

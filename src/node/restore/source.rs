@@ -6,10 +6,10 @@ use std::{
 };
 
 use backend::Options;
+use datadir::{Layout, image, import_snapshot_db};
 use disk::Disk;
 
 use super::{RestoreError, file, version};
-use crate::{image, server::import_snapshot_db, startup::Layout};
 
 /// What the keys come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,8 +79,8 @@ impl Checked<'_> {
         (store, options): (&Path, Options),
     ) -> Result<(), RestoreError> {
         match self {
-            Self::Backup(path) => import_snapshot_db(disk, (path, 0), store, options)?,
-            Self::Member(member) => member.make_store(disk, (store, options))?,
+            Self::Backup(path) => import_snapshot_db(disk, path, 0, store, options)?,
+            Self::Member(member) => member.make_store(disk, store, options)?,
         }
         Ok(())
     }

@@ -5,10 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use datadir::Layout;
 use disk::{Disk, DiskLock};
 
 use super::{RestoreError, beside, disk_error};
-use crate::startup::Layout;
 
 /// Holds the lock of the unfinished member directory, and removes that directory on drop unless it was committed.
 pub(super) struct Staging<'a> {

@@ -8,13 +8,11 @@ use std::{
 
 use ::tls::ServerTls;
 use base::flags;
+use port::{Listener, SocketFile};
 use tokio::net::TcpListener;
 
 use super::tls::Tls;
-use crate::{
-    api::{Listener, SocketFile},
-    config::{Listen, is_https},
-};
+use crate::config::{Listen, is_https};
 
 /// The bound listeners; connections wait in their backlog until they are served.
 #[derive(Debug)]

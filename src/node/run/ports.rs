@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use base::SystemClock;
+use peer::Timeouts;
+use port::admission::{self, Limits, Pool};
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
@@ -14,11 +16,8 @@ use super::{
     starting::Routes,
 };
 use crate::{
-    admission::{self, Limits, Pool},
-    api::{self, Offer, Traffic},
+    api::{self, PortOptions, Traffic},
     config::{ClientPort, traces_endpoint},
-    leases_http, members_http,
-    peer::{self, Timeouts},
     server::Server,
     traces::{self, Tracer, TracesConfig},
 };
@@ -69,14 +68,14 @@ impl Ports {
 
     pub(super) fn serve_peers(&self, server: &Arc<Server>) {
         let raft = server.transport().map(peer::Transport::router).unwrap_or_default();
-        let questions = members_http::router(server).merge(leases_http::router(server));
+        let questions = api::peer::router(server);
         let questions = peer::with_short_bodies(questions, server.config().peer_timeouts);
         self.peer_routes.open(raft.merge(questions));
     }
 
     pub(super) fn serve_clients(&self, server: &Arc<Server>, settings: &ClientPort) {
         let Some(listeners) = self.closed.lock().take() else { return };
-        let terms = |pool| api::Terms { keep_alive: settings.keep_alive.clone(), pool };
+        let terms = |pool| port::Terms { keep_alive: settings.keep_alive.clone(), pool };
         let traffic = match listeners.client_http.is_empty() {
             true => Traffic::Both,
             false => Traffic::Grpc,
@@ -85,8 +84,8 @@ impl Ports {
         let clients = listeners.client.into_iter().map(|port| (port, traffic)).chain(apart);
         let tracer = settings.traces.as_ref().and_then(|traces| self.trace(traces));
         let clients = clients.map(|(port, traffic)| {
-            let offer = Offer { tls: port.tls.is_some(), traffic, tracer: tracer.clone() };
-            let routes = api::routes(server, settings, offer);
+            let options = PortOptions { tls: port.tls.is_some(), traffic, tracer: tracer.clone() };
+            let routes = api::routes(server, settings, options);
             (port, routes, terms(Arc::clone(&self.pool)))
         });
         let metrics_pool = Pool::new(admission::METRICS);
@@ -97,7 +96,7 @@ impl Ports {
             .map(|port| (port, metrics_routes.clone(), terms(Arc::clone(&metrics_pool))));
         for (Port { listener, tls }, routes, terms) in clients.chain(metrics) {
             let stop = self.stop_clients.subscribe();
-            self.clients.spawn_on(api::serve(listener, tls, routes, terms, stop), &self.runtime);
+            self.clients.spawn_on(port::serve(listener, tls, routes, terms, stop), &self.runtime);
         }
     }
 

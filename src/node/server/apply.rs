@@ -8,48 +8,18 @@ use std::{
 
 use base::Index;
 use consensus::Apply;
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use prost::Message;
-use state::{Applied, Machine, Response, StateError};
-use tokio::sync::oneshot;
+use state::{Applied, Response, StateError};
 use wire::raftpb::{self, EntryType};
 
 use super::{
     Server,
-    snapshot::{self, MergedState},
+    applier::{Applier, Input},
+    snapshot,
     stop::StopReason,
     waiters::Outcome,
 };
-use crate::peer::SnapshotError;
-
-/// What reaches the thread.
-#[derive(Debug)]
-pub(super) enum Input {
-    /// From the raft owner.
-    Work(Apply),
-    /// Give a cut of the state for a follower.
-    Cut(oneshot::Sender<Result<MergedState, SnapshotError>>),
-    /// End; tells when done.
-    Stop(Sender<()>),
-}
-
-/// What only the apply thread knows.
-#[derive(Debug)]
-pub(super) struct Applier {
-    pub(super) server: Arc<Server>,
-    pub(super) machine: Machine,
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) conf_state: raftpb::ConfState,
-    /// Index of the last .snap.
-    pub(super) snapshot_index: u64,
-    /// The log in memory begins after this.
-    pub(super) compacted_log: u64,
-    /// The revision of the compaction seen last.
-    pub(super) compacted_revision: i64,
-    /// The cluster version that the log of this process told last.
-    pub(super) announced_version: Option<String>,
-}
 
 /// Runs until told to stop, or until something fails.
 pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {

@@ -6,10 +6,11 @@ use std::{io, sync::Arc, time::Duration};
 use aws_lc_rs::digest;
 use bolt::BoltError;
 use bytes::{Bytes, BytesMut};
+use datadir::export;
 use state::ApiError;
 use tokio::sync::{mpsc, watch};
 
-use super::{Server, export, stop::StopReason};
+use super::{Server, stop::StopReason};
 
 /// A part of the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]

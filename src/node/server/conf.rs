@@ -5,11 +5,7 @@ use std::{sync::Arc, time::Duration};
 use state::{MemberEvent, StateError};
 use wire::raftpb;
 
-use super::{
-    apply::{Applier, decode_change},
-    stop::StopReason,
-    waiters::Outcome,
-};
+use super::{applier::Applier, apply::decode_change, stop::StopReason, waiters::Outcome};
 
 /// A removed member stays this long, so that the others learn of the removal from it.
 const LINGER: Duration = Duration::from_secs(1);

@@ -3,14 +3,14 @@
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use backend::{InspectError, ScrubError};
-use base::{ClusterId, MemberId, Revision};
+use base::{ClusterId, MemberId, Revision, metrics::Histogram};
+use peer::fetch::Fetcher;
 use state::{ApiError, HashKv, Kv, membership::Member};
 use wire::etcdserverpb::{
     AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
 };
 
 use super::{Parts, Server};
-use crate::peer::{fetch::Fetcher, metrics::Histogram};
 
 /// One peer's answer may take this long.
 const LIMIT: Duration = Duration::from_secs(7);

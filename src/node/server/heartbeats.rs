@@ -7,11 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::Clock;
+use base::{Clock, metrics::Counter};
 use wire::raftpb::{self, MessageType};
-
-use super::start::Parts;
-use crate::peer::metrics::Counter;
 
 /// The last heartbeat to each member.
 #[derive(Debug)]
@@ -24,13 +21,8 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn new(parts: &Parts, interval: Duration) -> Self {
-        Self {
-            clock: Arc::clone(&parts.clock),
-            late: Arc::clone(&parts.metrics.late_heartbeats),
-            interval,
-            last: BTreeMap::new(),
-        }
+    pub(super) fn new(clock: Arc<dyn Clock>, late: Arc<Counter>, interval: Duration) -> Self {
+        Self { clock, late, interval, last: BTreeMap::new() }
     }
 
     /// Looks at what leaves now.

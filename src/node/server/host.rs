@@ -6,17 +6,18 @@ use std::sync::{Arc, OnceLock};
 use base::ErrorChain;
 use consensus::{Apply, ConsensusError, ExternalRecord, Host, ReadState};
 use crossbeam_channel::Sender;
+use peer::Transport;
 use tokio::sync::{mpsc, watch};
 use wire::raftpb;
 
-use super::{apply, heartbeats::Heartbeats, stop::StopReason};
-use crate::{managed::RecordWriter, peer::Transport};
+use super::{applier::Input, heartbeats::Heartbeats, stop::StopReason};
+use crate::managed::RecordWriter;
 
 /// What the owner thread holds of the server.
 #[derive(Debug)]
 pub(super) struct Outlets {
     pub(super) transport: Arc<OnceLock<Transport>>,
-    pub(super) apply: Sender<apply::Input>,
+    pub(super) apply: Sender<Input>,
     pub(super) reads: mpsc::Sender<ReadState>,
     pub(super) stop: watch::Sender<Option<StopReason>>,
     pub(super) heartbeats: Heartbeats,
@@ -33,7 +34,7 @@ impl Host for Outlets {
     }
 
     fn apply(&mut self, work: Apply) {
-        if self.apply.send(apply::Input::Work(work)).is_err() {
+        if self.apply.send(Input::Work(work)).is_err() {
             StopReason::failed(&self.stop, "the apply thread has ended".to_owned());
         }
     }

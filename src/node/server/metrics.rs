@@ -10,14 +10,17 @@ mod process;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use base::limits;
+use base::{
+    limits,
+    metrics::{Counter, Gauge, Histogram},
+};
 use parking_lot::Mutex;
+use peer::metrics::ReceivedFiles;
 use state::ApiError;
 
 pub(crate) use self::grpc::GrpcMetrics;
 use self::{applied::AppliedRequests, leases::LeaseCounts, page::Page, probes::Probes};
 use super::Server;
-use crate::peer::metrics::{Counter, Gauge, Histogram, ReceivedFiles};
 
 /// Buckets of disk latencies: 1 ms to 8.192 s.
 pub type DiskHistogram = Histogram<14>;

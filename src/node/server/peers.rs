@@ -4,10 +4,10 @@ use std::{path::PathBuf, sync::Arc};
 
 use base::MemberId;
 use futures::future::BoxFuture;
+use peer::{OutgoingSnapshot, PeerEvents, SnapshotError};
 use wire::raftpb;
 
 use super::{Server, snapshot, stop::StopReason};
-use crate::peer::{OutgoingSnapshot, PeerEvents, SnapshotError};
 
 /// The transport's handle to the server.
 #[derive(Debug, Clone)]

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{auth::AuthSettings, peer::Timeouts};
+use peer::Timeouts;
+
+use crate::auth::AuthSettings;
 
 /// When the leader compacts of its own accord.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

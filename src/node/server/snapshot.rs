@@ -1,11 +1,12 @@
 //! Snapshots: our own .snap files, what a follower is sent, and what a leader sent us.
 
-use std::{io, ops::ControlFlow, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
-use backend::{Backend, Bucket, Options, View, WriteBatch};
+use backend::Backend;
 use base::{ErrorChain, Index};
-use bytes::Bytes;
+use datadir::{export, import_snapshot_db, received_index, replace_failed};
 use disk::Disk;
+use peer::{OutgoingSnapshot, SnapshotError};
 use state::StateError;
 use tokio::sync::oneshot;
 use wal::snap::SnapDir;
@@ -13,23 +14,8 @@ use wire::{raftpb, walpb};
 
 use super::{
     Server,
-    apply::{Applier, Input},
-    export,
+    applier::{Applier, Input, MergedState},
 };
-use crate::peer::{OutgoingSnapshot, SnapshotError};
-
-/// Meta row: index of the last entry whose effect is in the store.
-const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// Rows imported in one batch.
-const IMPORT_ROWS: usize = 10_000;
-
-/// A cut of the whole state at one index.
-#[derive(Debug)]
-pub(super) struct MergedState {
-    v2: Vec<u8>,
-    metadata: raftpb::SnapshotMetadata,
-    view: View,
-}
 
 impl Applier {
     fn metadata(&self) -> raftpb::SnapshotMetadata {
@@ -69,10 +55,10 @@ impl Applier {
         // The old store goes last: until the new one has its name, a restart finds one or the other.
         let incoming = store.with_extension("incoming");
         let options = server.settings.backend.clone();
-        import_snapshot_db(&server.disk, (&received, index), &incoming, options.clone())?;
+        import_snapshot_db(&server.disk, &received, index, &incoming, options.clone())?;
         // Clients read the old one until the new one is indexed.
         server.backend.load().retire()?;
-        server.disk.rename(&incoming, &store).map_err(|error| replacing(&error))?;
+        server.disk.rename(&incoming, &store).map_err(|error| replace_failed(&error))?;
         let backend = Backend::open(Arc::clone(&server.disk), &store, options)?;
         self.machine.reopen(backend.clone())?;
         server.backend.store(Arc::new(backend));
@@ -93,15 +79,6 @@ impl Applier {
         tracing::info!(index, revision = server.kv.revision(), "the leader's snapshot is in place");
         Ok(())
     }
-}
-
-fn replacing(error: &io::Error) -> StateError {
-    StateError::Damaged(format!("replace the store by the leader's snapshot: {error}"))
-}
-
-/// The index in the name of a database that came with a leader's snapshot.
-pub(crate) fn received_index(name: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_suffix(".snap.db")?, 16).ok()
 }
 
 /// Removes databases that leaders sent with snapshots up to this index: taken, or overtaken by the log.
@@ -174,53 +151,4 @@ pub(super) async fn outgoing(
 
 fn failed(what: &str, error: impl std::error::Error + Send + Sync + 'static) -> SnapshotError {
     SnapshotError { reason: what.to_owned(), source: Some(Box::new(error)) }
-}
-
-/// Makes a store at `store` from the bbolt file a leader sent with its snapshot of that index. Whatever was half-made
-/// there before is begun anew. The store's consistent index is at least the snapshot's: a leader of 3.4 moves it with
-/// changes of the key space only, and behind the snapshot it would look as if entries were missing.
-///
-/// # Errors
-/// The file is damaged, or the disk fails.
-pub fn import_snapshot_db(
-    disk: &Arc<dyn Disk>,
-    (bolt_file, index): (&Path, u64),
-    store: &Path,
-    options: Options,
-) -> Result<(), StateError> {
-    if disk.exists(store).map_err(|error| replacing(&error))? {
-        disk.remove_file(store).map_err(|error| replacing(&error))?;
-    }
-    let damaged = |error: bolt::BoltError| StateError::Damaged(ErrorChain(&error).to_string());
-    let reader = bolt::Reader::open(disk.as_ref(), bolt_file).map_err(damaged)?;
-    let backend = Backend::open(Arc::clone(disk), store, options)?;
-    for bucket in Bucket::ALL {
-        let mut batch = WriteBatch::default();
-        let mut failure = None;
-        reader
-            .scan(bucket.name().as_bytes(), &mut |key, value| {
-                batch.put(bucket, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                if batch.len() >= IMPORT_ROWS
-                    && let Err(error) = backend.write(std::mem::take(&mut batch))
-                {
-                    failure = Some(error);
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
-            })
-            .map_err(damaged)?;
-        if let Some(error) = failure {
-            return Err(error.into());
-        }
-        backend.write(batch)?;
-    }
-    let consistent = backend.get(Bucket::Meta, CONSISTENT_INDEX)?;
-    let consistent = consistent.and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)));
-    if consistent.unwrap_or(0) < index {
-        let mut batch = WriteBatch::default();
-        batch.put(Bucket::Meta, CONSISTENT_INDEX, index.to_be_bytes().to_vec());
-        backend.write(batch)?;
-    }
-    backend.close()?;
-    Ok(())
 }

@@ -14,13 +14,17 @@ use consensus::{Config, ConsensusError, Durable, Raft};
 use crossbeam_channel::Receiver;
 use disk::Disk;
 use parking_lot::Mutex;
+use peer::{
+    Connector, SnapshotFolder, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
+};
 use state::{Machine, quota::Quota};
 use tokio::sync::{Semaphore, mpsc, watch};
 use wire::raftpb;
 
 use super::{
-    Metrics, Server, Settings, apply, auto_compact, backup, compact, corrupt, downgrade, evaluate,
-    first_election,
+    Metrics, Server, Settings,
+    applier::{Applier, Input},
+    apply, auto_compact, backup, compact, corrupt, downgrade, evaluate, first_election,
     heartbeats::Heartbeats,
     host::Outlets,
     ids::Ids,
@@ -30,11 +34,10 @@ use super::{
     waiters::Waiters,
     watchers::{self, Watches},
 };
-use crate::auth::Accounts;
-use crate::expiry::Expiry;
-use crate::managed::{Forbidden, Managed};
-use crate::peer::{
-    Connector, SnapshotFolder, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
+use crate::{
+    auth::Accounts,
+    expiry::Expiry,
+    managed::{Forbidden, Managed},
 };
 
 /// What the start-up found or made.
@@ -101,7 +104,11 @@ impl Server {
             apply: apply.clone(),
             reads: read_states,
             stop: stop.clone(),
-            heartbeats: Heartbeats::new(&parts, settings.heartbeat),
+            heartbeats: Heartbeats::new(
+                Arc::clone(&parts.clock),
+                Arc::clone(&parts.metrics.late_heartbeats),
+                settings.heartbeat,
+            ),
             record_writer: parts.managed.as_ref().map(Managed::record_writer).transpose()?,
         };
         let (snapshot, applied) = (parts.durable.snapshot.clone(), parts.durable.applied.get());
@@ -166,9 +173,9 @@ impl Server {
         self: &Arc<Self>,
         machine: Machine,
         (snapshot, applied): (raftpb::SnapshotMetadata, u64),
-        work: Receiver<apply::Input>,
+        work: Receiver<Input>,
     ) -> Result<(), StartError> {
-        let applier = apply::Applier {
+        let applier = Applier {
             server: Arc::clone(self),
             machine,
             index: applied,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use base::MemberId;
 use tokio::sync::watch;
 
-use super::{Server, apply};
+use super::{Server, applier::Input};
 
 /// Why it stops. The first reason stays.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Server {
         let server = Arc::clone(self);
         let ended = tokio::task::spawn_blocking(move || {
             let (done, ends) = crossbeam_channel::bounded(1);
-            if server.apply.send_timeout(apply::Input::Stop(done), APPLY_END).is_ok() {
+            if server.apply.send_timeout(Input::Stop(done), APPLY_END).is_ok() {
                 // A thread that hangs must not keep the process.
                 ends.recv_timeout(APPLY_END).unwrap_or_default();
             }

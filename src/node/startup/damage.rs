@@ -11,9 +11,10 @@ use std::{
 
 use backend::{InspectError, Inspection};
 use base::ErrorChain;
+use datadir::Layout;
 use disk::{Disk, Open};
 
-use super::{Layout, Start, StartupError};
+use super::{Start, StartupError};
 use crate::config::Config;
 
 /// Damaged files that are kept. Who damages more has a disk that nobody should rely on.

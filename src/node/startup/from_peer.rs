@@ -6,17 +6,17 @@ use std::{sync::Arc, time::Duration};
 
 use base::{ErrorChain, Index, MemberId};
 use http::StatusCode;
+use peer::{
+    SnapshotFolder,
+    fetch::{FetchError, Requester},
+};
 use prost::Message;
 use state::membership::Projection;
 use wire::raftpb::{ConfChange, EntryType, HardState, Snapshot};
 
 use super::{
     Start, StartupError,
-    restart::{self, Log},
-};
-use crate::peer::{
-    SnapshotFolder,
-    fetch::{FetchError, Requester},
+    log::{Log, mark},
 };
 
 /// How often all others are asked: they may be starting as well.
@@ -96,6 +96,7 @@ async fn ask(
         let requester = Requester {
             member: log.member,
             cluster: log.cluster,
+            server_version: crate::VERSION,
             log_start: Index::new(log.begins()),
             begin_timeout: BEGIN_TIMEOUT * 2_u32.pow(round.min(5)),
         };
@@ -130,9 +131,7 @@ async fn ask(
 fn install(mut log: Log, snapshot: &Snapshot) -> Result<(), StartupError> {
     let metadata = &snapshot.metadata;
     log.snaps.save(snapshot).map_err(StartupError::log("save a snapshot of"))?;
-    log.wal
-        .mark_snapshot(&restart::mark(snapshot))
-        .map_err(StartupError::log("mark a snapshot in"))?;
+    log.wal.mark_snapshot(&mark(snapshot)).map_err(StartupError::log("mark a snapshot in"))?;
     let old = log.replay.hard_state;
     // It has never voted in a term that it did not know.
     let vote = if metadata.term > old.term { 0 } else { old.vote };

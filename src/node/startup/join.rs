@@ -10,11 +10,11 @@ use std::{
 
 use base::{ClusterId, ErrorChain, Index, MemberId, flags};
 use consensus::Durable;
+use peer::fetch::{FetchedMember, FetchedMembers};
 use wal::{Wal, snap::SnapDir};
 use wire::{raftpb, walpb};
 
 use super::{Begun, Start, StartupError};
-use crate::peer::fetch::{FetchedMember, FetchedMembers};
 
 /// How long one member may take to tell of the others.
 const LIMIT: Duration = Duration::from_secs(10);

@@ -8,14 +8,12 @@ use std::{
 
 use backend::{Backend, Options};
 use base::{ClusterId, Index, MemberId};
+use datadir::{import_snapshot_db, received_index};
 use state::{LeaseOptions, Machine, MachineOptions, StateError};
 use wire::raftpb;
 
 use super::{Start, StartupError, Surroundings};
-use crate::{
-    config::Config,
-    server::{import_snapshot_db, received_index},
-};
+use crate::config::Config;
 
 /// Store and state.
 #[derive(Debug)]
@@ -206,7 +204,7 @@ impl Start<'_> {
         tracing::info!(from = %received.display(), "taking the snapshot that was received");
         let disk = &self.around.disk;
         let incoming = self.layout.store.with_extension("incoming");
-        import_snapshot_db(disk, (&received, index), &incoming, self.store_options())?;
+        import_snapshot_db(disk, &received, index, &incoming, self.store_options())?;
         if let Some(aside) = aside {
             self.set_aside(aside)?;
         }

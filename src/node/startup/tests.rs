@@ -1,14 +1,18 @@
 //! What a start makes of each kind of data dir; and that an interrupted one can be begun again.
 
+mod image;
+mod inspect;
+
 use std::{path::Path, time::Duration};
 
 use base::SystemClock;
+use datadir::GUARD;
 use disk::{Open, RealDisk, sim::SimDisk};
+use peer::Connector;
 use wire::walpb;
 
 use super::*;
 use crate::config::{Command, load};
-use crate::peer::Connector;
 
 const DATA: &str = "/data";
 
@@ -35,17 +39,17 @@ fn around(disk: Arc<dyn Disk>) -> Surroundings {
     }
 }
 
-pub(crate) async fn start_on(disk: &SimDisk, more: &[&str]) -> Result<Started, StartupError> {
+async fn start_on(disk: &SimDisk, more: &[&str]) -> Result<Started, StartupError> {
     start(&config(Path::new(DATA), more), &around(Arc::new(disk.clone()))).await
 }
 
 /// Ends a member as a crash of its process would, save that the store gets its last flush.
-pub(crate) fn end(started: Started) {
+fn end(started: Started) {
     started.parts.backend.close().unwrap();
     drop(started);
 }
 
-pub(crate) fn write(disk: &dyn Disk, path: &str, content: &[u8]) {
+fn write(disk: &dyn Disk, path: &str, content: &[u8]) {
     let path = Path::new(path);
     disk.create_dir_all(path.parent().unwrap()).unwrap();
     let file = disk.open(path, Open::CreateNew).unwrap();
@@ -55,7 +59,7 @@ pub(crate) fn write(disk: &dyn Disk, path: &str, content: &[u8]) {
 }
 
 /// Lets the store say that it has applied an entry.
-pub(crate) fn set_consistent(started: &Started, index: u64) {
+fn set_consistent(started: &Started, index: u64) {
     let mut batch = backend::WriteBatch::default();
     let index = index.to_be_bytes().to_vec();
     batch.put(backend::Bucket::Meta, &b"consistent_index"[..], index);
@@ -68,7 +72,7 @@ fn entry(index: u64) -> raftpb::Entry {
 }
 
 /// Appends entries 2..=last, and writes a `.snap` there if asked.
-pub(crate) fn grow(started: &mut Started, last: u64, snapshot: bool) {
+fn grow(started: &mut Started, last: u64, snapshot: bool) {
     let durable = &mut started.parts.durable;
     let entries: Vec<_> = (2..=last).map(entry).collect();
     let state = raftpb::HardState { term: 2, vote: 0, commit: last };

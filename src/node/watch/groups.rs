@@ -21,14 +21,15 @@ use std::{
     sync::Arc,
 };
 
-pub(crate) use self::watcher::Wishes;
+use port::admission::Charge;
+
+pub(crate) use self::watcher::WatchOptions;
 use self::watcher::{Place, Stream, Watcher};
 use super::{
     keys::{KeyIndex, Number},
     outbox::{Outbox, Reply},
     span::Span,
 };
-use crate::admission::Charge;
 
 /// About what a watcher takes in all tables, besides its keys.
 const WATCHER_BYTES: usize = 512;
@@ -124,7 +125,7 @@ impl Groups {
         };
         entry.ids.insert(id, number);
         entry.charge.set(entry.charge.bytes() + WATCHER_BYTES + span.bytes());
-        if wanted.wishes.progress {
+        if wanted.options.progress {
             entry.reporting.insert(number);
         }
         entry.outbox.answer(Reply::Created { watch_id: id, revision });
@@ -137,7 +138,7 @@ impl Groups {
             stream,
             id,
             span,
-            wishes: wanted.wishes,
+            options: wanted.options,
             next,
             place: Place::Ended,
             quiet: true,
@@ -235,7 +236,7 @@ pub(super) struct Wanted {
     /// None if no key can lie in it.
     pub(super) span: Option<Span>,
     pub(super) start: i64,
-    pub(super) wishes: Wishes,
+    pub(super) options: WatchOptions,
 }
 
 /// Upstream's texts.

@@ -11,12 +11,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use port::admission::Charge;
 use prost::Message;
 use state::ApiError;
 use tokio::sync::Notify;
 use wire::mvccpb::Event;
-
-use crate::admission::Charge;
 
 /// Counted for each reply and event, whatever is in it.
 const OVERHEAD_BYTES: usize = 128;

@@ -51,7 +51,7 @@ async fn connections_that_say_nothing_hold_up_nobody() -> Result<()> {
     .await
 }
 
-/// Takes a minute. `src/node/api/listen/tests.rs` has the exact times.
+/// Takes a minute. `src/port/listen/tests.rs` has the exact times.
 #[tokio::test]
 async fn whoever_stops_in_the_middle_of_a_request_loses_the_connection() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;

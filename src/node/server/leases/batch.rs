@@ -5,9 +5,10 @@ use std::{collections::HashMap, sync::Arc};
 
 use base::Term;
 use http::StatusCode;
+use peer::fetch::FetchError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{peer::fetch::FetchError, server::Server};
+use crate::server::Server;
 
 /// Renewals that may wait for the next request.
 pub(in crate::server) const WAITING_MAX: usize = 65_536;

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use peer::fetch::FetchError;
 use state::ApiError;
 use tokio::sync::Semaphore;
 use wire::etcdserverpb::LeaseTimeToLiveResponse;
 
 use super::LeaseError;
-use crate::{peer::fetch::FetchError, server::Server};
+use crate::server::Server;
 
 /// Before the leader is looked for again.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use base::{Index, MemberId};
 use http::StatusCode;
+use peer::fetch::{FetchError, FetchedMember};
 use state::{ApiError, membership::Member};
 use wire::raftpb::ConfChangeType;
 
 use super::rules;
-use crate::{
-    peer::fetch::{FetchError, FetchedMember},
-    server::Server,
-};
+use crate::server::Server;
 
 /// How long the leader may take to apply what is committed before it looks at the learner.
 const APPLY_LIMIT: Duration = Duration::from_secs(1);

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use base::metrics::Histogram;
 use parking_lot::Mutex;
 
 use super::page::Page;
-use crate::peer::metrics::Histogram;
 
 /// `etcd_server_apply_duration_seconds`: buckets from 100 us to 52 s. Written by the apply thread.
 #[derive(Debug, Default)]

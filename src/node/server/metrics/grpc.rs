@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
+use base::metrics::{Counter, HistogramReading};
 use parking_lot::Mutex;
 
 use super::page::Page;
-use crate::peer::metrics::{Counter, HistogramReading};
 
 /// Services, methods and kinds that are shown from the start.
 const METHODS: &[(&str, &str, &str)] = &[

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use base::metrics::{Counter, Histogram};
+
 use super::page::Page;
-use crate::peer::metrics::{Counter, Histogram};
 
 /// What was done to leases since the start.
 #[derive(Debug)]

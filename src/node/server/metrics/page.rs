@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt::Display};
 
+use base::metrics::HistogramReading;
+
 use super::help;
-use crate::peer::metrics::HistogramReading;
 
 /// A page in the making.
 #[derive(Debug, Default)]

@@ -5,22 +5,20 @@ use std::{
     sync::Arc,
 };
 
+use port::admission::Charge;
 use state::EventPage;
 use wire::mvccpb::{Event, event::EventType};
 
-use crate::{
-    admission::Charge,
-    watch::{
-        keys::{KeyIndex, Number},
-        outbox::{Events, Outbox, Reply},
-        span::Span,
-    },
+use crate::watch::{
+    keys::{KeyIndex, Number},
+    outbox::{Events, Outbox, Reply},
+    span::Span,
 };
 
 /// What a client wants of a watcher beside the keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the request has as many")]
-pub(crate) struct Wishes {
+pub(crate) struct WatchOptions {
     pub(crate) no_put: bool,
     pub(crate) no_delete: bool,
     pub(crate) prev_kv: bool,
@@ -43,7 +41,7 @@ pub(super) struct Watcher {
     pub(super) stream: Number,
     pub(super) id: i64,
     pub(super) span: Span,
-    pub(super) wishes: Wishes,
+    pub(super) options: WatchOptions,
     /// Events below this are not for it, or it has them. For a synced watcher the position may be further.
     pub(super) next: i64,
     pub(super) place: Place,
@@ -111,7 +109,7 @@ pub(super) fn matching(index: &KeyIndex, page: &EventPage) -> BTreeMap<Number, V
 impl Watcher {
     fn wants(&self, event: &Event) -> bool {
         let put = event.r#type == i32::from(EventType::Put);
-        let filtered = if put { self.wishes.no_put } else { self.wishes.no_delete };
+        let filtered = if put { self.options.no_put } else { self.options.no_delete };
         !filtered && revision_of(event) >= self.next
     }
 
@@ -131,8 +129,8 @@ impl Watcher {
             watch_id: self.id,
             revision: revision.unwrap_or(last).max(last),
             events,
-            prev_kv: self.wishes.prev_kv,
-            fragment: self.wishes.fragment,
+            prev_kv: self.options.prev_kv,
+            fragment: self.options.fragment,
         });
         if outbox.offer(reply) {
             self.quiet = false;

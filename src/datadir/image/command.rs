@@ -1,0 +1,126 @@
+//! `etcd-node image` on the command line: what the manager runs at the seed of a recovery.
+
+use std::{path::PathBuf, sync::Arc};
+
+use base::ErrorChain;
+use disk::{Disk, RealDisk};
+use lineage::EntryId;
+
+use super::{Extent, Image, ImageError, image};
+use crate::{
+    Layout,
+    inspect::{InspectError, command::Outcome},
+};
+
+/// How the command is called.
+pub const USAGE: &str = "\
+Usage:
+
+  etcd-node image --data-dir DIR --out FILE [--end TERM/INDEX] [--until-revision N] [--wal-dir DIR]
+    Write a stopped member's whole state to FILE, as `etcdctl snapshot save` would: its store and every entry of its
+    log, committed or not. The data dir stays as it is. Members that the log's tail would add or remove are not looked
+    at: `etcd-node restore` names the members.
+
+  --data-dir DIR
+  --wal-dir DIR
+    Where the log is, if not in the data dir.
+  --end TERM/INDEX
+    The last entry of the log, as `etcd-node inspect` says it: a log that ends elsewhere is refused.
+  --until-revision N
+    Leave out the first uncommitted entry that leads beyond revision N, and all entries after it.
+  --out FILE
+    Replaced if it is there. While it is made, FILE.store and FILE.unfinished lie beside it.
+
+On success one JSON object: sha256 and bytes of FILE, the revision in it, and under `log` the revision and the
+access control of its committed part and of its end.
+
+Exit status: 0 the file is there, 1 it is not, 2 wrong command line, 3 a node runs on the dir,
+4 the log ends elsewhere.
+";
+
+/// The command line, read.
+#[derive(Debug)]
+struct Arguments {
+    layout: Layout,
+    extent: Extent,
+    out: PathBuf,
+}
+
+/// Runs the command with the arguments behind `image`.
+#[must_use]
+pub fn run(arguments: &[String]) -> Outcome {
+    if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h" | "-help")) {
+        return Outcome::done(USAGE.to_owned());
+    }
+    let Arguments { layout, extent, out } = match Arguments::read(arguments) {
+        Ok(parsed) => parsed,
+        Err(text) => return Outcome::failed(format!("{text}\n{USAGE}"), 2),
+    };
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    match image(&disk, &layout, extent, &out) {
+        Ok(Image { sha256, bytes, revision, log }) => {
+            let made = serde_json::json!({"sha256": sha256, "bytes": bytes, "revision": revision, "log": log});
+            Outcome::done(format!("{made}\n"))
+        }
+        Err(error) => {
+            let exit = match &error {
+                ImageError::Dir(InspectError::InUse { .. }) => 3,
+                ImageError::OtherEnd { .. } => 4,
+                _ => 1,
+            };
+            Outcome::failed(ErrorChain(&error).to_string(), exit)
+        }
+    }
+}
+
+impl Arguments {
+    fn read(arguments: &[String]) -> Result<Self, String> {
+        let (mut data_dir, mut wal, mut out, mut end) = (None, None, None, None);
+        let mut until = None;
+        let mut rest = arguments.iter();
+        while let Some(argument) = rest.next() {
+            let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
+            let flag = flag.ok_or_else(|| format!("what is {argument:?}?"))?;
+            let (name, given) = match flag.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (flag, None),
+            };
+            let place = match name {
+                "data-dir" => &mut data_dir,
+                "wal-dir" => &mut wal,
+                "out" => &mut out,
+                "end" => &mut end,
+                "until-revision" => &mut until,
+                _ => return Err(format!("there is no flag --{name}")),
+            };
+            let next = || rest.next().map(String::as_str);
+            let value = given.or_else(next).filter(|value| !value.is_empty());
+            let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
+            *place = Some(value.to_owned());
+        }
+        let data_dir = PathBuf::from(data_dir.ok_or("which --data-dir?")?);
+        let wal = wal.map_or_else(|| data_dir.join("member").join("wal"), PathBuf::from);
+        let revision = |text: String| {
+            text.parse()
+                .map_err(|error| format!("--until-revision {text:?} is not a revision: {error}"))
+        };
+        Ok(Self {
+            layout: Layout::new(&data_dir, &wal),
+            extent: Extent {
+                end: end.as_deref().map(entry).transpose()?,
+                until_revision: until.map(revision).transpose()?,
+            },
+            out: PathBuf::from(out.ok_or("where to? (--out)")?),
+        })
+    }
+}
+
+/// `TERM/INDEX`.
+fn entry(text: &str) -> Result<EntryId, String> {
+    let numbers = || {
+        let (term, index) = text.split_once('/')?;
+        Some((term.parse::<u64>().ok()?, index.parse::<u64>().ok()?))
+    };
+    let (term, index) = numbers().ok_or_else(|| format!("--end {text:?} is no TERM/INDEX"))?;
+    Ok(EntryId { term: term.into(), index: index.into() })
+}

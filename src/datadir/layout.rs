@@ -1,0 +1,99 @@
+//! The folders of a member: where things are, what was found there, and making them ours.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use disk::Disk;
+
+/// What stands at `member/snap/db`, where a Go etcd has its database: that one refuses the file, and
+/// whoever opens it reads why.
+pub const GUARD: &str = "\
+This data dir belongs to etcd-node, of the etcd-manager project.
+Its key space is in member/kv/state.redb; this file only keeps a Go etcd from starting here, which
+would silently rebuild a second key space from the log. See docs/on-disk.md.
+";
+
+/// Names of what `etcd-node restore` has not finished end with it.
+pub const UNFINISHED: &str = ".restoring";
+
+/// Paths in a data dir.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Layout {
+    /// `--data-dir`.
+    pub data: PathBuf,
+    /// `member`.
+    pub member: PathBuf,
+    /// The log: `member/wal`, or `--wal-dir`.
+    pub wal: PathBuf,
+    /// `member/snap`: `.snap` files, and snapshots on their way.
+    pub snap: PathBuf,
+    /// `member/kv`.
+    pub kv: PathBuf,
+    /// `member/kv/state.redb`.
+    pub store: PathBuf,
+    /// `member/snap/db`: see [`GUARD`].
+    pub guard: PathBuf,
+    /// `member/lock`.
+    pub lock: PathBuf,
+}
+
+impl Layout {
+    /// The paths of a member.
+    #[must_use]
+    pub fn new(data_dir: &Path, wal_dir: &Path) -> Self {
+        Self::with_member(data_dir, data_dir.join("member"), wal_dir)
+    }
+
+    /// The same with `member` under another name.
+    pub fn with_member(data_dir: &Path, member: PathBuf, wal_dir: &Path) -> Self {
+        let (snap, kv) = (member.join("snap"), member.join("kv"));
+        Self {
+            data: data_dir.to_owned(),
+            wal: wal_dir.to_owned(),
+            store: kv.join("state.redb"),
+            guard: snap.join("db"),
+            lock: member.join("lock"),
+            member,
+            snap,
+            kv,
+        }
+    }
+
+    /// There while a start reads the store: whoever finds it later knows that this start did not come to its end.
+    #[must_use]
+    pub fn reading_note(&self) -> PathBuf {
+        self.kv.join("reading")
+    }
+
+    /// Exists from a start until a clean stop. A start that finds it verifies the store's checksums.
+    #[must_use]
+    pub fn running_note(&self) -> PathBuf {
+        self.kv.join("running")
+    }
+
+    /// Exists from when a start finds the key space lost until a start succeeds. The manager reads it, because the client port is
+    /// closed meanwhile.
+    pub fn lost_note(&self) -> PathBuf {
+        self.kv.join("lost")
+    }
+
+    /// Whether what stands in the guard's place is our guard; nothing if the place is empty.
+    pub fn guard(&self, disk: &dyn Disk) -> io::Result<Option<bool>> {
+        match read_start(disk, &self.guard) {
+            Ok(content) => Ok(Some(content == GUARD.as_bytes())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The beginning of a file, somewhat more than the guard is long.
+fn read_start(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open(path, disk::Open::Read)?;
+    let mut start = vec![0; GUARD.len() + 1];
+    let count = file.read_at(&mut start, 0)?;
+    start.truncate(count);
+    Ok(start)
+}

@@ -1,0 +1,17 @@
+//! The files of a stopped member. Nothing in this crate runs a server, spawns a task or uses the network.
+//!
+//! [`Layout`] names the paths in a data directory. [`inspect`] reports its contents and any damage, and [`image`] writes
+//! its complete state to one snapshot file. Both read the data directories of Go etcd too, change nothing in them, and
+//! hold a shared lock so that the member cannot start meanwhile. [`export`] and [`import_snapshot_db`] convert between
+//! the store and the bbolt format of snapshots and backups; a running node uses them as well.
+
+pub mod export;
+pub mod image;
+mod import;
+pub mod inspect;
+mod layout;
+
+pub use self::{
+    import::{import_snapshot_db, received_index, replace_failed},
+    layout::{GUARD, Layout, UNFINISHED},
+};

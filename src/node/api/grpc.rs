@@ -1,0 +1,19 @@
+//! etcd's gRPC services, one per file, and the checks and metrics that apply to all of them.
+
+mod auth;
+mod closed;
+mod cluster;
+mod election;
+mod guard;
+mod health;
+mod kv;
+mod lease;
+mod lock;
+mod loopback;
+mod maintenance;
+mod measure;
+mod services;
+mod status;
+mod watch;
+
+pub(super) use self::services::Services;

@@ -1,0 +1,178 @@
+//! The KV service: reads after a read-index barrier, writes through the log.
+
+use std::sync::Arc;
+
+use port::large;
+use state::{ApiError, Response as Applied, quota, validate};
+use tonic::{Request, Response, Status};
+use wire::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    InternalRaftRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
+    TxnResponse, kv_server::Kv,
+};
+
+use super::{
+    guard::{OnLearner, admit, admit_management, credentials, only_admin},
+    status::{mismatch, refuse},
+};
+use crate::{auth::Credentials, server::Server};
+
+/// Serves KV from the member's state.
+#[derive(Debug)]
+pub(super) struct KvService {
+    server: Arc<Server>,
+}
+
+impl KvService {
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        Self { server }
+    }
+
+    /// Proposes a write in the caller's name, after the space check of its cost. Nobody's write gets so far, lest it fill
+    /// the log or raise an alarm; what somebody may write is judged at the apply. `fill` makes the request when it is needed: as an
+    /// argument it would take a kilobyte in this future and in its callers'.
+    async fn write(
+        &self,
+        caller: &Credentials,
+        fill: impl FnOnce(&mut InternalRaftRequest),
+    ) -> Result<Applied, ApiError> {
+        let who = self.server.identify_somebody(caller).await?;
+        let (cost, proposal) = {
+            let mut request = InternalRaftRequest::default();
+            fill(&mut request);
+            (quota::cost(&request), self.server.propose_as(who.as_ref(), request))
+        };
+        self.server.admit_cost(cost).await?;
+        proposal.await
+    }
+
+    fn limits(&self) -> validate::Limits {
+        validate::Limits { max_txn_ops: self.server.config().max_txn_ops }
+    }
+
+    async fn read_txn(
+        &self,
+        caller: &Credentials,
+        request: TxnRequest,
+    ) -> Result<TxnResponse, ApiError> {
+        if !validate::txn_is_serializable(&request) {
+            self.server.linearizable_read().await?;
+        }
+        let (who, auth) = (self.server.identify(caller).await?, self.server.auth());
+        auth.may_txn(who.as_ref(), &request, self.server.lessor())?;
+        let response = self.server.txn_read_only(request).await?;
+        auth.is_current(who.as_ref())?;
+        Ok(response)
+    }
+
+    async fn read_range(
+        &self,
+        caller: &Credentials,
+        request: RangeRequest,
+    ) -> Result<RangeResponse, ApiError> {
+        if !request.serializable {
+            self.server.linearizable_read().await?;
+        }
+        let (who, auth) = (self.server.identify(caller).await?, self.server.auth());
+        auth.may_range(who.as_ref(), &request.key, &request.range_end)?;
+        let mut response = self.server.range(request).await?;
+        auth.is_current(who.as_ref())?;
+        self.server.fill(&mut response.header);
+        Ok(response)
+    }
+}
+
+/// The read by which the manager sees that a quorum answers. That of `etcdctl endpoint health` asks for the value too.
+fn is_health_probe(range: &RangeRequest) -> bool {
+    range.keys_only && range.limit == 1 && range.range_end.is_empty() && *range.key == *b"health"
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        let on_learner =
+            if request.get_ref().serializable { OnLearner::Answers } else { OnLearner::Refuses };
+        if is_health_probe(request.get_ref()) {
+            admit_management(&self.server, &request, on_learner)?;
+        } else {
+            admit(&self.server, &request, on_learner)?;
+        }
+        let caller = credentials(&request);
+        let range = request.into_inner();
+        validate::range(&range).map_err(|error| refuse(&error))?;
+        let answer = self.read_range(&caller, range).await.map_err(|error| refuse(&error))?;
+        Ok(large::answer(answer))
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        let caller = credentials(&request);
+        let put = request.into_inner();
+        validate::put(&put).map_err(|error| refuse(&error))?;
+        let written = self.write(&caller, |request| request.put = Some(put)).await;
+        let Applied::Put(mut response) = written.map_err(|error| refuse(&error))? else {
+            return Err(mismatch());
+        };
+        self.server.fill(&mut response.header);
+        Ok(Response::new(response))
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        let caller = credentials(&request);
+        let delete = request.into_inner();
+        validate::delete_range(&delete).map_err(|error| refuse(&error))?;
+        let written = self.write(&caller, |request| request.delete_range = Some(delete)).await;
+        let Applied::DeleteRange(mut response) = written.map_err(|error| refuse(&error))? else {
+            return Err(mismatch());
+        };
+        self.server.fill(&mut response.header);
+        Ok(large::answer(response))
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        let caller = credentials(&request);
+        let txn = request.into_inner();
+        validate::txn(&txn, &self.limits()).map_err(|error| refuse(&error))?;
+        let mut response = if validate::txn_is_read_only(&txn) {
+            self.read_txn(&caller, txn).await.map_err(|error| refuse(&error))?
+        } else {
+            let written = self.write(&caller, |request| request.txn = Some(txn)).await;
+            let Applied::Txn(response) = written.map_err(|error| refuse(&error))? else {
+                return Err(mismatch());
+            };
+            response
+        };
+        self.server.fill(&mut response.header);
+        Ok(large::answer(response))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        let caller = credentials(&request);
+        only_admin(&self.server, &caller).await?;
+        let compaction = request.into_inner();
+        let written = self.write(&caller, |request| request.compaction = Some(compaction)).await;
+        let Applied::Compaction(mut response) = written.map_err(|error| refuse(&error))? else {
+            return Err(mismatch());
+        };
+        if compaction.physical {
+            self.server
+                .compaction_finished(compaction.revision)
+                .await
+                .map_err(|error| refuse(&error))?;
+        }
+        self.server.fill(&mut response.header);
+        Ok(Response::new(response))
+    }
+}

@@ -1,0 +1,160 @@
+//! The Watch service: one task a stream reads its requests and hands them to the hub; what the hub puts into the
+//! stream's outbox is worded in [`replies`]. Facts: docs/etcd-behaviour.md, "Watch".
+
+mod replies;
+
+use std::{sync::Arc, time::Duration};
+
+use port::admission::Charge;
+use state::ApiError;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tonic::{Request, Response, Status, Streaming};
+use wire::etcdserverpb::{
+    WatchCreateRequest, WatchRequest, watch_request::RequestUnion, watch_server::Watch,
+};
+
+use self::replies::Replies;
+use super::{
+    guard::{OnLearner, admit, credentials, leader_lost, wants_leader},
+    status::refuse,
+};
+use crate::{
+    auth::Credentials,
+    server::Server,
+    watch::{End, StreamHandle},
+};
+
+/// Serves watches.
+#[derive(Debug)]
+pub(super) struct WatchService {
+    server: Arc<Server>,
+}
+
+impl WatchService {
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        Self { server }
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for WatchService {
+    type WatchStream = Replies;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Replies>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        if self.server.is_ending() {
+            return Err(refuse(&ApiError::Stopped));
+        }
+        let caller =
+            Caller { credentials: credentials(&request), wants_leader: wants_leader(&request) };
+        let server = Arc::clone(&self.server);
+        let account = request.extensions().get();
+        let (stream, charge) = (server.watches().open(account), Charge::new(account));
+        let requests = request.into_inner();
+        let reader = tokio::spawn(run(Arc::clone(&server), stream.clone(), requests, caller));
+        Ok(Response::new(Replies::new(server, stream, reader, charge)))
+    }
+}
+
+/// What the stream's metadata says.
+struct Caller {
+    credentials: Credentials,
+    wants_leader: bool,
+}
+
+/// Whether the caller may read what is to be watched.
+async fn permit(
+    server: &Server,
+    caller: &Credentials,
+    create: &WatchCreateRequest,
+) -> Result<(), ApiError> {
+    let who = server.identify(caller).await?;
+    // As the watcher will read it: an empty key is the smallest one.
+    let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
+    server.auth().may_range(who.as_ref(), key, &create.range_end)
+}
+
+/// Upstream's reason: its error with the code, as Go prints it.
+fn refusal(error: &ApiError) -> &'static str {
+    match error {
+        ApiError::InvalidAuthToken => {
+            "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+        }
+        ApiError::AuthOldRevision => {
+            "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
+        }
+        ApiError::UserEmpty => {
+            "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
+        }
+        _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
+    }
+}
+
+/// The life of a stream, as seen from its requests. It goes on when the client has no more of them.
+async fn run(
+    server: Arc<Server>,
+    stream: StreamHandle,
+    requests: Streaming<WatchRequest>,
+    caller: Caller,
+) {
+    let end = tokio::select! {
+        status = read(&server, &stream, requests, &caller.credentials) => End::Status(status),
+        () = report(&server, &stream) => return,
+        () = leader_lost(&server, caller.wants_leader) => End::Api(ApiError::NoLeader),
+        () = server.streams_end() => End::Api(ApiError::Stopped),
+    };
+    stream.outbox.end(end);
+}
+
+/// Takes one request after the other, as long as their answers have room. Returns why there will be no more.
+async fn read(
+    server: &Server,
+    stream: &StreamHandle,
+    mut requests: Streaming<WatchRequest>,
+    caller: &Credentials,
+) -> Status {
+    loop {
+        stream.outbox.room().await;
+        let request = match requests.message().await {
+            Ok(Some(request)) => request,
+            // Half closed: events are still wanted.
+            Ok(None) => std::future::pending().await,
+            Err(status) => return status,
+        };
+        let watches = server.watches();
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
+                watches.refuse(stream, "etcdserver: mvcc: required revision has been compacted");
+            }
+            Some(RequestUnion::CreateRequest(create)) => {
+                match permit(server, caller, &create).await {
+                    Ok(()) => watches.create(stream, &create),
+                    Err(error) => watches.refuse(stream, refusal(&error)),
+                }
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => watches.cancel(stream, cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => watches.request_progress(stream),
+            // Of a later version of the protocol.
+            None => {}
+        }
+    }
+}
+
+/// Tells watchers of their progress from time to time.
+async fn report(server: &Server, stream: &StreamHandle) {
+    let period = with_jitter(server.config().watch_progress_interval);
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        server.watches().report_progress(stream);
+    }
+}
+
+/// Up to a tenth more, so that streams that were opened together do not all report at once.
+fn with_jitter(interval: Duration) -> Duration {
+    interval + interval.mul_f64(rand::random_range(0.0..0.1))
+}

@@ -1,0 +1,3 @@
+//! etcd's API v2. Only the members endpoints are served.
+
+pub(super) mod members;

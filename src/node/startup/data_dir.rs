@@ -1,0 +1,95 @@
+//! Checks that a member may start in a data directory, and locks it.
+
+use std::{io, path::Path};
+
+use datadir::{GUARD, Layout, UNFINISHED};
+use disk::{Disk, DiskLock};
+
+use super::StartupError;
+
+/// What a data dir holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// No log: the member never ran here.
+    Nothing,
+    /// A log of ours.
+    Formed,
+}
+
+/// Looks without touching anything.
+pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, StartupError> {
+    let exists = |path: &Path| disk.exists(path).map_err(StartupError::disk("look for", path));
+    let proxy = layout.data.join("proxy");
+    if exists(&proxy)? {
+        let both = exists(&layout.member)?;
+        return Err(StartupError::DataDir(if both {
+            format!(
+                "invalid datadir {}: both member and proxy directories exist",
+                layout.data.display()
+            )
+        } else {
+            format!(
+                "{} is there: this data dir is of a v2 proxy, which is not served",
+                proxy.display()
+            )
+        }));
+    }
+    let unfinished = layout.data.join(format!("member{UNFINISHED}"));
+    if exists(&unfinished)? {
+        return Err(StartupError::DataDir(format!(
+            "{} is there: `etcd-node restore` was cut off in this data dir, or runs; restore again",
+            unfinished.display()
+        )));
+    }
+    let guarded = is_guarded(layout, disk)?;
+    let formed = wal::exists(disk, &layout.wal)
+        .map_err(StartupError::disk("look for a log in", &layout.wal))?;
+    if formed && !guarded {
+        return Err(StartupError::DataDir(format!(
+            "there is a log in {} but no {}: this data dir was not made by etcd-node; nothing was touched",
+            layout.wal.display(),
+            layout.guard.display()
+        )));
+    }
+    Ok(if formed { Found::Formed } else { Found::Nothing })
+}
+
+/// A first start makes the log before the store: one without a log is what is left of a member (R17).
+pub(super) fn require_no_store(layout: &Layout, disk: &dyn Disk) -> Result<(), StartupError> {
+    if !disk.exists(&layout.store).map_err(StartupError::disk("look for", &layout.store))? {
+        return Ok(());
+    }
+    Err(StartupError::Inconsistent(format!(
+        "{} is there but {} holds no log: the log was lost or is elsewhere (--wal-dir)",
+        layout.store.display(),
+        layout.wal.display()
+    )))
+}
+
+/// Whether our guard stands there. A database of a Go etcd in its place is an error.
+fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
+    match layout.guard(disk).map_err(StartupError::disk("read", &layout.guard))? {
+        None => Ok(false),
+        Some(true) => Ok(true),
+        Some(false) => Err(StartupError::DataDir(format!(
+            "{} is the database of a Go etcd: `etcd-node restore` makes a data dir of ours from this one; nothing was touched",
+            layout.guard.display()
+        ))),
+    }
+}
+
+/// Makes the folders, locks the dir against other processes, and puts the guard in its place.
+pub(super) fn acquire(layout: &Layout, disk: &dyn Disk) -> Result<Box<dyn DiskLock>, StartupError> {
+    for folder in [&layout.member, &layout.snap, &layout.kv] {
+        disk.create_dir_all(folder).map_err(StartupError::disk("make the folder", folder))?;
+    }
+    let lock = disk.lock(&layout.lock).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StartupError::InUse { path: layout.lock.clone() },
+        _ => StartupError::disk("lock", &layout.lock)(error),
+    })?;
+    if !is_guarded(layout, disk)? {
+        disk::replace(disk, &layout.guard, GUARD.as_bytes())
+            .map_err(StartupError::disk("write", &layout.guard))?;
+    }
+    Ok(lock)
+}

@@ -1,0 +1,98 @@
+//! The fuzz target `peer`: what another member answers. The first byte of an input says what the rest is: a `message`
+//! stream (`m`), a `msgappv2` stream (`a`), either in chunks (`M`, `A`), or the time of a probe (`t`).
+
+use base::MemberId;
+use bytes::BytesMut;
+use fuzzer::Outcome;
+
+use crate::{
+    chunked::{BodyFraming, Dechunker},
+    codec::{
+        Decoder, Encoder, Frame,
+        appends::{AppendDecoder, AppendEncoder},
+    },
+    rfc3339,
+};
+
+const READER: MemberId = MemberId::new(1);
+const WRITER: MemberId = MemberId::new(2);
+
+#[test]
+fn peer_streams_are_read_the_same_however_they_are_cut() {
+    fuzzer::run("peer", target);
+}
+
+fn target(input: &[u8]) -> Outcome {
+    match input {
+        [kind @ (b'm' | b'a'), stream @ ..] => check_stream(*kind, stream),
+        [kind @ (b'M' | b'A'), body @ ..] => {
+            let (stream, outcome) = dechunk([body]);
+            assert_eq!(dechunk(fuzzer::pieces(body)), (stream.clone(), outcome), "the cuts matter");
+            let inner = check_stream(kind.to_ascii_lowercase(), &stream);
+            if outcome == Outcome::Accepted { inner } else { outcome }
+        }
+        [b't', time @ ..] => check_time(&String::from_utf8_lossy(time)),
+        _ => Outcome::Refused,
+    }
+}
+
+/// The content, and whether the last chunk came.
+fn dechunk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (BytesMut, Outcome) {
+    let (mut framing, mut content) = (BodyFraming::Chunked(Dechunker::default()), BytesMut::new());
+    let mut fed = pieces.into_iter().map(|piece| framing.feed(piece, &mut content));
+    let outcome = Outcome::accepted_if(fed.find(|ended| *ended != Ok(false)) == Some(Ok(true)));
+    (content, outcome)
+}
+
+fn check_stream(kind: u8, stream: &[u8]) -> Outcome {
+    let whole = decode(kind, [stream]);
+    assert_eq!(decode(kind, fuzzer::pieces(stream)), whole, "the cuts matter");
+    let (frames, error) = whole;
+    let mut encoder = match kind {
+        b'a' => Encoder::Appends(AppendEncoder::new(WRITER, READER)),
+        _ => Encoder::Messages,
+    };
+    let mut again = BytesMut::new();
+    for frame in &frames {
+        match frame {
+            Frame::LinkHeartbeat => encoder.link_heartbeat(&mut again),
+            Frame::Message(message) => encoder.encode(message, &mut again),
+        }
+    }
+    let outcome = Outcome::accepted_if(error.is_none() && !frames.is_empty());
+    assert_eq!(decode(kind, [&again[..]]), (frames, None), "written again, it is another stream");
+    outcome
+}
+
+/// The frames, and the error that ends them.
+fn decode<'a>(
+    kind: u8,
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+) -> (Vec<Frame>, Option<String>) {
+    let mut decoder = match kind {
+        b'a' => Decoder::Appends(AppendDecoder::new(READER, WRITER)),
+        _ => Decoder::Messages,
+    };
+    let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+    for piece in pieces {
+        buffer.extend_from_slice(piece);
+        while let Some(decoded) = decoder.decode(&mut buffer).transpose() {
+            match decoded {
+                Ok(frame) => frames.push(frame),
+                Err(error) => return (frames, Some(error.to_string())),
+            }
+        }
+    }
+    (frames, None)
+}
+
+fn check_time(text: &str) -> Outcome {
+    let Some(time) = rfc3339::parse(text) else { return Outcome::Refused };
+    let written = rfc3339::format(time);
+    // An offset may carry the last day of 9999 into a year that the format does not have.
+    if !written.starts_with("10000-") {
+        assert_eq!(rfc3339::parse(&written), Some(time));
+        assert_eq!(humantime::parse_rfc3339(&written), Ok(time));
+    }
+    Outcome::Accepted
+}

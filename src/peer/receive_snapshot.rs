@@ -1,0 +1,105 @@
+//! Takes a snapshot from a peer: the message, then the bbolt file, which goes straight to the
+//! disk. Only when the file is durable under its name is raft given the message.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::body::Body;
+use base::{ErrorChain, MemberId};
+use bytes::{Bytes, BytesMut};
+use http::StatusCode;
+use tokio::time::Instant;
+use wire::raftpb::{self, MessageType};
+
+use crate::{
+    body::next_chunk, codec::take_framed, link::Shared, metrics::PeerCounters, refusal::Refusal,
+};
+
+/// Takes one snapshot from a request's body.
+pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refusal> {
+    let started = Instant::now();
+    let mut start = BytesMut::new();
+    let message = read_message(&mut body, &mut start, shared.config.timeouts.read).await.map_err(
+        |reason| {
+            shared.counters(MemberId::default()).snapshot_receive.failures.add(1);
+            let text = format!("failed to decode raft message ({reason})");
+            Refusal::new(StatusCode::BAD_REQUEST, text)
+        },
+    )?;
+    let from = MemberId::new(message.from);
+    let counters = shared.counters(from);
+    let result = take(shared, message, (start.freeze(), body), &counters).await;
+    match &result {
+        Ok(()) => {
+            counters.snapshot_receive.success.add(1);
+            counters.snapshot_receive.duration.observe(started.elapsed());
+        }
+        Err(refusal) => {
+            counters.snapshot_receive.failures.add(1);
+            tracing::warn!(peer = %from, ?refusal, "refused a snapshot");
+        }
+    }
+    result
+}
+
+/// Reads up to the end of the message; what follows it stays in `start`.
+pub(crate) async fn read_message(
+    body: &mut Body,
+    start: &mut BytesMut,
+    limit: Duration,
+) -> Result<raftpb::Message, String> {
+    loop {
+        let taken = take_framed(start).map_err(|error| ErrorChain(&error).to_string())?;
+        if let Some(message) = taken {
+            return Ok(message);
+        }
+        match next_chunk(body, limit).await? {
+            Some(chunk) => start.extend_from_slice(&chunk),
+            None => return Err("unexpected EOF".to_owned()),
+        }
+    }
+}
+
+async fn take(
+    shared: &Arc<Shared>,
+    message: raftpb::Message,
+    content: (Bytes, Body),
+    counters: &PeerCounters,
+) -> Result<(), Refusal> {
+    check(shared, &message)?;
+    let internal = |text: String| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text);
+    let _in_flight = counters.snapshot_receive.in_flight.hold();
+    let Ok(_permit) = shared.receiving.try_acquire() else {
+        return Err(internal("failed to save KV snapshot (others are being received)".to_owned()));
+    };
+    let index = message.snapshot.metadata.index;
+    tracing::info!(from = message.from, index, "receiving a snapshot");
+    let (db, bytes) = shared
+        .config
+        .snapshots
+        .save(index, content, shared.config.timeouts.read)
+        .await
+        .map_err(|reason| internal(format!("failed to save KV snapshot ({reason})")))?;
+    counters.received_bytes.add(bytes);
+    tracing::info!(from = message.from, index, bytes, "received a snapshot");
+    shared.events.receive_snapshot(message, db).await.map_err(|error| {
+        internal(format!("failed to process raft message ({})", ErrorChain(&error)))
+    })
+}
+
+fn check(shared: &Shared, message: &raftpb::Message) -> Result<(), Refusal> {
+    if message.r#type != i32::from(MessageType::MsgSnap) {
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, "wrong raft message type"));
+    }
+    if message.snapshot.metadata.index == 0 {
+        let text = "failed to decode raft message (the snapshot has no index)";
+        return Err(Refusal::new(StatusCode::BAD_REQUEST, text));
+    }
+    if shared.events.is_removed(MemberId::new(message.from)) {
+        return Err(Refusal::removed_sender());
+    }
+    if message.to != shared.config.member.get() {
+        let text = "failed to process raft message (it is for another member)";
+        return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text));
+    }
+    Ok(())
+}

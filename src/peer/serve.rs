@@ -1,0 +1,275 @@
+//! Serves the peer port: accepts connections and ends those that stall. Streams and posts
+//! share it (HTTP/1.1 and HTTP/2 are told apart by their first bytes).
+
+use std::{
+    io::{self, IoSlice},
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::{Arc, OnceLock},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::to_bytes,
+    extract::Request,
+    http::StatusCode,
+    middleware::{self, Next},
+    response::IntoResponse,
+};
+use hyper::body::Incoming;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+    service::TowerToHyperService,
+};
+use port::admission::{Account, CALL_BYTES, Pool, Ticket};
+use tls::{Refusals, ServerTls};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpListener,
+    time::{Instant, Sleep, sleep_until},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::ServiceExt;
+
+use crate::Timeouts;
+
+/// Largest question of a peer, raft's traffic apart.
+const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
+/// Pause after a failed accept (out of file descriptors, mostly).
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// How connections of peers are served.
+#[derive(Debug, Clone)]
+pub struct Terms {
+    pub timeouts: Timeouts,
+    /// Peers' own places, enough for a cluster at work.
+    pub reserved: Arc<Pool>,
+    /// Where further connections are admitted, beside those of clients: a Go member opens one for each renewal of a lease
+    /// that it passes on.
+    pub shared: Arc<Pool>,
+}
+
+impl Terms {
+    async fn admit(&self, from: Option<SocketAddr>) -> Option<Ticket> {
+        if let Some(ticket) = self.reserved.try_admit(from) {
+            return Some(ticket);
+        }
+        match self.shared.admit(from).await {
+            None => self.reserved.admit(from).await,
+            admitted => admitted,
+        }
+    }
+}
+
+/// Serves `router` on a peer listener until cancelled; resolves when all connections have ended. With `tls` only what
+/// passes its handshake is served.
+pub async fn serve(
+    listener: TcpListener,
+    tls: Option<ServerTls>,
+    router: Router,
+    terms: Terms,
+    cancel: CancellationToken,
+) {
+    let tasks = TaskTracker::new();
+    let refusals = Refusals::default();
+    let accept = async {
+        loop {
+            let (io, from) = match tls::accept(&listener).await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a peer's connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let Some(ticket) = terms.admit(Some(from)).await else { continue };
+            let (router, account, timeouts) =
+                (router.clone(), ticket.account().clone(), terms.timeouts);
+            let (tls, refusals) = (tls.clone(), refusals.clone());
+            let served = async move {
+                match tls::admit(tls.as_ref(), io, from).await {
+                    Ok(io) => serve_connection(io, router, account, timeouts).await,
+                    Err(error) => refusals.log(from, &error),
+                }
+            };
+            tasks.spawn(cancel.clone().run_until_cancelled_owned(ticket.hold(Box::pin(served))));
+        }
+    };
+    cancel.run_until_cancelled(accept).await;
+    tasks.close();
+    tasks.wait().await;
+}
+
+/// Lets `router` have only requests whose short body has arrived within the read timeout.
+pub fn with_short_bodies(router: Router, timeouts: Timeouts) -> Router {
+    router.layer(middleware::from_fn(move |request: Request, next: Next| async move {
+        let (head, body) = request.into_parts();
+        match tokio::time::timeout(timeouts.read, to_bytes(body, SHORT_BODY_BYTES_MAX)).await {
+            Ok(Ok(body)) => next.run(Request::from_parts(head, body.into())).await,
+            Ok(Err(_)) => StatusCode::PAYLOAD_TOO_LARGE.into_response(),
+            Err(_elapsed) => StatusCode::REQUEST_TIMEOUT.into_response(),
+        }
+    }))
+}
+
+/// Ends a connection whose first request has not come within the read timeout.
+async fn serve_connection<S>(io: S, router: Router, account: Account, timeouts: Timeouts)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    // Also ends connections kept alive without a request, as etcd does.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(timeouts.read);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(Duration::from_secs(10));
+    // From its first request on a connection counts as in use.
+    let in_use = Arc::new(OnceLock::new());
+    let noted = Arc::clone(&in_use);
+    let service =
+        TowerToHyperService::new(router.map_request(move |request: Request<Incoming>| {
+            noted.get_or_init(|| account.charge(CALL_BYTES));
+            request
+        }));
+    let io = TokioIo::new(WriteDeadline::new(io, timeouts.write));
+    let mut served = pin!(builder.serve_connection_with_upgrades(io, service));
+    let ended = match tokio::time::timeout(timeouts.read, &mut served).await {
+        Ok(ended) => ended,
+        Err(_elapsed) if in_use.get().is_some() => served.await,
+        Err(elapsed) => Err(elapsed.into()),
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a peer's connection ended");
+    }
+}
+
+/// A connection that fails when it takes no bytes for too long.
+#[derive(Debug)]
+struct WriteDeadline<T> {
+    io: T,
+    write_max: Duration,
+    /// While a write waits.
+    write: Option<Pin<Box<Sleep>>>,
+}
+
+impl<T> WriteDeadline<T> {
+    fn new(io: T, write_max: Duration) -> Self {
+        Self { io, write_max, write: None }
+    }
+
+    /// Passes a write's outcome on, unless it has waited for too long.
+    fn judge<R>(
+        &mut self,
+        cx: &mut Context<'_>,
+        outcome: Poll<io::Result<R>>,
+    ) -> Poll<io::Result<R>> {
+        if outcome.is_ready() {
+            self.write = None;
+            return outcome;
+        }
+        let limit = self.write_max;
+        let timer = self.write.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + limit)));
+        ready!(timer.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for WriteDeadline<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buffer)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for WriteDeadline<T> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let outcome = Pin::new(&mut self.io).poll_write(cx, bytes);
+        self.judge(cx, outcome)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let outcome = Pin::new(&mut self.io).poll_write_vectored(cx, slices);
+        self.judge(cx, outcome)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let outcome = Pin::new(&mut self.io).poll_flush(cx);
+        self.judge(cx, outcome)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let outcome = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.judge(cx, outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_takes_nothing_fails_after_the_deadline() {
+        let (io, _peer) = tokio::io::duplex(16);
+        let mut io = WriteDeadline::new(io, Timeouts::DEFAULT.write);
+        let started = Instant::now();
+        let error = io.write_all(&[0; 17]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(started.elapsed(), Timeouts::DEFAULT.write);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_but_steady_reader_is_waited_for() {
+        let (io, mut peer) = tokio::io::duplex(16);
+        let mut io = WriteDeadline::new(io, Timeouts::DEFAULT.write);
+        let write = async {
+            io.write_all(&[0; 64]).await.unwrap();
+            drop(io);
+        };
+        let read = async {
+            let mut all = Vec::new();
+            let mut piece = [0; 8];
+            while all.len() < 64 {
+                tokio::time::sleep(Timeouts::DEFAULT.write / 2).await;
+                let read = peer.read(&mut piece).await.unwrap();
+                all.extend_from_slice(&piece[..read]);
+            }
+        };
+        tokio::join!(write, read);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_never_asks_ends_but_a_stream_may_be_silent() {
+        let ends_after = async |said: &[u8]| {
+            let (io, mut peer) = tokio::io::duplex(4096);
+            peer.write_all(said).await.unwrap();
+            let router = Router::new().fallback(std::future::pending::<()>);
+            let ticket = Pool::new(port::admission::PEERS).try_admit(None).unwrap();
+            let served = serve_connection(io, router, ticket.account().clone(), Timeouts::DEFAULT);
+            let started = Instant::now();
+            let ended = tokio::time::timeout(Timeouts::DEFAULT.read * 3, served).await;
+            ended.ok().map(|()| started.elapsed())
+        };
+        for said in ["", "P", "GET /raft HTTP/1.1\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
+            assert_eq!(ends_after(said.as_bytes()).await, Some(Timeouts::DEFAULT.read), "{said:?}");
+        }
+        assert_eq!(ends_after(b"GET /raft HTTP/1.1\r\n\r\n").await, None);
+    }
+}

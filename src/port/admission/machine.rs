@@ -1,0 +1,141 @@
+//! What the machine leaves for connections: all file descriptors but 150, as in etcd, and half of the memory.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::Limits;
+
+/// Descriptors that clients never get: etcd's number. They are for files, for connections to peers, and for [`PEERS`] and
+/// [`METRICS`].
+const RESERVED: u64 = 150;
+/// Connections of peers that no client can displace; further ones are admitted like those of clients.
+pub const PEERS: Limits = Limits { connections: 32, bytes: usize::MAX };
+/// For `--listen-metrics-urls`.
+pub const METRICS: Limits = Limits { connections: 16, bytes: 64 * 1024 * 1024 };
+
+/// What clients get on the smallest machine, and where its size is unknown.
+const BYTES_MIN: usize = 256 * 1024 * 1024;
+/// One connection is admitted for so much of the memory for clients: its buffers are not charged.
+const CONNECTION_BYTES: usize = 128 * 1024;
+/// Connections to the leader for each of the two kinds of question about a lease. The least come from [`RESERVED`].
+pub const LEASE_QUESTIONS_MIN: usize = 16;
+const LEASE_QUESTIONS_MAX: usize = 512;
+
+/// How descriptors and memory are divided.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shares {
+    pub clients: Limits,
+    /// Connections to the leader for each kind of forwarded lease request.
+    pub lease_questions: usize,
+}
+
+/// The limit of open files leaves nothing for clients.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "file descriptor limit[{0}] of etcd process is too low, and should be set higher than [{RESERVED}] to ensure internal usage"
+)]
+pub struct TooFewDescriptors(u64);
+
+/// The shares, with as much memory for clients as is `given`, if any is. Raises the soft limit of open files to the hard
+/// one, as Go's runtime does.
+///
+/// # Errors
+/// If no descriptor is left for clients.
+pub fn shares_of_machine(given: Option<usize>) -> Result<Shares, TooFewDescriptors> {
+    let half = || memory_bytes(|path| fs::read_to_string(path).ok()).unwrap_or(0) / 2;
+    shares(raise_open_files(), given.unwrap_or_else(|| half().max(BYTES_MIN)))
+}
+
+fn shares(open_files: u64, bytes: usize) -> Result<Shares, TooFewDescriptors> {
+    let left = open_files.checked_sub(RESERVED).filter(|left| *left > 0);
+    let left = usize::try_from(left.ok_or(TooFewDescriptors(open_files))?).unwrap_or(usize::MAX);
+    let lease_questions = (left / 64).clamp(LEASE_QUESTIONS_MIN, LEASE_QUESTIONS_MAX);
+    let left = left - 2 * (lease_questions - LEASE_QUESTIONS_MIN);
+    let clients = Limits { connections: left.min(bytes / CONNECTION_BYTES), bytes };
+    Ok(Shares { clients, lease_questions })
+}
+
+/// The limit that holds afterwards.
+fn raise_open_files() -> u64 {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return u64::MAX };
+    let is_raised = soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok();
+    if is_raised { hard } else { soft }
+}
+
+/// The machine's memory, or the lowest limit of the control groups that this process is in.
+fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+    let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let total_kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<usize>().ok());
+    let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    // Without a limit the file says `max`, or a huge number.
+    let limits = limit_files(&cgroups).into_iter().filter_map(|it| read(&it)?.trim().parse().ok());
+    limits.chain(total_kib.map(|kib| kib.saturating_mul(1024))).min()
+}
+
+/// The files with the memory limits of these control groups and those above them, in either version of cgroups.
+fn limit_files(cgroups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
+        let (root, file) = if controllers.is_empty() {
+            ("/sys/fs/cgroup", "memory.max")
+        } else if controllers.split(',').any(|name| name == "memory") {
+            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+        } else {
+            continue;
+        };
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        files.extend(groups.map(|group| Path::new(root).join(group).join(file)));
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: usize = 1 << 30;
+
+    #[test]
+    fn clients_get_the_descriptors_that_are_left_and_that_memory_suffices_for() {
+        let of = |open_files, bytes| {
+            let shares = shares(open_files, bytes).unwrap();
+            (shares.clients.connections, shares.lease_questions)
+        };
+        assert_eq!(of(151, GIB), (1, 16));
+        assert_eq!(of(1024, GIB), (874, 16));
+        assert_eq!(of(65_536, 16 * GIB), (64_394, 512));
+        assert_eq!(of(u64::MAX, GIB), (8192, 512));
+        assert!(shares(150, GIB).unwrap_err().to_string().contains("limit[150]"));
+    }
+
+    #[test]
+    fn the_lowest_limit_of_memory_counts() {
+        let memory = |files: &[(&str, &str)]| {
+            let meminfo = [("/proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB\n")];
+            memory_bytes(|path| {
+                let found = files.iter().chain(&meminfo).find(|(name, _)| Path::new(name) == path);
+                found.map(|(_, text)| (*text).to_owned())
+            })
+        };
+        assert_eq!(memory(&[]), Some(8 * GIB));
+        let version_2 = [
+            ("/proc/self/cgroup", "0::/system.slice/etcd.service\n"),
+            ("/sys/fs/cgroup/system.slice/etcd.service/memory.max", "max\n"),
+            ("/sys/fs/cgroup/system.slice/memory.max", "2147483648\n"),
+        ];
+        assert_eq!(memory(&version_2), Some(2 * GIB));
+        let container = [
+            ("/proc/self/cgroup", "5:cpu:/a\n4:memory:/docker/1\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1073741824\n"),
+        ];
+        assert_eq!(memory(&container), Some(GIB));
+        assert_eq!(memory_bytes(|_| None), None);
+    }
+}

@@ -1,0 +1,54 @@
+//! Encodes large answers on threads that may be busy for long, so that the other calls of a connection and the other
+//! connections of a worker do not wait for them.
+
+use axum::{body::Body, response::Response};
+use http_body_util::BodyExt;
+use prost::Message;
+use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
+use tonic::Status;
+
+use crate::admission::{Account, Charge};
+
+/// Largest answer that is encoded within its call: that takes about a millisecond.
+const INLINE_BYTES_MAX: usize = 1024 * 1024;
+/// Larger ones that are encoded at a time; each is in memory twice meanwhile.
+static TURNS: Semaphore = Semaphore::const_new(2);
+
+/// Among the extensions of an answer that is larger.
+#[derive(Debug, Clone, Copy)]
+struct Large {
+    bytes: usize,
+}
+
+/// The answer of a unary call, marked if it is large.
+pub fn answer<T: Message>(message: T) -> tonic::Response<T> {
+    let bytes = message.encoded_len();
+    let mut answer = tonic::Response::new(message);
+    if bytes > INLINE_BYTES_MAX {
+        answer.extensions_mut().insert(Large { bytes });
+    }
+    answer
+}
+
+/// A marked answer with its body encoded, and charged to the account meanwhile; any other as it is.
+pub async fn encode_if_marked(response: Response, account: Option<Account>) -> Response {
+    let Some(&Large { bytes }) = response.extensions().get() else { return response };
+    let mut charge = Charge::new(account.as_ref());
+    charge.set(bytes);
+    Box::pin(encode(response)).await
+}
+
+/// tonic encodes a message when its body is polled.
+async fn encode(response: Response) -> Response {
+    let (head, body) = response.into_parts();
+    let (turn, runtime) = (TURNS.acquire().await, Handle::current());
+    let encoding = spawn_blocking(move || {
+        let _turn = turn;
+        runtime.block_on(body.collect())
+    });
+    match encoding.await {
+        Ok(Ok(encoded)) => Response::from_parts(head, Body::new(encoded)),
+        Ok(Err(error)) => Status::internal(error.to_string()).into_http(),
+        Err(error) => Status::internal(error.to_string()).into_http(),
+    }
+}

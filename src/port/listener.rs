@@ -1,0 +1,101 @@
+//! Where clients connect: a TCP port, or a socket of the file system (`unix:` URLs).
+
+use std::{
+    fs, io,
+    net::SocketAddr,
+    os::unix::fs::FileTypeExt,
+    path::{Path, PathBuf},
+};
+
+use tls::{HandshakeError, ServerTls, TlsIo};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+/// A bound listener.
+#[derive(Debug)]
+pub enum Listener {
+    Tcp(TcpListener),
+    Unix(SocketFile),
+}
+
+/// A listening socket of the file system; its file goes with it.
+#[derive(Debug)]
+pub struct SocketFile {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+/// A connection that waits to be admitted.
+#[derive(Debug)]
+pub(super) enum Caller {
+    Tcp(TcpStream, SocketAddr),
+    Unix(UnixStream),
+}
+
+impl SocketFile {
+    /// Takes the place of a socket that an earlier process left, as etcd does, and of nothing else.
+    pub fn bind(path: &Path) -> io::Result<Self> {
+        match fs::symlink_metadata(path) {
+            Ok(found) if found.file_type().is_socket() => nix::unistd::unlink(path)?,
+            Ok(_) => return Err(io::Error::other("something that is no socket is there")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Self { listener: UnixListener::bind(path)?, path: path.to_owned() })
+    }
+}
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // Left behind it would only be replaced by the next start.
+        nix::unistd::unlink(&self.path).unwrap_or_default();
+    }
+}
+
+impl Listener {
+    pub(super) async fn accept(&self) -> io::Result<Caller> {
+        match self {
+            Self::Tcp(listener) => {
+                tls::accept(listener).await.map(|(stream, from)| Caller::Tcp(stream, from))
+            }
+            Self::Unix(socket) => socket.listener.accept().await.map(|(io, _)| Caller::Unix(io)),
+        }
+    }
+}
+
+impl Caller {
+    /// Its address, if it has one.
+    pub(super) const fn from(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(_, from) => Some(*from),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// After its handshake, if there is one.
+    pub(super) async fn admitted(self, tls: Option<&ServerTls>) -> Result<TlsIo, HandshakeError> {
+        match self {
+            Self::Tcp(stream, from) => tls::admit(tls, stream, from).await,
+            Self::Unix(stream) => Ok(TlsIo::Unix(stream)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_socket_left_behind_is_replaced_and_anything_else_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("etcd.sock");
+        let left = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        drop(left);
+        assert!(path.exists());
+        let bound = SocketFile::bind(&path).unwrap();
+        drop(bound);
+        assert!(!path.exists(), "it goes with its listener");
+        fs::File::create(&path).unwrap();
+        assert!(SocketFile::bind(&path).unwrap_err().to_string().contains("no socket"));
+        assert!(path.exists());
+    }
+}

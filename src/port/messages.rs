@@ -1,0 +1,66 @@
+//! Follows the gRPC messages of a body without keeping them, for metrics and for limits.
+
+/// Bytes before each message: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// Finds messages in a body that comes in pieces.
+#[derive(Debug, Default)]
+pub struct Messages {
+    prefix: [u8; PREFIX_BYTES],
+    /// Bytes of the prefix that are there.
+    held: usize,
+    /// Bytes of the present message that are still to come.
+    left: usize,
+}
+
+impl Messages {
+    /// How many messages begin in a piece, and how many bytes of messages are in it.
+    pub fn take(&mut self, mut piece: &[u8]) -> (u64, u64) {
+        let (mut messages, mut bytes) = (0, 0);
+        while !piece.is_empty() {
+            if self.left > 0 {
+                let now = self.left.min(piece.len());
+                self.left -= now;
+                bytes += u64::try_from(now).unwrap_or(0);
+                piece = &piece[now..];
+                continue;
+            }
+            let (now, rest) = piece.split_at((PREFIX_BYTES - self.held).min(piece.len()));
+            self.prefix[self.held..self.held + now.len()].copy_from_slice(now);
+            self.held += now.len();
+            piece = rest;
+            if self.held == PREFIX_BYTES {
+                let [_, length @ ..] = self.prefix;
+                self.left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                self.held = 0;
+                messages += 1;
+            }
+        }
+        (messages, bytes)
+    }
+
+    /// Whether every message that was begun is complete.
+    pub const fn is_between(&self) -> bool {
+        self.held == 0 && self.left == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_found_however_the_body_is_cut() {
+        let body = [&[0, 0, 0, 0, 3, 1, 2, 3][..], &[0, 0, 0, 0, 0], &[1, 0, 0, 0, 1, 9]].concat();
+        for size in 1..=body.len() {
+            let mut messages = Messages::default();
+            let mut sum = (0, 0);
+            for piece in body.chunks(size) {
+                let (count, bytes) = messages.take(piece);
+                sum = (sum.0 + count, sum.1 + bytes);
+            }
+            assert_eq!(sum, (3, 4), "in pieces of {size}");
+            assert!(messages.is_between());
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Charges each call to its connection's [`Account`], with its request and what is not sent yet of its answer, and limits
+//! the time that a gRPC request may take to arrive. Between the HTTP server of [`super::listen`] and the routes.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use axum::body::Body;
+use bytes::{Buf, Bytes};
+use futures::TryFutureExt;
+use http::{Request, Response, Version};
+use http_body::{Body as _, Frame, SizeHint};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio::time::{Sleep, sleep};
+
+use crate::{
+    admission::{Account, CALL_BYTES, Charge, Reason},
+    compat::is_grpc,
+    messages::Messages,
+    routes::{DirectServices, Routes},
+    unread::Reader,
+};
+
+/// A gRPC message arrives whole in this time, and so does the request of a call that has only one.
+pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The methods whose clients send messages when they like.
+const CLIENT_STREAMS: [&str; 2] =
+    ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+/// Most that a body which is no gRPC counts: the gateway keeps one JSON text at a time.
+const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// What the HTTP server keeps for each piece of an answer besides its bytes.
+const PIECE_BYTES: usize = 256;
+
+/// Has the routes answer. Whoever keeps more for the call finds the account among the request's extensions.
+pub(super) fn call<D: DirectServices>(
+    routes: &Routes<D>,
+    account: Account,
+    reader: Reader,
+    mut request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<D> {
+    let call = Arc::new(Mutex::new(account.charge(CALL_BYTES)));
+    request.extensions_mut().insert(account.clone());
+    let messages = is_grpc(request.headers()).then(Messages::default);
+    let is_stream = CLIENT_STREAMS.contains(&request.uri().path());
+    let is_http2 = request.version() == Version::HTTP_2;
+    let request = request.map(|body| RequestBody {
+        body,
+        reader,
+        messages,
+        is_stream,
+        is_http2,
+        received: 0,
+        call: Arc::clone(&call),
+        deadline: None,
+        account: account.clone(),
+    });
+    routes.call(request.map(Body::new)).map_ok(|response| {
+        let encoder = account.charge(0);
+        response.map(|body| ResponseBody { body, largest: 0, encoder, account, _call: call })
+    })
+}
+
+/// The body of a request.
+#[derive(Debug)]
+struct RequestBody {
+    body: Incoming,
+    reader: Reader,
+    account: Account,
+    /// None unless it is gRPC.
+    messages: Option<Messages>,
+    is_stream: bool,
+    is_http2: bool,
+    /// Bytes since the present message began.
+    received: usize,
+    /// Shared with the response: the decoded request outlives this body.
+    call: Arc<Mutex<Charge>>,
+    /// Runs from the first wait for the rest of an incomplete request or message.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl RequestBody {
+    fn count(&mut self, piece: &[u8]) {
+        self.reader.has_read(piece.len());
+        self.received += piece.len();
+        let mut call = self.call.lock();
+        let Some(messages) = &mut self.messages else {
+            return call.set(CALL_BYTES + self.received.min(PLAIN_BODY_BYTES_MAX));
+        };
+        // The decoder's buffer stays as large as its largest message.
+        let largest = call.bytes().max(CALL_BYTES + self.received);
+        call.set(largest);
+        let (begun, _) = messages.take(piece);
+        if begun > 0 || messages.is_between() {
+            self.received = piece.len();
+            self.deadline.take_if(|_| self.is_stream);
+        }
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.messages.as_ref().is_some_and(|messages| !self.is_stream || !messages.is_between())
+    }
+}
+
+impl Drop for RequestBody {
+    /// What has arrived and was not wanted no longer waits.
+    fn drop(&mut self) {
+        let mut context = Context::from_waker(Waker::noop());
+        while self.is_http2
+            && !self.body.is_end_stream()
+            && let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut self.body).poll_frame(&mut context)
+        {
+            self.reader.has_read(frame.data_ref().map_or(0, Bytes::len));
+        }
+    }
+}
+
+impl http_body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let this = self.get_mut();
+        let polled = Pin::new(&mut this.body).poll_frame(context);
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => this.count(frame.data_ref().map_or(&[], |it| it)),
+            Poll::Pending if this.is_incomplete() => {
+                let deadline =
+                    this.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_TIMEOUT)));
+                ready!(deadline.as_mut().poll(context));
+                this.account.close(Reason::SlowRequest);
+            }
+            Poll::Ready(_) | Poll::Pending => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body of an answer. The call is under way until this is dropped.
+#[derive(Debug)]
+pub(super) struct ResponseBody {
+    body: Body,
+    account: Account,
+    /// Bytes of the largest piece so far.
+    largest: usize,
+    /// A stream's encoder keeps a buffer of that size while it waits for more.
+    encoder: Charge,
+    _call: Arc<Mutex<Charge>>,
+}
+
+impl http_body::Body for ResponseBody {
+    type Data = Unsent;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Unsent>, axum::Error>>> {
+        let this = self.get_mut();
+        let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
+            this.encoder.set(this.largest);
+            return Poll::Pending;
+        };
+        let unsent = |bytes: Bytes| {
+            this.largest = this.largest.max(bytes.len());
+            let _charge = this.account.charge(bytes.len() + PIECE_BYTES);
+            Unsent { bytes, _charge }
+        };
+        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(unsent))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A piece of an answer; the HTTP server drops it when it is written.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl Buf for Unsent {
+    fn remaining(&self) -> usize {
+        self.bytes.remaining()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.bytes.chunk()
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}
