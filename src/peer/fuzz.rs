@@ -89,10 +89,7 @@ fn decode<'a>(
 fn check_time(text: &str) -> Outcome {
     let Some(time) = rfc3339::parse(text) else { return Outcome::Refused };
     let written = rfc3339::format(time);
-    // An offset may carry the last day of 9999 into a year that the format does not have.
-    if !written.starts_with("10000-") {
-        assert_eq!(rfc3339::parse(&written), Some(time));
-        assert_eq!(humantime::parse_rfc3339(&written), Ok(time));
-    }
+    assert_eq!(rfc3339::parse(&written), Some(time));
+    assert_eq!(humantime::parse_rfc3339(&written), Ok(time));
     Outcome::Accepted
 }
