@@ -1,9 +1,13 @@
-//! Lock-free counters, gauges and histograms.
+//! Lock-free counters, gauges and histograms, and a writer for Prometheus' text format.
+
+mod page;
 
 use std::{
     sync::atomic::{AtomicI64, AtomicU64, Ordering},
     time::Duration,
 };
+
+pub use self::page::Page;
 
 /// A count that any thread may raise and read.
 #[derive(Debug, Default)]

@@ -3,11 +3,11 @@
 
 use std::{
     collections::BTreeMap,
-    fmt::Write,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use base::metrics::Page;
 use control::{ControlState, Leadership};
 use host::{
     CertificateReport, MemberReport,
@@ -38,7 +38,7 @@ const STATES: [&str; 10] = [
 pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) -> String {
     let report = gather(cluster).await;
     let state = cluster.control.state();
-    let mut page = Page::default();
+    let mut page = Page::with_prefix("etcd_manager_");
     agents(&mut page, cluster, &state);
     let now = cluster.host.settings.clock.wall();
     nodes(&mut page, &report, now);
@@ -58,7 +58,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
             page.gauge("archives_bytes", "Total size of the archives on this host.", bytes);
         }
     }
-    page.text
+    page.into_text()
 }
 
 fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
@@ -325,56 +325,9 @@ fn events(page: &mut Page, state: &ControlState) {
     }
 }
 
-/// The text under way.
-#[derive(Debug, Default)]
-struct Page {
-    text: String,
-}
-
-impl Page {
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        let help = help.replace('\\', "\\\\").replace('\n', "\\n");
-        self.line(&format!("# HELP etcd_manager_{name} {help}"));
-        self.line(&format!("# TYPE etcd_manager_{name} {kind}"));
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
-        self.head(name, "gauge", help);
-        self.sample(name, &[], value);
-    }
-
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        let pairs: Vec<String> =
-            labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
-        let labels =
-            if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
-        self.line(&format!("etcd_manager_{name}{labels} {value}"));
-    }
-
-    fn line(&mut self, line: &str) {
-        writeln!(self.text, "{line}").unwrap_or_default();
-    }
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn labels_and_help_are_escaped_as_the_format_requires() {
-        let mut page = Page::default();
-        page.head("x", "gauge", "two\nlines \\ one");
-        page.sample("x", &[("file", "a\"b\\c\nd")], 1);
-        assert_eq!(
-            page.text,
-            "# HELP etcd_manager_x two\\nlines \\\\ one\n# TYPE etcd_manager_x gauge\n\
-             etcd_manager_x{file=\"a\\\"b\\\\c\\nd\"} 1\n"
-        );
-    }
 
     #[test]
     fn time_to_expiry_is_negative_once_it_is_over() {

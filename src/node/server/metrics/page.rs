@@ -1,29 +1,27 @@
-//! Prometheus' text format, with all series of a name together under its type line.
+//! The node's metrics page: accepts samples in any order, and writes them grouped and sorted by metric name.
 
 use std::{collections::BTreeMap, fmt::Display};
 
-use base::metrics::HistogramReading;
+use base::metrics::{self, HistogramReading};
 
 use super::help;
 
-/// A page in the making.
 #[derive(Debug, Default)]
 pub(super) struct Page {
-    /// Name -> type and lines.
-    metrics: BTreeMap<String, (&'static str, Vec<String>)>,
+    sections: BTreeMap<String, metrics::Page>,
 }
 
 impl Page {
     pub(super) fn gauge(&mut self, name: &str, value: impl Display) {
-        self.add(name, "gauge", format!("{name} {value}"));
+        self.gauge_of(name, &[], value);
     }
 
     pub(super) fn counter(&mut self, name: &str, value: u64) {
-        self.add(name, "counter", format!("{name} {value}"));
+        self.counter_of(name, &[], value);
     }
 
     pub(super) fn counter_seconds(&mut self, name: &str, seconds: f64) {
-        self.add(name, "counter", format!("{name} {seconds}"));
+        self.section(name, "counter").sample(name, &[], seconds);
     }
 
     /// A gauge that is 1 and says something in its label.
@@ -32,11 +30,11 @@ impl Page {
     }
 
     pub(super) fn gauge_of(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.add(name, "gauge", format!("{name}{} {value}", braces(labels, None)));
+        self.section(name, "gauge").sample(name, labels, value);
     }
 
     pub(super) fn counter_of(&mut self, name: &str, labels: &[(&str, &str)], value: u64) {
-        self.add(name, "counter", format!("{name}{} {value}", braces(labels, None)));
+        self.section(name, "counter").sample(name, labels, value);
     }
 
     pub(super) fn histogram(&mut self, name: &str, reading: &HistogramReading) {
@@ -60,49 +58,21 @@ impl Page {
         labels: &[(&str, &str)],
         reading: &HistogramReading,
     ) {
-        for (bound_seconds, count) in &reading.buckets {
-            let braces = braces(labels, Some(&bound_seconds.to_string()));
-            self.add(name, "histogram", format!("{name}_bucket{braces} {count}"));
-        }
-        let infinite = braces(labels, Some("+Inf"));
-        let plain = braces(labels, None);
-        self.add(name, "histogram", format!("{name}_bucket{infinite} {}", reading.count));
-        self.add(name, "histogram", format!("{name}_sum{plain} {}", reading.sum_seconds));
-        self.add(name, "histogram", format!("{name}_count{plain} {}", reading.count));
+        self.section(name, "histogram").histogram(name, labels, reading);
     }
 
-    fn add(&mut self, name: &str, kind: &'static str, line: String) {
-        let (_, lines) = self.metrics.entry(name.to_owned()).or_insert_with(|| (kind, Vec::new()));
-        lines.push(line);
-    }
-
-    /// The finished page, names in order.
-    pub(super) fn into_text(self) -> String {
-        let mut text = String::new();
-        for (name, (kind, lines)) in self.metrics {
-            if let Some(help) = help::of(&name) {
-                text += &format!("# HELP {name} {help}\n");
-            }
-            text += &format!("# TYPE {name} {kind}\n");
-            for line in lines {
-                text += &line;
-                text.push('\n');
-            }
-        }
-        text
-    }
-}
-
-fn braces(labels: &[(&str, &str)], bound: Option<&str>) -> String {
-    let mut parts: Vec<String> = labels
-        .iter()
-        .map(|(name, value)| {
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            format!("{name}=\"{value}\"")
+    /// Returns the section of a metric, and starts it if this is the first sample.
+    fn section(&mut self, name: &str, kind: &str) -> &mut metrics::Page {
+        self.sections.entry(name.to_owned()).or_insert_with(|| {
+            let mut section = metrics::Page::default();
+            section.head(name, kind, help::of(name).unwrap_or_default());
+            section
         })
-        .collect();
-    parts.extend(bound.map(|bound| format!("le=\"{bound}\"")));
-    if parts.is_empty() { String::new() } else { format!("{{{}}}", parts.join(",")) }
+    }
+
+    pub(super) fn into_text(self) -> String {
+        self.sections.into_values().map(metrics::Page::into_text).collect()
+    }
 }
 
 #[cfg(test)]
