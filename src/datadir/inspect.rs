@@ -73,7 +73,7 @@ pub fn inspect(
         Kind::GoEtcd => store::look_bolt(&**disk, &layout.guard),
         _ => store::look_redb(&**disk, &layout.store),
     };
-    let mut report = put_together(&layout, kind, found, (backend, facts));
+    let mut report = put_together(&layout, kind, found, backend, facts);
     match Marker::read(&**disk, data_dir) {
         Ok(marker) => report.managed = marker.map(managed),
         Err(error) => {
@@ -142,7 +142,8 @@ fn put_together(
     layout: &Layout,
     kind: Kind,
     found: Found,
-    (backend, facts): (Store, Option<Facts>),
+    backend: Store,
+    facts: Option<Facts>,
 ) -> Report {
     let Found { examined, log, snapshots, start } = found;
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);

@@ -336,9 +336,15 @@ fn peer_timeouts(given: &Given, notes: &mut Vec<String>) -> Timeouts {
 }
 
 fn auth(given: &Given, notes: &mut Vec<String>) -> Result<AuthSettings, Refusal> {
-    let flags =
-        (given.text("auth-token"), given.unsigned("auth-token-ttl"), given.unsigned("bcrypt-cost"));
-    AuthSettings::build(flags, given.switch("client-cert-auth"), notes).map_err(Refusal::invalid)
+    let (ttl, cost) = (given.unsigned("auth-token-ttl"), given.unsigned("bcrypt-cost"));
+    AuthSettings::build(
+        given.text("auth-token"),
+        ttl,
+        cost,
+        given.switch("client-cert-auth"),
+        notes,
+    )
+    .map_err(Refusal::invalid)
 }
 
 /// Zero is upstream's default, and shorter ones are raised, as upstream.

@@ -34,8 +34,10 @@ pub enum DiscoveryError {
 /// See [`DiscoveryError`]. A service that does not answer is asked again for ever, as etcd does.
 pub(crate) async fn resolve(
     cluster: &InitialCluster,
-    (name, peer_urls): (&str, &[String]),
-    (member, has_registered): (MemberId, bool),
+    name: &str,
+    peer_urls: &[String],
+    member: MemberId,
+    has_registered: bool,
 ) -> Result<InitialCluster, DiscoveryError> {
     let members = match &cluster.source {
         Source::Named => cluster.members.clone(),
@@ -43,9 +45,7 @@ pub(crate) async fn resolve(
             let own = (!has_registered).then(|| cluster.to_string());
             service::Service::new(url, proxy, member)?.join(own.as_deref()).await?
         }
-        Source::Srv { domain, service } => {
-            srv::members((domain, service), (name, peer_urls)).await?
-        }
+        Source::Srv { domain, service } => srv::members(domain, service, name, peer_urls).await?,
     };
     Ok(InitialCluster { members, ..cluster.clone() })
 }

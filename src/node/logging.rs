@@ -115,13 +115,13 @@ impl Output {
         }
     }
 
-    fn write(&mut self, about: (Level, &str), line: &[u8]) -> io::Result<()> {
+    fn write(&mut self, level: Level, file: &str, line: &[u8]) -> io::Result<()> {
         match self {
-            Self::Journal(journal) => journal.write(about, line),
+            Self::Journal(journal) => journal.write(level, file, line),
             Self::Stderr => io::stderr().lock().write_all(line),
             Self::Stdout => io::stdout().lock().write_all(line),
-            Self::File(file) => file.write_all(line),
-            Self::Rotated(file) => file.write(line),
+            Self::File(output) => output.write_all(line),
+            Self::Rotated(output) => output.write(line),
         }
     }
 }
@@ -142,10 +142,10 @@ impl<S: Subscriber> Layer<S> for Lines {
         }
         event.record(&mut line);
         let line = line.finish();
-        let about = (*metadata.level(), metadata.file().unwrap_or_default());
+        let source = metadata.file().unwrap_or_default();
         for output in self.outputs.lock().iter_mut() {
             // A log that cannot be written must not stop the member, and there is nobody to tell.
-            drop(output.write(about, line.as_bytes()));
+            drop(output.write(*metadata.level(), source, line.as_bytes()));
         }
     }
 }

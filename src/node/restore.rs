@@ -105,7 +105,8 @@ pub struct Restored {
 pub fn restore(
     disk: &Arc<dyn Disk>,
     source: &Source,
-    (config, terms): (&Config, Terms),
+    config: &Config,
+    terms: Terms,
 ) -> Result<Restored, RestoreError> {
     let new = NewCluster::checked(config)?;
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
@@ -163,7 +164,7 @@ impl Work<'_> {
     ) -> Result<(Snapshot, i64), RestoreError> {
         let options = self.config.settings.backend.clone();
         let store = &self.at.store;
-        source.import(self.disk, (store, options.clone()))?;
+        source.import(self.disk, store, options.clone())?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
         version::forget_newer(&backend)?;

@@ -184,7 +184,7 @@ async fn live(config: &Config, signals: &Signals, clients: &Handle) -> Result<En
     let memory = base::shown_bytes(u64::try_from(limits.bytes).unwrap_or(u64::MAX));
     tracing::info!(connections = limits.connections, memory, "limits of all clients together");
     let listeners = Listeners::bind(&config.listen, &tls)?;
-    let ports = Ports::bind(listeners, (limits, clients), config.settings.peer_timeouts);
+    let ports = Ports::bind(listeners, limits, clients, config.settings.peer_timeouts);
     let ended = live_on(&config, signals, &ports).await;
     ports.close().await;
     ended
@@ -206,7 +206,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
     let server = Server::start(Settings { backend, ..config.settings.clone() }, parts)?;
     signals.handle_from_now_on();
     ports.serve_peers(&server);
-    let ended = wait(&server, (ports, &config.client_port), signals, store).await;
+    let ended = wait(&server, ports, &config.client_port, signals, store).await;
     let reason = match &ended {
         Ended::Signal(signal) => {
             tracing::info!(signal = signal.as_str(), "received signal; shutting down");
@@ -252,7 +252,8 @@ fn surroundings(config: &Config, store_failed: watch::Sender<Option<String>>) ->
 /// Waits for whichever end comes first, opening the client port as soon as it may.
 async fn wait(
     server: &Arc<Server>,
-    (ports, settings): (&Ports, &ClientPort),
+    ports: &Ports,
+    settings: &ClientPort,
     signals: &Signals,
     mut store: watch::Receiver<Option<String>>,
 ) -> Ended {

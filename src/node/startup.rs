@@ -126,7 +126,7 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
     if found == Found::Nothing {
         data_dir::require_no_store(&layout, &*around.disk)?;
     }
-    let config = &discovered(config, (found, &layout), &around.disk).await?;
+    let config = &discovered(config, found, &layout, &around.disk).await?;
     let start = Start { config, layout: &layout, around };
     let (begun, lock) = match (found, config.cluster.state) {
         (Found::Formed, _) => {
@@ -169,7 +169,8 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
 /// The settings with the members that a service or records tell, where a new log is to begin with them.
 async fn discovered<'a>(
     config: &'a Config,
-    (found, layout): (Found, &Layout),
+    found: Found,
+    layout: &Layout,
     disk: &Arc<dyn Disk>,
 ) -> Result<Cow<'a, Config>, StartupError> {
     let cluster = &config.cluster;
@@ -188,9 +189,9 @@ async fn discovered<'a>(
     if !asks {
         return Ok(Cow::Borrowed(config));
     }
-    let own = (config.settings.name.as_str(), config.settings.peer_urls.as_slice());
+    let (name, peer_urls) = (&config.settings.name, &config.settings.peer_urls);
     let alone = NewCluster::checked(config)?;
-    let cluster = discovery::resolve(cluster, own, (alone.member, is_cut_short)).await?;
+    let cluster = discovery::resolve(cluster, name, peer_urls, alone.member, is_cut_short).await?;
     Ok(Cow::Owned(Config { cluster, ..config.clone() }))
 }
 

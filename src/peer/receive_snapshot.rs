@@ -27,7 +27,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refu
     )?;
     let from = MemberId::new(message.from);
     let counters = shared.counters(from);
-    let result = take(shared, message, (start.freeze(), body), &counters).await;
+    let result = take(shared, message, start.freeze(), body, &counters).await;
     match &result {
         Ok(()) => {
             counters.snapshot_receive.success.add(1);
@@ -62,7 +62,8 @@ pub(crate) async fn read_message(
 async fn take(
     shared: &Arc<Shared>,
     message: raftpb::Message,
-    content: (Bytes, Body),
+    start: Bytes,
+    body: Body,
     counters: &PeerCounters,
 ) -> Result<(), Refusal> {
     check(shared, &message)?;
@@ -76,7 +77,7 @@ async fn take(
     let (db, bytes) = shared
         .config
         .snapshots
-        .save(index, content, shared.config.timeouts.read)
+        .save(index, start, body, shared.config.timeouts.read)
         .await
         .map_err(|reason| internal(format!("failed to save KV snapshot ({reason})")))?;
     counters.received_bytes.add(bytes);

@@ -46,7 +46,8 @@ impl SnapshotFolder {
     pub(crate) async fn save(
         &self,
         index: u64,
-        (start, mut body): (Bytes, Body),
+        start: Bytes,
+        mut body: Body,
         stall_limit: Duration,
     ) -> Result<(PathBuf, u64), String> {
         let unfinished = self.path.join(format!("tmp{:016x}", rand::random::<u64>()));

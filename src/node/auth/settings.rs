@@ -51,7 +51,9 @@ impl AuthSettings {
     /// # Errors
     /// etcd's text, with what is wrong.
     pub fn build(
-        (token, ttl_seconds, cost): (&str, u64, u64),
+        token: &str,
+        ttl_seconds: u64,
+        cost: u64,
         certificates_name_users: bool,
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
@@ -123,7 +125,7 @@ mod tests {
 
     fn build(token: &str, cost: u64) -> Result<(AuthSettings, Vec<String>), String> {
         let mut notes = Vec::new();
-        AuthSettings::build((token, 0, cost), false, &mut notes).map(|built| (built, notes))
+        AuthSettings::build(token, 0, cost, false, &mut notes).map(|built| (built, notes))
     }
 
     #[test]

@@ -37,8 +37,10 @@ pub(super) struct Target {
 
 /// Members by the records; this one is who advertises what a record resolves to.
 pub(super) async fn members(
-    (domain, service): (&str, &str),
-    (name, peer_urls): (&str, &[String]),
+    domain: &str,
+    service: &str,
+    name: &str,
+    peer_urls: &[String],
 ) -> Result<Members, SrvError> {
     let suffix = if service.is_empty() { String::new() } else { format!("-{service}") };
     let own = own_addresses(peer_urls).await.map_err(|error| SrvError::None(error.to_string()))?;

@@ -31,7 +31,7 @@ impl Journal {
     }
 
     /// What journald does not take goes to stderr, as with etcd. A journald that was restarted is found again.
-    pub(super) fn write(&mut self, (level, file): (Level, &str), line: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&mut self, level: Level, file: &str, line: &[u8]) -> io::Result<()> {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let package = file.rsplit_once('/').map_or(".", |(folder, _)| folder);
         let message = self.message(priority(level), package, line);
@@ -83,7 +83,7 @@ mod tests {
         assert!(Journal::open(&place).is_err(), "nobody listens");
         let journald = UnixDatagram::bind(&place).unwrap();
         let mut journal = Journal::open(&place).unwrap();
-        journal.write((Level::WARN, "server/raft.rs"), b"{\"msg\":\"a\"}\n").unwrap();
+        journal.write(Level::WARN, "server/raft.rs", b"{\"msg\":\"a\"}\n").unwrap();
         let mut bytes = [0; 512];
         let count = journald.recv(&mut bytes).unwrap();
         let text = String::from_utf8_lossy(&bytes[..count]).into_owned();
@@ -92,7 +92,7 @@ mod tests {
         drop(journald);
         nix::unistd::unlink(&place).unwrap();
         let journald = UnixDatagram::bind(&place).unwrap();
-        journal.write((Level::ERROR, "main.rs"), b"b\n").unwrap();
+        journal.write(Level::ERROR, "main.rs", b"b\n").unwrap();
         let count = journald.recv(&mut bytes).unwrap();
         assert!(bytes[..count].starts_with(b"PRIORITY=3\nPACKAGE=.\n"));
     }

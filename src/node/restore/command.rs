@@ -162,7 +162,7 @@ impl Arguments {
             }
         };
         let terms = Terms { skip_hash_check: self.skip_hash_check, bump: self.bump };
-        let restored = restore(&disk, &source, (&config, terms));
+        let restored = restore(&disk, &source, &config, terms);
         let Restored { member, cluster, revision } =
             restored.map_err(|error| ErrorChain(&error).to_string())?;
         Ok(format!(

@@ -76,7 +76,8 @@ impl Checked<'_> {
     pub(super) fn import(
         &self,
         disk: &Arc<dyn Disk>,
-        (store, options): (&Path, Options),
+        store: &Path,
+        options: Options,
     ) -> Result<(), RestoreError> {
         match self {
             Self::Backup(path) => import_snapshot_db(disk, path, 0, store, options)?,

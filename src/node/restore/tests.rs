@@ -30,7 +30,7 @@ fn restore_on(disk: &SimDisk, more: &[&str]) -> Result<Restored, RestoreError> {
     let flags: Vec<String> = flags.iter().chain(more).map(|&flag| flag.to_owned()).collect();
     let Ok(Command::Run { config, .. }) = load(&flags, &[]) else { panic!("{flags:?}") };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, &Source::Backup("/backups/one".into()), (&config, TERMS))
+    restore(&disk, &Source::Backup("/backups/one".into()), &config, TERMS)
 }
 
 /// All that a member has once it was started on it.
@@ -49,7 +49,7 @@ async fn started(disk: &SimDisk, more: &[&str]) -> Result<Vec<Row>, StartupError
 }
 
 /// Cuts it at this step; returns whether it left an unfinished member.
-async fn cut(step: u64, (more, whole): (&[&str], &[Row])) -> bool {
+async fn cut(step: u64, more: &[&str], whole: &[Row]) -> bool {
     let disk = host();
     disk.power_off_after(step);
     let restored = restore_on(&disk, more);
@@ -92,7 +92,7 @@ async fn a_restore_cut_off_at_any_step_leaves_a_whole_member_or_nothing_that_sta
         let all = |step: &u64| *step < 12 || step + 25 > steps || step.is_multiple_of(7);
         let mut in_the_way = 0;
         for step in (1..=steps).filter(all) {
-            in_the_way += usize::from(cut(step, (more, &whole)).await);
+            in_the_way += usize::from(cut(step, more, &whole).await);
         }
         assert!(in_the_way > 20, "{in_the_way} of {steps}");
     }

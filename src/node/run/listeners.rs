@@ -74,16 +74,17 @@ fn bind(listen: &Listen, flag: &'static str, url: &str) -> Result<Listener, List
         return bind_tcp(listen, flag, url).map(Listener::Tcp);
     };
     let bound = SocketFile::bind(path.as_ref()).map(Listener::Unix);
-    bound.map_err(|error| failed(("unix", path), &error, flag))
+    bound.map_err(|error| failed("unix", path, &error, flag))
 }
 
 fn bind_tcp(listen: &Listen, flag: &'static str, url: &str) -> Result<TcpListener, ListenError> {
     let address = flags::parse_url(url).map_or(url, |(_, address)| address);
-    bind_address(listen, address).map_err(|error| failed(("tcp", address), &error, flag))
+    bind_address(listen, address).map_err(|error| failed("tcp", address, &error, flag))
 }
 
 fn failed(
-    (network, address): (&'static str, &str),
+    network: &'static str,
+    address: &str,
     error: &io::Error,
     flag: &'static str,
 ) -> ListenError {

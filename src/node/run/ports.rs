@@ -44,7 +44,8 @@ impl Ports {
     /// limits, and are served by that runtime.
     pub(super) fn bind(
         mut listeners: Listeners,
-        (limits, runtime): (Limits, &Handle),
+        limits: Limits,
+        runtime: &Handle,
         timeouts: Timeouts,
     ) -> Self {
         let (tasks, clients) = (TaskTracker::new(), TaskTracker::new());

@@ -102,7 +102,7 @@ impl Server {
             return Err(ApiError::RequestTooLarge);
         }
         let propose = |server: &Self| server.raft.propose(payload.clone());
-        match self.through_the_log((id, payload.len()), propose).await? {
+        match self.through_the_log(id, payload.len(), propose).await? {
             Outcome::Applied(result) => result,
             Outcome::Members(_) => Err(mismatch()),
         }
@@ -118,7 +118,7 @@ impl Server {
             v2pb::Request { id, method: "PUT".to_owned(), path, val, ..Default::default() };
         let payload: Bytes = request.encode_to_vec().into();
         let propose = |server: &Self| server.raft.propose(payload.clone());
-        match self.through_the_log((id, payload.len()), propose).await? {
+        match self.through_the_log(id, payload.len(), propose).await? {
             Outcome::Applied(result) => result,
             Outcome::Members(_) => Err(mismatch()),
         }
@@ -135,7 +135,7 @@ impl Server {
         let id = self.ids.next();
         change.id = id;
         let propose = |server: &Self| server.raft.propose_conf_change(change.clone());
-        match self.through_the_log((id, 0), propose).await? {
+        match self.through_the_log(id, 0, propose).await? {
             Outcome::Members(result) => result,
             Outcome::Applied(_) => Err(mismatch()),
         }
@@ -144,7 +144,8 @@ impl Server {
     /// Proposes what has this id and size, and waits for its outcome.
     async fn through_the_log(
         &self,
-        (id, bytes): (u64, usize),
+        id: u64,
+        bytes: usize,
         propose: impl Fn(&Self) -> Result<(), Busy>,
     ) -> Result<Outcome, ApiError> {
         self.admit()?;

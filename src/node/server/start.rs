@@ -161,7 +161,7 @@ impl Server {
             runtime: tokio::runtime::Handle::current(),
         });
         server.meet_peers(&parts.remotes)?;
-        server.spawn_applier(machine, (snapshot, applied), work)?;
+        server.spawn_applier(machine, snapshot, applied, work)?;
         server.spawn_workers(compactions)?;
         server.spawn_tasks(waiting, answers, to_renew);
         server.spawn_for_some(parts.managed.as_ref(), first_election);
@@ -172,7 +172,8 @@ impl Server {
     fn spawn_applier(
         self: &Arc<Self>,
         machine: Machine,
-        (snapshot, applied): (raftpb::SnapshotMetadata, u64),
+        snapshot: raftpb::SnapshotMetadata,
+        applied: u64,
         work: Receiver<Input>,
     ) -> Result<(), StartError> {
         let applier = Applier {

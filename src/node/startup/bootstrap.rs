@@ -102,7 +102,8 @@ async fn knows_us(start: &Start<'_>, url: &str, member: MemberId) -> bool {
 /// Whether the settings would bootstrap this very member with a log that begins like this.
 pub(super) fn begins(
     start: &Start<'_>,
-    (member, cluster): (MemberId, ClusterId),
+    member: MemberId,
+    cluster: ClusterId,
     entries: &[raftpb::Entry],
 ) -> bool {
     let Ok(computed) = NewCluster::compute(start.config) else { return false };

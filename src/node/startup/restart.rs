@@ -15,14 +15,14 @@ pub(super) async fn restart(
     managed: Option<&Managed>,
 ) -> Result<Begun, StartupError> {
     let log = Log::open(start)?;
-    let ids = (log.member, log.cluster);
+    let (member, cluster) = (log.member, log.cluster);
     if is_unfilled(&log.replay, log.newest.as_ref())
-        && bootstrap::begins(start, ids, &log.replay.entries)
+        && bootstrap::begins(start, member, cluster, &log.replay.entries)
     {
         tracing::info!("a first start was interrupted: its log is filled now");
-        return bootstrap::fill(start, log.wal, start.open_store(ids.0, ids.1)?);
+        return bootstrap::fill(start, log.wal, start.open_store(member, cluster)?);
     }
-    let lost = match start.recover_store(ids, log.newest.as_ref())? {
+    let lost = match start.recover_store(member, cluster, log.newest.as_ref())? {
         Ok(opened) => return go_on(start, log, opened),
         Err(lost) => lost,
     };
@@ -33,7 +33,7 @@ pub(super) async fn restart(
     start.note_key_space_lost(true);
     from_peer::take(start, log, &lost.why).await?;
     let log = Log::open(start)?;
-    let opened = start.take_received(ids, log.begins(), lost.aside.as_deref())?;
+    let opened = start.take_received(member, cluster, log.begins(), lost.aside.as_deref())?;
     go_on(start, log, opened)
 }
 

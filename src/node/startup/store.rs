@@ -102,12 +102,13 @@ impl Start<'_> {
     /// database is still there, and takes the store's place.
     pub(super) fn recover_store(
         &self,
-        ids: (MemberId, ClusterId),
+        member: MemberId,
+        cluster: ClusterId,
         newest: Option<&raftpb::Snapshot>,
     ) -> Result<Result<Opened, Lost>, StartupError> {
         let index = newest.map_or(0, |snapshot| snapshot.metadata.index);
         let store = self.layout.store.display();
-        let (aside, why) = match self.look_at_store(ids)? {
+        let (aside, why) = match self.look_at_store(member, cluster)? {
             Found::Whole(opened) => {
                 let consistent = opened.machine.consistent_index();
                 if consistent >= Index::new(index) {
@@ -137,12 +138,12 @@ impl Start<'_> {
                 self.set_aside(aside)?;
             }
             tracing::warn!(%store, "there is no store: it is rebuilt from the log, which is complete");
-            return self.open_store(ids.0, ids.1).map(Ok);
+            return self.open_store(member, cluster).map(Ok);
         }
         let received = self.received(index);
         let exists = self.around.disk.exists(&received);
         if exists.map_err(StartupError::disk("look for", &received))? {
-            match self.take_received(ids, index, aside.as_deref()) {
+            match self.take_received(member, cluster, index, aside.as_deref()) {
                 Err(StartupError::State(StateError::Damaged(what))) => {
                     tracing::error!(what, file = %received.display(), "what was received is damaged");
                 }
@@ -153,10 +154,7 @@ impl Start<'_> {
     }
 
     /// Opens the store if it is there and whole.
-    fn look_at_store(
-        &self,
-        (member, cluster): (MemberId, ClusterId),
-    ) -> Result<Found, StartupError> {
+    fn look_at_store(&self, member: MemberId, cluster: ClusterId) -> Result<Found, StartupError> {
         let store = &self.layout.store;
         if !self.around.disk.exists(store).map_err(StartupError::disk("look for", store))? {
             return Ok(Found::Nothing);
@@ -196,7 +194,8 @@ impl Start<'_> {
     /// Puts a snapshot's database that was received into the store's place; a damaged store goes aside first.
     pub(super) fn take_received(
         &self,
-        ids: (MemberId, ClusterId),
+        member: MemberId,
+        cluster: ClusterId,
         index: u64,
         aside: Option<&Path>,
     ) -> Result<Opened, StartupError> {
@@ -210,7 +209,7 @@ impl Start<'_> {
         }
         disk.rename(&incoming, &self.layout.store)
             .map_err(StartupError::disk("rename the imported store to", &self.layout.store))?;
-        self.open_store(ids.0, ids.1)
+        self.open_store(member, cluster)
     }
 
     /// Removes what interrupted transfers left behind. Not vital, so failures are only logged.

@@ -185,7 +185,7 @@ impl Bench {
                 {}
             }
             Step::Watch { stream, key, end, back, filters } => {
-                self.watch(*stream, key, end, (*back, *filters));
+                self.watch(*stream, key, end, *back, *filters);
             }
             Step::Cancel(nth) => {
                 let key = self.watchers.keys().nth(*nth).copied();
@@ -205,7 +205,7 @@ impl Bench {
         }
     }
 
-    fn watch(&mut self, stream: usize, key: &str, end: &str, (back, filters): (i64, u8)) {
+    fn watch(&mut self, stream: usize, key: &str, end: &str, back: i64, filters: u8) {
         let now = self.machine.kv.revision();
         let request = WatchCreateRequest {
             key: key.to_owned().into(),
@@ -343,7 +343,7 @@ proptest! {
 #[test]
 fn a_synced_watcher_loses_nothing_to_a_compaction() {
     let mut bench = Bench::new(1_000_000);
-    bench.watch(0, "a", "", (0, 0));
+    bench.watch(0, "a", "", 0, 0);
     for value in 0..20 {
         bench.step(&Step::Put("a", value));
     }
@@ -364,8 +364,8 @@ fn a_watcher_from_before_the_compaction_is_created_and_then_ended_with_its_revis
     }
     bench.step(&Step::Compact(5));
     bench.step(&Step::Publish);
-    bench.watch(0, "a", "", (6, 0));
-    bench.watch(0, "a", "", (5, 0));
+    bench.watch(0, "a", "", 6, 0);
+    bench.watch(0, "a", "", 5, 0);
     bench.settle();
     bench.check();
     assert_eq!(bench.watchers[&(0, 1)].compacted, Some(16));
@@ -379,8 +379,8 @@ fn a_watcher_from_before_the_compaction_is_created_and_then_ended_with_its_revis
 #[test]
 fn a_stream_that_nobody_reads_holds_a_bounded_amount() {
     let mut bench = Bench::new(4000);
-    bench.watch(0, "a", "\0", (0, 0));
-    bench.watch(1, "a", "\0", (0, 0));
+    bench.watch(0, "a", "\0", 0, 0);
+    bench.watch(1, "a", "\0", 0, 0);
     for round in 0..2000_u32 {
         bench.put("b", &round.to_string());
         bench.machine.finish_batch().unwrap();
@@ -401,8 +401,8 @@ fn progress_is_told_once_nothing_is_lacking() {
     bench.put("a", "1");
     bench.machine.finish_batch().unwrap();
     bench.settle();
-    bench.watch(0, "a", "", (0, 0));
-    bench.watch(0, "b", "", (1, 0));
+    bench.watch(0, "a", "", 0, 0);
+    bench.watch(0, "b", "", 1, 0);
     bench.hub.request_progress(&bench.streams[0]);
     assert!(bench.read(0) && bench.read(0) && !bench.read(0), "created, created, nothing yet");
     bench.settle();

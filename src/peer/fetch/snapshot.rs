@@ -65,7 +65,7 @@ impl Fetcher {
                 format!("it has applied entry {index}, and {} is needed", requester.log_start);
             return Err(misunderstood(&url, &reason));
         }
-        folder.save(index, (start.freeze(), body), STALL_LIMIT).await.map_err(failed)?;
+        folder.save(index, start.freeze(), body, STALL_LIMIT).await.map_err(failed)?;
         Ok(snapshot)
     }
 

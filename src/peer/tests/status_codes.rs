@@ -23,10 +23,11 @@ struct Answer {
 /// The headers of a well-behaved peer, changed by `changes` (an empty value removes one).
 async fn ask(
     node: &Node,
-    (method, path): (Method, &str),
+    endpoint: (Method, &str),
     changes: &[(&str, &str)],
     body: impl Into<Bytes>,
 ) -> Answer {
+    let (method, path) = endpoint;
     let own_id = node.id.to_string();
     let usual = [
         ("X-Etcd-Cluster-ID", "c1"),
@@ -58,9 +59,11 @@ async fn ask(
 
 async fn expect(
     node: &Node,
-    (request, changes): ((Method, &str), &[(&str, &str)]),
+    request: (Method, &str),
+    changes: &[(&str, &str)],
     body: impl Into<Bytes>,
-    (status, text): (u16, &str),
+    status: u16,
+    text: &str,
 ) {
     let name = format!("{request:?} {changes:?}");
     let answer = ask(node, request, changes, body).await;
@@ -109,14 +112,14 @@ async fn versions_are_judged_before_the_cluster_and_both_with_412() {
     ] {
         for target in [POST, SNAPSHOT, STREAM] {
             let body = heartbeat(&node).encode_to_vec();
-            expect(&node, (target, &[(header, value)]), body, (412, text)).await;
+            expect(&node, target, &[(header, value)], body, 412, text).await;
         }
     }
     let both = [("X-Server-Version", "2.0.0"), ("X-Etcd-Cluster-ID", "c2")];
-    expect(&node, (POST, &both), "", (412, version)).await;
+    expect(&node, POST, &both, "", 412, version).await;
     for good in ["3.0.0", "3.6.1", "4.0.0", "3.6.0-alpha.1"] {
         let changes = [("X-Server-Version", good)];
-        expect(&node, (POST, &changes), heartbeat(&node).encode_to_vec(), (204, "")).await;
+        expect(&node, POST, &changes, heartbeat(&node).encode_to_vec(), 204, "").await;
     }
     node.stop().await;
 }
@@ -141,7 +144,7 @@ async fn a_body_that_is_no_message_gets_400() {
     let node = node().await;
     for bad in [&b"\xff\xff\xff"[..], b"\x3a\x05ab", b"\x08"] {
         let body = Bytes::copy_from_slice(bad);
-        expect(&node, (POST, &[]), body, (400, "error unmarshalling raft message\n")).await;
+        expect(&node, POST, &[], body, 400, "error unmarshalling raft message\n").await;
     }
     assert_eq!(node.received(), 0);
     assert_eq!(node.counters(PEER).received_failures.get(), 3);
@@ -171,7 +174,7 @@ async fn a_body_over_the_limit_is_refused_before_it_comes() {
 async fn a_link_heartbeat_posted_is_swallowed() {
     let node = node().await;
     let nobody = message(MessageType::MsgHeartbeat, MemberId::default(), MemberId::default());
-    expect(&node, (POST, &[]), nobody.encode_to_vec(), (204, "")).await;
+    expect(&node, POST, &[], nobody.encode_to_vec(), 204, "").await;
     assert_eq!(node.received(), 0);
     node.stop().await;
 }
@@ -181,9 +184,9 @@ async fn messages_for_others_and_bare_snapshots_get_500_never_403() {
     let node = node().await;
     let text = "error processing raft message\n";
     let other = message(MessageType::MsgHeartbeat, PEER, MemberId::new(0xdead));
-    expect(&node, (POST, &[]), other.encode_to_vec(), (500, text)).await;
+    expect(&node, POST, &[], other.encode_to_vec(), 500, text).await;
     let bare = message(MessageType::MsgSnap, PEER, node.id);
-    expect(&node, (POST, &[]), bare.encode_to_vec(), (500, text)).await;
+    expect(&node, POST, &[], bare.encode_to_vec(), 500, text).await;
     assert_eq!(node.received(), 0);
     node.stop().await;
 }
@@ -193,11 +196,11 @@ async fn only_ids_in_the_removed_set_get_403_and_410() {
     let node = node().await;
     node.events.removed.lock().insert(PEER.get());
     let text = "cannot process message from removed member\n";
-    expect(&node, (POST, &[]), heartbeat(&node).encode_to_vec(), (403, text)).await;
-    expect(&node, (STREAM, &[]), "", (410, "removed member\n")).await;
+    expect(&node, POST, &[], heartbeat(&node).encode_to_vec(), 403, text).await;
+    expect(&node, STREAM, &[], "", 410, "removed member\n").await;
     let mut snapshot = message(MessageType::MsgSnap, PEER, node.id);
     snapshot.snapshot.metadata.index = 9;
-    expect(&node, (SNAPSHOT, &[]), framed(&snapshot), (403, text)).await;
+    expect(&node, SNAPSHOT, &[], framed(&snapshot), 403, text).await;
     assert_eq!(node.received(), 0);
     assert_eq!(node.files(), Vec::<String>::new());
     node.stop().await;
@@ -207,16 +210,16 @@ async fn only_ids_in_the_removed_set_get_403_and_410() {
 async fn streams_are_judged_path_first_then_sender_then_receiver() {
     let node = node().await;
     for path in ["/raft/stream/other/b", "/raft/stream/msgapp", "/raft/stream/msgapp/b/c"] {
-        expect(&node, ((Method::GET, path), &[]), "", (404, "invalid path\n")).await;
+        expect(&node, (Method::GET, path), &[], "", 404, "invalid path\n").await;
     }
     for path in ["/raft/stream/msgapp/xyz", "/raft/stream/msgapp/", "/raft/stream/message/1-"] {
-        expect(&node, ((Method::GET, path), &[]), "", (404, "invalid from\n")).await;
+        expect(&node, (Method::GET, path), &[], "", 404, "invalid from\n").await;
     }
     let unknown = (Method::GET, "/raft/stream/msgapp/77");
-    expect(&node, (unknown, &[]), "", (404, "error sender not found\n")).await;
+    expect(&node, unknown, &[], "", 404, "error sender not found\n").await;
     for to in ["", "b", "0a"] {
         let changes = [("X-Raft-To", to)];
-        expect(&node, (STREAM, &changes), "", (412, "to field mismatch\n")).await;
+        expect(&node, STREAM, &changes, "", 412, "to field mismatch\n").await;
     }
     let answer = ask(&node, STREAM, &[], "").await;
     assert_eq!(answer.status.as_u16(), 200);
@@ -234,16 +237,16 @@ async fn an_unknown_sender_is_remembered_by_its_urls() {
     let unknown = (Method::GET, "/raft/stream/msgapp/77");
     for (urls, remembered) in [("unix://x", false), ("junk,,", false), ("http://x:1", true)] {
         let changes = [("X-PeerURLs", urls), ("X-Server-From", "77")];
-        expect(&node, (unknown.clone(), &changes), "", (404, "error sender not found\n")).await;
+        expect(&node, unknown.clone(), &changes, "", 404, "error sender not found\n").await;
         assert_eq!(known(0x77), remembered, "{urls}");
     }
     let changes = [("X-PeerURLs", "http://x:1"), ("X-Server-From", "78")];
-    expect(&node, (POST, &changes), heartbeat(&node).encode_to_vec(), (204, "")).await;
+    expect(&node, POST, &changes, heartbeat(&node).encode_to_vec(), 204, "").await;
     assert!(known(0x78));
     for id in 0x100..0x200_u64 {
         let id = format!("{id:x}");
         let changes = [("X-PeerURLs", "http://x:1"), ("X-Server-From", id.as_str())];
-        expect(&node, (POST, &changes), heartbeat(&node).encode_to_vec(), (204, "")).await;
+        expect(&node, POST, &changes, heartbeat(&node).encode_to_vec(), 204, "").await;
     }
     assert_eq!(node.transport.inner.directory.load().remotes.len(), 64, "bounded");
     node.stop().await;
@@ -253,10 +256,10 @@ async fn an_unknown_sender_is_remembered_by_its_urls() {
 async fn snapshots_that_are_none_get_400() {
     let node = node().await;
     let wrong = framed(&heartbeat(&node));
-    expect(&node, (SNAPSHOT, &[]), wrong, (400, "wrong raft message type\n")).await;
+    expect(&node, SNAPSHOT, &[], wrong, 400, "wrong raft message type\n").await;
     let broken_off = Bytes::from_static(&[0, 0, 0]);
     let text = "failed to decode raft message (unexpected EOF)\n";
-    expect(&node, (SNAPSHOT, &[]), broken_off, (400, text)).await;
+    expect(&node, SNAPSHOT, &[], broken_off, 400, text).await;
     let huge = Bytes::copy_from_slice(&u64::MAX.to_be_bytes());
     let answer = ask(&node, SNAPSHOT, &[], huge).await;
     assert_eq!(answer.status.as_u16(), 400);
@@ -277,7 +280,7 @@ async fn a_snapshot_the_server_refuses_gets_500_with_the_reason() {
     let mut snapshot = message(MessageType::MsgSnap, PEER, node.id);
     snapshot.snapshot.metadata.index = 4;
     let text = "failed to process raft message (not now)\n";
-    expect(&node, (SNAPSHOT, &[]), framed(&snapshot), (500, text)).await;
+    expect(&node, SNAPSHOT, &[], framed(&snapshot), 500, text).await;
     node.stop().await;
 }
 

@@ -61,7 +61,7 @@ pub(super) async fn livez(
     only: Option<Path<String>>,
     RawQuery(query): RawQuery,
 ) -> Response {
-    answer(&server, ("livez", LIVEZ, only.as_deref()), &method, query.as_deref()).await
+    answer(&server, "livez", LIVEZ, only.as_deref(), &method, query.as_deref()).await
 }
 
 pub(super) async fn readyz(
@@ -70,15 +70,14 @@ pub(super) async fn readyz(
     only: Option<Path<String>>,
     RawQuery(query): RawQuery,
 ) -> Response {
-    answer(&server, ("readyz", READYZ, only.as_deref()), &method, query.as_deref()).await
+    answer(&server, "readyz", READYZ, only.as_deref(), &method, query.as_deref()).await
 }
-
-/// A probe's kind, all its checks, and the one that alone was asked for.
-type Probe<'a> = (&'static str, &'static [Check], Option<&'a String>);
 
 async fn answer(
     server: &Server,
-    (kind, checks, only): Probe<'_>,
+    kind: &str,
+    checks: &[Check],
+    only: Option<&String>,
     method: &Method,
     query: Option<&str>,
 ) -> Response {

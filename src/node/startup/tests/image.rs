@@ -77,13 +77,14 @@ fn files(disk: &SimDisk, folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) 
     }
 }
 
-fn make(disk: &SimDisk, end: (u64, u64)) -> Result<Image, ImageError> {
-    make_until(disk, end, None)
+fn make(disk: &SimDisk, term: u64, index: u64) -> Result<Image, ImageError> {
+    make_until(disk, term, index, None)
 }
 
 fn make_until(
     disk: &SimDisk,
-    (term, index): (u64, u64),
+    term: u64,
+    index: u64,
     until_revision: Option<i64>,
 ) -> Result<Image, ImageError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -123,7 +124,7 @@ async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() 
     let disk = member(&entries, 2).await;
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
     files(&disk, Path::new(DATA), &mut before);
-    let image = make(&disk, (3, 6)).unwrap();
+    let image = make(&disk, 3, 6).unwrap();
     files(&disk, Path::new(DATA), &mut after);
     assert_eq!(before, after, "bit for bit");
     assert_eq!(image.revision, 3, "two keys: the uncommitted one, too");
@@ -144,7 +145,7 @@ async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() 
         disk.list(Path::new("/out")).unwrap().into_iter().map(|item| item.name).collect();
     assert_eq!(left, ["image.db"], "nothing is left beside it");
     // Again it is the same.
-    assert_eq!(make(&disk, (3, 6)).unwrap(), image);
+    assert_eq!(make(&disk, 3, 6).unwrap(), image);
 }
 
 #[tokio::test]
@@ -156,22 +157,25 @@ async fn a_tail_is_cut_before_a_revision_and_committed_entries_never_are() {
     let entries = [put(2, "a", 0), put(3, "b", 0), grant(4, 1), put(5, "c", 0), grant(6, 2)];
     let disk = member(&entries, 2).await;
     for (until, revision, leases) in [(2, 2, 0), (3, 3, 1), (4, 4, 2), (9, 4, 2)] {
-        let image = make_until(&disk, (3, 6), Some(until)).unwrap();
+        let image = make_until(&disk, 3, 6, Some(until)).unwrap();
         assert_eq!((image.log.committed.revision, image.revision), (2, revision));
         assert_eq!(rows(&disk, b"lease").len(), leases, "until {until}");
     }
-    assert!(matches!(make_until(&disk, (3, 6), Some(1)), Err(ImageError::Unfit(_))));
+    assert!(matches!(make_until(&disk, 3, 6, Some(1)), Err(ImageError::Unfit(_))));
 }
 
 #[tokio::test]
 async fn a_log_that_ends_elsewhere_or_is_shorter_than_what_was_committed_is_refused() {
     let disk = member(&[put(2, "a", 0), put(3, "b", 0)], 2).await;
     for wanted in [(3, 2), (2, 3), (3, 4)] {
-        assert!(matches!(make(&disk, wanted), Err(ImageError::OtherEnd { .. })), "{wanted:?}");
+        assert!(
+            matches!(make(&disk, wanted.0, wanted.1), Err(ImageError::OtherEnd { .. })),
+            "{wanted:?}"
+        );
     }
     assert!(!disk.exists(Path::new(OUT)).unwrap());
     let short = member(&[put(2, "a", 0)], 5).await;
-    assert!(matches!(make(&short, (3, 2)), Err(ImageError::Unfit(_))), "R17");
+    assert!(matches!(make(&short, 3, 2), Err(ImageError::Unfit(_))), "R17");
 }
 
 #[tokio::test]
@@ -179,7 +183,7 @@ async fn a_member_that_runs_and_a_log_with_a_hole_are_refused() {
     let disk = SimDisk::new();
     let started = start_on(&disk, &[]).await.unwrap();
     disk.create_dir_all(Path::new("/out")).unwrap();
-    let refused = make(&disk, (1, 1)).unwrap_err();
+    let refused = make(&disk, 1, 1).unwrap_err();
     assert!(matches!(refused, ImageError::Dir(InspectError::InUse { .. })), "{refused}");
     end(started);
 
@@ -192,5 +196,5 @@ async fn a_member_that_runs_and_a_log_with_a_hole_are_refused() {
     let content = disk::read(&disk, &segment.path).unwrap();
     let at = content.windows(1).position(|byte| byte == b"a").unwrap();
     file.write_at(&[content[at] ^ 1], at as u64).unwrap();
-    assert!(matches!(make(&disk, (3, 4)), Err(ImageError::Log(_))));
+    assert!(matches!(make(&disk, 3, 4), Err(ImageError::Log(_))));
 }

@@ -48,7 +48,7 @@ fn content(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Appends a change that adds member 7.
-fn add_member(started: &mut Started, (term, index): (u64, u64), commit: u64) {
+fn add_member(started: &mut Started, term: u64, index: u64, commit: u64) {
     let learner = state::Member {
         id: MemberId::new(7),
         peer_urls: vec!["http://127.0.0.1:7".to_owned()],
@@ -77,7 +77,7 @@ async fn member_with_a_pending_change() -> (SimDisk, Started) {
     let mut started = start_on(&disk, &[]).await.unwrap();
     set_consistent(&started, 5);
     grow(&mut started, 5, true);
-    add_member(&mut started, (3, 6), 5);
+    add_member(&mut started, 3, 6, 5);
     (disk, started)
 }
 
