@@ -1,10 +1,9 @@
-//! Shares the member's file descriptors and memory among connections, so that a client which takes too much of either is the
-//! one that loses a connection. docs/decisions/0030-who-holds-most-gives-way.md
+//! Shares the member's file descriptors and memory among connections. When either runs out, the
+//! client that uses the most loses a connection. See
+//! docs/decisions/0030-who-holds-most-gives-way.md.
 //!
-//! ```text
-//!  listener ── admit ──> Pool ──> Ticket ──> Account <── Charge of each call, unsent answer and watcher
-//!                          └── close, when it is full ──┘
-//! ```
+//! A listener asks the [`Pool`] for a [`Ticket`] for each new connection. The ticket has an
+//! [`Account`], to which every call, unsent response and watcher adds a [`Charge`].
 
 mod machine;
 #[cfg(test)]
@@ -29,12 +28,13 @@ pub use self::machine::{
     LEASE_QUESTIONS_MIN, METRICS, PEERS, Shares, TooFewDescriptors, shares_of_machine,
 };
 
-/// About what a call under way takes besides its messages: its futures, headers and buffers.
+/// Approximate memory of an active call, excluding its messages: futures, headers and buffers.
 pub const CALL_BYTES: usize = 16 * 1024;
-/// How long a new connection waits for the descriptor of one that was closed for it, before another is closed.
+/// How long a new connection waits for an evicted connection's descriptor before another one is
+/// evicted.
 const CLOSE_WAIT: Duration = Duration::from_millis(100);
 
-/// What the connections of a pool may take together.
+/// Limits on all connections of a pool together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub connections: usize,
@@ -46,28 +46,29 @@ pub struct Limits {
 #[derive(Debug)]
 pub struct Pool {
     bytes_max: usize,
-    /// The sum over the accounts that are not closed.
+    /// The sum of the charges of all open accounts.
     bytes: AtomicUsize,
     descriptors: Arc<Semaphore>,
-    /// Connections admitted so far: it numbers them, and orders them by their last use.
+    /// The number of connections admitted so far. Serves as connection ID and as a logical clock
+    /// for `last_used`.
     admitted: AtomicU64,
-    /// The accounts that are not closed, by their client's address (none for a Unix socket) and their number.
+    /// Open accounts by client address (`None` for a Unix socket) and connection ID.
     open: Mutex<HashMap<Option<IpAddr>, HashMap<u64, Account>>>,
     refusals: Refusals,
 }
 
-/// A connection's place in a pool; it is free again when this is dropped.
+/// A connection's slot in a pool. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Ticket {
     account: Account,
     _descriptor: OwnedSemaphorePermit,
 }
 
-/// What is held in memory for one connection. Cheap to clone.
+/// Tracks the memory held for one connection. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Account(Arc<Connection>);
 
-/// Memory that counts for an account until this is dropped. The default counts for nobody.
+/// Memory that is charged to an account until this is dropped. The default has no account.
 #[derive(Debug, Default)]
 pub struct Charge {
     account: Option<Account>,
@@ -100,11 +101,11 @@ struct Connection {
 
 #[derive(Debug, Clone, Copy)]
 struct Usage {
-    /// Zero exactly while no call is under way and no answer waits.
+    /// Zero exactly while no call is active and no response is queued.
     bytes: usize,
     /// How many connections the pool had admitted when `bytes` last changed.
     last_used: u64,
-    /// A closed connection counts no longer, though its calls take a moment to end.
+    /// A closed connection stops counting at once, although its calls take a moment to finish.
     is_closed: bool,
 }
 
@@ -120,14 +121,15 @@ impl Pool {
         })
     }
 
-    /// A place for a new connection, if one is free.
+    /// Admits a connection if a slot is free.
     pub fn try_admit(self: &Arc<Self>, from: Option<SocketAddr>) -> Option<Ticket> {
         let descriptor = Arc::clone(&self.descriptors).try_acquire_owned().ok()?;
         Some(self.enter(from, descriptor))
     }
 
-    /// A place for a new connection. In a full pool the address with most connections gives one up; none if all of
-    /// them are in use, and the new one's address would have as many.
+    /// Admits a connection, evicting one of the address with the most connections if the pool is
+    /// full. Returns `None` if all of those are busy and the new connection's address would have as
+    /// many.
     pub async fn admit(self: &Arc<Self>, from: Option<SocketAddr>) -> Option<Ticket> {
         loop {
             if let Some(ticket) = self.try_admit(from) {
@@ -158,8 +160,9 @@ impl Pool {
         Ticket { account, _descriptor: held }
     }
 
-    /// The connection to close for a new one, among those of the addresses that have most: the one idle for longest; else
-    /// the newest, if its address has more than the newcomer's would.
+    /// Chooses a connection to evict from the addresses with the most connections: the one idle the
+    /// longest, or else the newest, provided that its address has more connections than `newcomer`
+    /// would.
     fn victim_for(&self, newcomer: Option<IpAddr>) -> Option<Account> {
         let open = self.open.lock();
         let count = |address: &Option<IpAddr>| {
@@ -179,7 +182,8 @@ impl Pool {
             .cloned()
     }
 
-    /// While too much is held, closes the connection that holds most of the address that holds most.
+    /// While memory is over the limit, closes the largest connection of the address that holds the
+    /// most.
     fn shed(&self) {
         while self.bytes.load(Ordering::Relaxed) > self.bytes_max {
             let held = |account: &&Account| account.usage().bytes;
@@ -187,7 +191,7 @@ impl Pool {
             let sum =
                 |all: &&HashMap<u64, Account>| all.values().map(|it| held(&it)).sum::<usize>();
             let most = open.values().max_by_key(sum).and_then(|all| all.values().max_by_key(held));
-            // Another thread may have made room meanwhile.
+            // Another thread may have freed memory meanwhile.
             let is_over = self.bytes.load(Ordering::Relaxed) > self.bytes_max;
             let Some(victim) = most.filter(|_| is_over).cloned() else { return };
             let was_open = victim.stop_counting();
@@ -207,7 +211,7 @@ impl Pool {
     }
 }
 
-/// IPv4 clients of a listener on `[::]` are those of one on `0.0.0.0`.
+/// Returns the canonical IP address, so that an IPv4 client is the same on `[::]` and on `0.0.0.0`.
 fn address(from: Option<SocketAddr>) -> Option<IpAddr> {
     from.map(|from| from.ip().to_canonical())
 }
@@ -217,7 +221,7 @@ impl Ticket {
         &self.account
     }
 
-    /// Serves the connection until that ends or the connection is to be closed; then the place is free.
+    /// Runs `serve` until it finishes or the connection is closed, then frees the slot.
     pub async fn hold(self, serve: impl Future<Output = ()>) {
         self.account.0.closed.run_until_cancelled(serve).await;
     }
@@ -231,14 +235,14 @@ impl Drop for Ticket {
 }
 
 impl Account {
-    /// Counts so many bytes. That may close this connection, or another.
+    /// Charges `bytes` to this account. This may evict this connection or another one.
     pub fn charge(&self, bytes: usize) -> Charge {
         let mut charge = Charge::new(Some(self));
         charge.set(bytes);
         charge
     }
 
-    /// Has the connection closed, and logs why.
+    /// Closes the connection and logs the reason.
     pub fn close(&self, reason: Reason) {
         if self.stop_counting() {
             self.0.pool.log(self.0.from, reason);
@@ -250,7 +254,7 @@ impl Account {
         *self.0.usage.lock()
     }
 
-    /// Whether it counted until now.
+    /// Removes the account's bytes from the pool's total. Returns false if it was already closed.
     fn stop_counting(&self) -> bool {
         let mut usage = self.0.usage.lock();
         self.0.pool.bytes.fetch_sub(std::mem::take(&mut usage.bytes), Ordering::Relaxed);
@@ -267,7 +271,7 @@ impl Account {
         }
     }
 
-    /// One of its charges has another size.
+    /// Records that one charge changed from `before` to `now` bytes.
     fn change(&self, before: usize, now: usize) {
         let pool = &self.0.pool;
         let mut usage = self.0.usage.lock();
@@ -289,7 +293,7 @@ impl Account {
 }
 
 impl Charge {
-    /// Of no bytes yet.
+    /// Creates a charge of zero bytes.
     pub fn new(account: Option<&Account>) -> Self {
         Self { account: account.cloned(), bytes: 0 }
     }
@@ -298,7 +302,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Counts so many bytes from now on.
+    /// Changes the size of the charge. Growth may evict a connection.
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if let Some(account) = self.account.as_ref().filter(|_| before != bytes) {

@@ -1,9 +1,11 @@
-//! Wraps an accepted connection so that the requests of etcdctl 3.4 reach the HTTP/2 server.
+//! Wraps a connection so that the HTTP/2 server accepts the requests of etcdctl 3.4.
 //!
-//! Its maintenance commands dial `passthrough:///http://host:port`, and grpc-go takes all after the slashes for the
-//! `:authority`. Go's server does not look at it; h2 resets the stream. See docs/decisions/0003.
-//! [`AuthorityRewriter`] decides, this file moves the bytes: [`super::listen`] gives the connection, hyper reads from it. Once the first
-//! request shows that nothing needs mending, reads go straight to the connection.
+//! Its maintenance commands dial `passthrough:///http://host:port`, and grpc-go sends everything
+//! after the slashes as `:authority`. Go's server ignores that header, but h2 resets the stream.
+//! See docs/decisions/0003.
+//!
+//! [`AuthorityRewriter`] does the rewriting and this module does the I/O. If the first request is
+//! valid, all later reads go straight to the connection.
 
 mod frame;
 #[cfg(test)]
@@ -23,33 +25,33 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::rewriter::AuthorityRewriter;
 
-/// Read from the connection at a time while it is looked at.
+/// Read size while the stream is being inspected.
 const CHUNK_BYTES: usize = 8 * 1024;
 
-/// A connection whose requests have an `:authority` the server can read.
+/// A connection on which malformed `:authority` headers are rewritten.
 #[derive(Debug)]
 pub(super) struct RewrittenAuthority<S> {
     connection: S,
-    /// None once the rest needs no look.
-    look: Option<Box<Look>>,
+    /// `None` once the rest of the stream passes unchanged.
+    rewriting: Option<Box<Rewriting>>,
 }
 
-/// What is between the connection and its reader.
+/// The rewriter and its buffers.
 #[derive(Debug)]
-struct Look {
+struct Rewriting {
     rewriter: AuthorityRewriter,
     /// Read and not yet pushed into the rewriter: `chunk[unread_from..unread_to]`.
     chunk: Vec<u8>,
     unread_from: usize,
     unread_to: usize,
-    /// Mended and not yet read: `onward[onward_from..]`.
+    /// Output of the rewriter that has not been read yet: `onward[onward_from..]`.
     onward: Vec<u8>,
     onward_from: usize,
 }
 
 impl<S> RewrittenAuthority<S> {
     pub(super) fn new(connection: S) -> Self {
-        let look = Look {
+        let rewriting = Rewriting {
             rewriter: AuthorityRewriter::new(),
             chunk: vec![0; CHUNK_BYTES],
             unread_from: 0,
@@ -57,13 +59,13 @@ impl<S> RewrittenAuthority<S> {
             onward: Vec::new(),
             onward_from: 0,
         };
-        Self { connection, look: Some(Box::new(look)) }
+        Self { connection, rewriting: Some(Box::new(rewriting)) }
     }
 }
 
-impl Look {
-    /// Fills `onward` from what was read before; true if there is something in it.
-    fn mend(&mut self) -> bool {
+impl Rewriting {
+    /// Fills `onward` from buffered input. Returns whether any output is available.
+    fn rewrite(&mut self) -> bool {
         if self.onward_from == self.onward.len() {
             self.onward.clear();
             self.onward_from = 0;
@@ -104,15 +106,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for RewrittenAuthority<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while let Some(look) = &mut this.look {
-            if look.mend() {
-                look.hand_on(buffer);
+        while let Some(rewriting) = &mut this.rewriting {
+            if rewriting.rewrite() {
+                rewriting.hand_on(buffer);
                 return Poll::Ready(Ok(()));
             }
-            if look.rewriter.is_through() {
-                this.look = None;
+            if rewriting.rewriter.is_through() {
+                this.rewriting = None;
             } else {
-                ready!(look.poll_chunk(&mut this.connection, context))?;
+                ready!(rewriting.poll_chunk(&mut this.connection, context))?;
             }
         }
         Pin::new(&mut this.connection).poll_read(context, buffer)

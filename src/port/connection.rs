@@ -1,6 +1,6 @@
-//! Wraps an accepted connection, TLS taken off, with what must hold of its bytes whatever is served on it: the first
-//! must come soon, an HTTP/2 frame that is begun must be finished, what is written must be taken in the end, and HTTP/2 pings may not come too often, by grpc-go's
-//! rules ([`pings`]). [`super::listen`] gives the connection, the HTTP server reads from it.
+//! Enforces timeouts and ping limits on the decrypted bytes of a connection, below the HTTP server.
+//! A client must send its first bytes soon, finish every HTTP/2 frame that it starts, keep reading
+//! its responses, and follow grpc-go's rules for [`pings`].
 
 mod frames;
 mod pings;
@@ -25,51 +25,53 @@ use self::{
 };
 use crate::unread::{Unread, frame_bytes};
 
-/// The time for the first bytes of a connection and, in HTTP/2, for the settings, each frame and each block of headers.
+/// Time limit for the first bytes of a connection and, in HTTP/2, for the settings, each frame and
+/// each header block.
 const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A client takes some of what is written to it in this time.
+/// The connection is closed if a write makes no progress for this long.
 const STALL_MAX: Duration = Duration::from_secs(120);
-/// How every HTTP/2 connection begins.
+/// The first bytes of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const FLAG_END_HEADERS: u8 = 4;
 
-/// A connection that keeps to the rules, or ends.
+/// A connection whose reads or writes fail once the client violates a limit.
 #[derive(Debug)]
 pub(super) struct Guarded<S> {
     connection: S,
     opening: Opening,
-    /// Runs from the first wait for the rest of something incomplete.
+    /// Starts at the first wait for the rest of incomplete input.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Runs while a write waits.
+    /// Runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
     has_written: bool,
     outgoing: Walker,
     pings: Pings,
     unread: Unread,
-    /// What is still to be written of the GOAWAY frame that ends the connection.
+    /// The unwritten part of the GOAWAY frame that ends the connection.
     goaway: Option<Vec<u8>>,
 }
 
-/// What the connection turned out to be.
+/// The protocol of the connection, detected from its first bytes.
 #[derive(Debug)]
 enum Opening {
-    /// This much of the preface was read.
+    /// The first `read` bytes match the HTTP/2 preface.
     Undecided {
         read: usize,
     },
     Http1,
     Http2 {
         frames: Walker,
-        /// Another frame must follow: the first one, or the rest of a block of headers.
+        /// Another frame must follow: the initial settings, or the rest of a header block.
         is_continued: bool,
     },
 }
 
 impl<S> Guarded<S> {
-    /// `ping_interval`: `--grpc-keepalive-min-time`. `unread` is told of the DATA frames that arrive.
+    /// `ping_interval` is `--grpc-keepalive-min-time`. Incoming DATA frames are reported to
+    /// `unread`.
     pub(super) fn new(connection: S, ping_interval: Duration, unread: Unread) -> Self {
         Self {
             connection,
@@ -84,7 +86,8 @@ impl<S> Guarded<S> {
         }
     }
 
-    /// Looks at what was read; true if the client has pinged too often.
+    /// Tracks the frames in bytes that were just read. Returns true if the client has pinged too
+    /// often.
     fn has_read(&mut self, mut bytes: &[u8]) -> bool {
         if let Opening::Undecided { read } = &mut self.opening {
             let rest = &PREFACE[*read..];
@@ -119,7 +122,8 @@ impl<S> Guarded<S> {
         self.pings.are_too_many()
     }
 
-    /// Whether the client has begun something that it must finish. The HTTP/1 server has limits of its own.
+    /// Whether the client has started input that it must finish. The HTTP/1 server has its own
+    /// limits.
     fn is_incomplete(&self) -> bool {
         match &self.opening {
             Opening::Undecided { .. } => true,
@@ -142,7 +146,7 @@ impl<S> Guarded<S> {
         }
     }
 
-    /// A write that waits is given up after a while.
+    /// Fails a write that has been blocked for [`STALL_MAX`].
     fn limit_stall<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -158,7 +162,8 @@ impl<S> Guarded<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Guarded<S> {
-    /// Writes what is left of the GOAWAY frame, if the client takes it at once, and ends the connection.
+    /// Writes as much of the GOAWAY frame as is possible without blocking, then fails the
+    /// connection.
     fn poll_goaway(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let whole = self.outgoing.is_between_frames();
         while let Some(rest) = self.goaway.as_mut().filter(|rest| whole && !rest.is_empty()) {
@@ -227,8 +232,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         this.limit_stall(context, polled)
     }
 
-    /// The HTTP/2 server asks at each write, and once before the first: if told no, it copies frames of up to a kilobyte
-    /// into one buffer, which leaves in one write. Else it writes each that has more than 256 bytes by itself.
+    /// Returns false before the first HTTP/2 write. The server then copies frames of up to a
+    /// kilobyte into one buffer and sends them in one write. Otherwise it writes each frame above
+    /// 256 bytes separately. It asks again at each write.
     fn is_write_vectored(&self) -> bool {
         let begins = !self.has_written && !matches!(self.opening, Opening::Http1);
         !begins && self.connection.is_write_vectored()

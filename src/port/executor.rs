@@ -1,6 +1,6 @@
-//! Runs the calls of an HTTP/2 connection within that connection's task. A request is then read, answered and written in
-//! one turn of one worker, and what several calls answer at once leaves in one write.
-//! docs/decisions/0031-a-connection-runs-its-calls.md
+//! Runs the calls of an HTTP/2 connection inside the connection's task. One worker then reads,
+//! handles and answers a request in one turn, and responses that are ready together go out in one
+//! write. See docs/decisions/0031-a-connection-runs-its-calls.md.
 
 #[cfg(test)]
 mod tests;
@@ -21,21 +21,22 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::{task::coop::has_budget_remaining, time::Instant};
 
-/// Calls that are polled before the connection writes what they have answered and other connections get their turn.
+/// Calls polled per turn, before the connection writes their responses and yields to other tasks.
 const CALLS_PER_TURN: usize = 64;
-/// Fewer, if they take this long: a range of a thousand keys is read within its call.
+/// A turn also ends after this long, because a call may be slow: a range of up to a thousand keys
+/// is read inline.
 const TURN_MAX: Duration = Duration::from_millis(1);
 
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Takes the calls that the HTTP server starts.
+/// The executor that hyper spawns calls on.
 #[derive(Debug, Clone)]
 pub(super) struct Executor {
-    /// Weak, for each call holds an executor.
+    /// Weak, because each call holds an executor.
     started: Weak<Mutex<Vec<Call>>>,
 }
 
-/// The calls of one connection. They end when this is dropped.
+/// The calls of one connection. Dropping this cancels them.
 #[derive(Default)]
 pub(super) struct Calls {
     started: Arc<Mutex<Vec<Call>>>,
@@ -43,16 +44,16 @@ pub(super) struct Calls {
     queue: Arc<RunQueue>,
 }
 
-/// Who wants to be polled. As a waker it is the connection's.
+/// The futures that need polling. Used as a waker, it queues the connection itself.
 #[derive(Default)]
 struct RunQueue(Mutex<Queued>);
 
 #[derive(Default)]
 struct Queued {
     connection: bool,
-    /// Keys of `running`, in the order of their wakes. A key may have gone to another call since.
+    /// Keys into `running`, in wake order. A key may since have been reused for another call.
     calls: VecDeque<usize>,
-    /// The task, while it waits. While it runs, it looks for wakes itself.
+    /// The task's waker while it is idle. A running task checks the queue itself.
     task: Option<Waker>,
 }
 
@@ -75,7 +76,8 @@ impl Calls {
         Executor { started: Arc::downgrade(&self.started) }
     }
 
-    /// Runs a connection that was made with [`Calls::executor`] to its end, and its calls until then.
+    /// Drives a connection built with [`Calls::executor`], and its calls, until the connection
+    /// finishes.
     pub(super) async fn run<F: Future>(mut self, connection: F) -> F::Output {
         let mut connection = pin!(connection);
         let waker = Waker::from(Arc::clone(&self.queue));
@@ -83,7 +85,8 @@ impl Calls {
         poll_fn(|context| {
             self.queue.0.lock().task = None;
             let (mut polls_left, end) = (CALLS_PER_TURN, Instant::now() + TURN_MAX);
-            // Without budget, tokio's sockets, channels and timers only tell whoever polls them to come again.
+            // Once the cooperative budget is spent, tokio's sockets, channels and timers only
+            // return `Pending`.
             while has_budget_remaining() {
                 if std::mem::take(&mut self.queue.0.lock().connection) {
                     let polled = connection.as_mut().poll(&mut Context::from_waker(&waker));
@@ -116,11 +119,11 @@ impl Calls {
         }
     }
 
-    /// Polls the call that was woken first; false if none was.
+    /// Polls the call that was woken first. Returns false if none is queued.
     fn poll_next_woken(&mut self) -> bool {
         let Some(key) = self.queue.0.lock().calls.pop_front() else { return false };
         if let Some((call, state, waker)) = self.running.get_mut(key) {
-            // A swap, to see what was done by wakers that found the call queued.
+            // A swap, to synchronise with wakers that found the call already queued.
             state.is_queued.swap(false, Ordering::AcqRel);
             if call.as_mut().poll(&mut Context::from_waker(waker)).is_ready() {
                 drop(self.running.remove(key));
@@ -131,7 +134,8 @@ impl Calls {
 }
 
 impl RunQueue {
-    /// Has the task woken by the next wake; at once, to run after other tasks, if one is left.
+    /// Registers the task for the next wake. If work is still queued, wakes it at once so that it
+    /// runs again after other tasks.
     fn end_turn(&self, task: &Waker) {
         let mut queued = self.0.lock();
         if !queued.connection && queued.calls.is_empty() {

@@ -1,7 +1,9 @@
-//! The JSON gateway: `/v3/...` and `/v3beta/...` serve every method of the gRPC API to plain HTTP clients, as etcd's
-//! does. Which path is which method stands in the API's descriptors ([`table`]); a message is read and written by its
-//! descriptor ([`read`], [`write`]), and the method is called without a connection ([`call`]). No method is named here:
-//! one that this node does not serve answers what gRPC answers, as JSON.
+//! The JSON gateway: serves every gRPC method to plain HTTP clients under `/v3/` and `/v3beta/`, as
+//! etcd does.
+//!
+//! The API's descriptors map paths to methods ([`table`]) and drive the conversion of messages
+//! ([`read`], [`mod@write`]). Methods are called in-process ([`call`]). The gateway names no method
+//! itself, so an unimplemented one returns its gRPC error as JSON.
 
 mod call;
 mod errors;
@@ -42,15 +44,16 @@ use crate::{
     compat::{moved, plain, redirect},
 };
 
-/// How much larger than its message a JSON text may be: base64 takes a third more, and there may be spaces.
+/// How many times larger than its message a JSON text may be. Base64 adds a third, and there may be
+/// whitespace.
 const TEXT_PER_MESSAGE: usize = 4;
 
-/// The first message of a body comes in this time; later ones of a stream may take their time.
+/// Time limit for the first message of a body. Later messages of a stream have none.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The rest of a body that is too large is read for so long: many clients see no answer before they have sent it all.
+/// How long the rest of an oversized body is read. Many clients do not read the response until they
+/// have sent everything.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the gateway goes by.
 #[derive(Debug, Clone)]
 struct Gateway {
     /// The node's gRPC services.
@@ -59,7 +62,8 @@ struct Gateway {
     text_bytes_max: usize,
 }
 
-/// The paths of the gateway in front of `services`, whose messages may have up to `message_bytes_max` bytes.
+/// Builds the gateway's routes in front of `services`, which accept messages of up to
+/// `message_bytes_max` bytes.
 pub fn router(services: Router, message_bytes_max: usize) -> Router {
     let text_bytes_max = message_bytes_max.saturating_mul(TEXT_PER_MESSAGE);
     Router::new()
@@ -101,7 +105,7 @@ impl Gateway {
         if method.gives_many { self.many(call, values).await } else { self.one(call, values).await }
     }
 
-    /// A method with one message either way.
+    /// Calls a unary method.
     async fn one(self, call: Call, mut values: Values<BodyDataStream>) -> Result<Response, Status> {
         let answered = in_time(call.deadline, async {
             let message = first(call.method, &mut values).await?.unwrap_or_default();
@@ -114,7 +118,8 @@ impl Gateway {
         Ok(response)
     }
 
-    /// A method that answers with a message per line. As in etcd, the head of the answer waits for the first.
+    /// Calls a streaming method and responds with one message per line. As in etcd, the response
+    /// headers wait for the first message.
     async fn many(self, call: Call, values: Values<BodyDataStream>) -> Result<Response, Status> {
         let method = call.method;
         let begun = in_time(call.deadline, async {
@@ -137,7 +142,7 @@ impl Gateway {
 struct Call {
     method: &'static Method,
     headers: HeaderMap,
-    /// Of the connection.
+    /// The account of the client's connection.
     account: Option<Account>,
     deadline: Option<Instant>,
 }
@@ -153,7 +158,7 @@ impl Call {
     }
 }
 
-/// Waits no longer than the client will.
+/// Runs `work` until the client's deadline, if it set one.
 async fn in_time<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = Result<T, Status>>,
@@ -166,15 +171,15 @@ async fn in_time<T>(
     }
 }
 
-/// How an answer of many messages begins.
+/// The start of a streamed response.
 struct Begun {
-    /// None where etcd sends no metadata: nothing was asked.
+    /// `None` if the request was empty, in which case etcd sends no metadata.
     head: Option<tonic::metadata::MetadataMap>,
     first: Option<Bytes>,
     messages: Streaming<Bytes>,
 }
 
-/// Asks, and waits for the first answer.
+/// Starts a streaming call and waits for its first response.
 async fn begin(
     services: Router,
     method: &'static Method,
@@ -187,22 +192,22 @@ async fn begin(
     Ok(Begun { head: headed.then_some(answer_metadata), first, messages })
 }
 
-/// What a method of many answers is asked.
+/// The request messages of a streaming call.
 struct Asked {
     messages: Pin<Box<dyn tokio_stream::Stream<Item = Bytes> + Send>>,
-    /// Something was asked.
+    /// Whether there is at least one message.
     headed: bool,
 }
 
-/// The first message, and those that the body has after it as they come. As in etcd, a body that goes wrong later on
-/// only ends there.
+/// Reads the first request message and streams the rest as they arrive. As in etcd, a later
+/// malformed message only ends the stream.
 async fn ask(method: &'static Method, mut values: Values<BodyDataStream>) -> Result<Asked, Status> {
     let first = first(method, &mut values).await;
     if !method.takes_many {
         let message = first?.unwrap_or_default();
         return Ok(Asked { messages: Box::pin(stream::iter([message])), headed: true });
     }
-    // As in etcd, whose reader's complaint reaches the client without a code.
+    // etcd passes this decoding error to the client without a status code.
     let first = first.map_err(|status| match status.code() {
         Code::InvalidArgument => Status::unknown(status.message()),
         _ => status,
@@ -217,7 +222,7 @@ async fn ask(method: &'static Method, mut values: Values<BodyDataStream>) -> Res
     Ok(Asked { messages: Box::pin(stream::iter([message]).chain(rest)), headed: true })
 }
 
-/// The first message of a body, encoded; none if the body holds nothing.
+/// Reads the first message of a body and encodes it as protobuf. Returns `None` for an empty body.
 async fn first(
     method: &Method,
     values: &mut Values<BodyDataStream>,
@@ -245,7 +250,7 @@ fn json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     write::message(&message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// The body of an answer of many messages.
+/// Builds the body of a streamed response.
 fn lines(
     method: &'static Method,
     first: Option<Bytes>,

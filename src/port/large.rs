@@ -1,5 +1,5 @@
-//! Encodes large answers on threads that may be busy for long, so that the other calls of a connection and the other
-//! connections of a worker do not wait for them.
+//! Encodes large responses on blocking threads, so that they do not delay other calls on the same
+//! connection or worker.
 
 use axum::{body::Body, response::Response};
 use http_body_util::BodyExt;
@@ -9,18 +9,18 @@ use tonic::Status;
 
 use crate::admission::{Account, Charge};
 
-/// Largest answer that is encoded within its call: that takes about a millisecond.
+/// The largest response that is encoded inline, which takes about a millisecond.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;
-/// Larger ones that are encoded at a time; each is in memory twice meanwhile.
+/// Limits how many large responses are encoded at once, because each is in memory twice meanwhile.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
-/// Among the extensions of an answer that is larger.
+/// The extension that marks a large response.
 #[derive(Debug, Clone, Copy)]
 struct Large {
     bytes: usize,
 }
 
-/// The answer of a unary call, marked if it is large.
+/// Wraps a unary response, and marks it if it is large.
 pub fn answer<T: Message>(message: T) -> tonic::Response<T> {
     let bytes = message.encoded_len();
     let mut answer = tonic::Response::new(message);
@@ -30,7 +30,8 @@ pub fn answer<T: Message>(message: T) -> tonic::Response<T> {
     answer
 }
 
-/// A marked answer with its body encoded, and charged to the account meanwhile; any other as it is.
+/// Encodes the body of a marked response on a blocking thread, charging `account` meanwhile.
+/// Returns any other response unchanged.
 pub async fn encode_if_marked(response: Response, account: Option<Account>) -> Response {
     let Some(&Large { bytes }) = response.extensions().get() else { return response };
     let mut charge = Charge::new(account.as_ref());

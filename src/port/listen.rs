@@ -1,4 +1,5 @@
-//! Serves routes on a listener, HTTP/1.1 and HTTP/2 by what the connection says first.
+//! The accept loop of a listener. Serves HTTP/1.1 or HTTP/2, depending on a connection's first
+//! bytes.
 
 #[cfg(test)]
 mod tests;
@@ -32,49 +33,50 @@ use crate::{
     unread::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, Unread},
 };
 
-/// A client that does not finish its request's head in this time is cut off.
+/// Time limit for the headers of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Largest head of an HTTP/1.1 request: it is buffered before anything is charged.
+/// Maximum size of the headers of an HTTP/1.1 request, which are buffered before anything is
+/// charged.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// What grpc-go takes where `--grpc-keepalive-interval` or `-timeout` is zero.
+/// grpc-go's defaults, used if `--grpc-keepalive-interval` or `--grpc-keepalive-timeout` is zero.
 const PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// Calls under way on one connection, whatever `--max-concurrent-streams` says: each costs memory.
+/// Caps `--max-concurrent-streams`, because every active call costs memory.
 const STREAMS_MAX: u32 = 16_384;
-/// Calls that a client may cancel before they are looked at: after a stall they are all that timed out meanwhile. With more
-/// the connection ends.
+/// Calls that a client may cancel before the server accepts them; more close the connection. After
+/// a stall, every call that timed out meanwhile counts.
 const RESET_STREAMS_MAX: usize = 1000;
 /// How long running requests may take once the server stops.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// What an HTTP/2 connection may ask, and how it is known to live.
+/// Keepalive settings and the stream limit for HTTP/2 connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// `--grpc-keepalive-min-time`: a client that pings sooner than this after its last ping is cut off.
+    /// `--grpc-keepalive-min-time`: the minimum time between a client's pings.
     pub ping_interval_min: Duration,
-    /// `--grpc-keepalive-interval`: how long a connection may be silent before it is pinged.
+    /// `--grpc-keepalive-interval`: how long a connection may be idle before the server pings it.
     pub interval: Duration,
-    /// `--grpc-keepalive-timeout`: how long the answer may take.
+    /// `--grpc-keepalive-timeout`: how long the server waits for the reply to its ping.
     pub timeout: Duration,
     /// `--max-concurrent-streams`.
     pub streams_max: u32,
 }
 
-/// Common name of the connection's verified client certificate; put into each request's extensions where it is accepted.
+/// The common name of the verified client certificate. It is added to the extensions of every
+/// request on the connection.
 #[derive(Debug, Clone)]
 pub struct CertifiedName(pub Arc<str>);
 
-/// How connections are served.
+/// Settings for the connections of a listener.
 #[derive(Debug, Clone)]
 pub struct Terms {
-    /// Pings, and calls at a time.
     pub keep_alive: KeepAlive,
-    /// Admits connections, and closes those that take too much.
+    /// Admits connections, and evicts those that use too many resources.
     pub pool: Arc<Pool>,
 }
 
-/// Accepts until `stop` turns true, then lets running requests finish for a moment. With `tls` only what passes its
-/// handshake is served; a slow handshake holds up nobody else.
+/// Accepts connections until `stop` turns true, then gives running requests a few seconds to
+/// finish. Each TLS handshake runs in its connection's task, so a slow one delays no other client.
 pub async fn serve<D: DirectServices>(
     listener: Listener,
     tls: Option<ServerTls>,
@@ -93,7 +95,8 @@ pub async fn serve<D: DirectServices>(
         let caller = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of file descriptors, mostly: give others a moment to end.
+                // Usually the process is out of file descriptors. Give other connections time to
+                // close.
                 tracing::warn!(%error, "could not accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -130,7 +133,7 @@ struct Http<D> {
     keep_alive: KeepAlive,
 }
 
-/// Who is at the other end of a connection.
+/// The remote end of a connection.
 #[derive(Debug)]
 struct Client {
     account: Account,
@@ -138,7 +141,7 @@ struct Client {
 }
 
 impl<D: DirectServices> Http<D> {
-    /// Serves one connection, TLS taken off, to its end.
+    /// Serves one connection, after any TLS handshake, until it closes.
     async fn serve<S>(&self, io: S, client: Client, watcher: Watcher)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -161,7 +164,8 @@ impl<D: DirectServices> Http<D> {
     }
 }
 
-/// The common name of the client's certificate, which the handshake has verified; empty if it has none.
+/// Returns the common name of the verified client certificate, if there is one. The name is empty
+/// if the certificate has none.
 fn certified_name(io: &TlsIo) -> Option<CertifiedName> {
     let shown = io.peer_certificates().first()?;
     let name = Certificate::parse(shown.as_ref()).map(|parsed| parsed.common_name);

@@ -1,4 +1,4 @@
-//! Where clients connect: a TCP port, or a socket of the file system (`unix:` URLs).
+//! Listeners for clients: TCP ports and Unix sockets (`unix:` URLs).
 
 use std::{
     fs, io,
@@ -17,14 +17,14 @@ pub enum Listener {
     Unix(SocketFile),
 }
 
-/// A listening socket of the file system; its file goes with it.
+/// A listening Unix socket. Dropping it removes the socket file.
 #[derive(Debug)]
 pub struct SocketFile {
     listener: UnixListener,
     path: PathBuf,
 }
 
-/// A connection that waits to be admitted.
+/// An accepted connection that has not been admitted yet.
 #[derive(Debug)]
 pub(super) enum Caller {
     Tcp(TcpStream, SocketAddr),
@@ -32,7 +32,8 @@ pub(super) enum Caller {
 }
 
 impl SocketFile {
-    /// Takes the place of a socket that an earlier process left, as etcd does, and of nothing else.
+    /// Binds to `path`. Replaces a socket left by an earlier process, as etcd does, but no other
+    /// kind of file.
     pub fn bind(path: &Path) -> io::Result<Self> {
         match fs::symlink_metadata(path) {
             Ok(found) if found.file_type().is_socket() => nix::unistd::unlink(path)?,
@@ -46,7 +47,7 @@ impl SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Left behind it would only be replaced by the next start.
+        // If this fails, the next start replaces the file.
         nix::unistd::unlink(&self.path).unwrap_or_default();
     }
 }
@@ -63,7 +64,7 @@ impl Listener {
 }
 
 impl Caller {
-    /// Its address, if it has one.
+    /// Returns the client's address, or `None` for a Unix socket.
     pub(super) const fn from(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(_, from) => Some(*from),
@@ -71,7 +72,7 @@ impl Caller {
         }
     }
 
-    /// After its handshake, if there is one.
+    /// Performs the TLS handshake, if the listener uses TLS.
     pub(super) async fn admitted(self, tls: Option<&ServerTls>) -> Result<TlsIo, HandshakeError> {
         match self {
             Self::Tcp(stream, from) => tls::admit(tls, stream, from).await,
@@ -86,8 +87,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_left_behind_is_replaced_and_anything_else_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("etcd.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("etcd.sock");
         let left = std::os::unix::net::UnixListener::bind(&path).unwrap();
         drop(left);
         assert!(path.exists());

@@ -1,20 +1,21 @@
-//! Follows the gRPC messages of a body without keeping them, for metrics and for limits.
+//! Counts the gRPC messages in a body without buffering them, for metrics and limits.
 
-/// Bytes before each message: whether it is compressed, and its length.
+/// Length of a message's prefix: the compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
-/// Finds messages in a body that comes in pieces.
+/// Tracks message boundaries across the chunks of a body.
 #[derive(Debug, Default)]
 pub struct Messages {
     prefix: [u8; PREFIX_BYTES],
-    /// Bytes of the prefix that are there.
+    /// Bytes of the current prefix seen so far.
     held: usize,
-    /// Bytes of the present message that are still to come.
+    /// Bytes of the current message that are still to come.
     left: usize,
 }
 
 impl Messages {
-    /// How many messages begin in a piece, and how many bytes of messages are in it.
+    /// Consumes a chunk. Returns the number of messages that start in it, and its bytes excluding
+    /// prefixes.
     pub fn take(&mut self, mut piece: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);
         while !piece.is_empty() {
@@ -39,7 +40,7 @@ impl Messages {
         (messages, bytes)
     }
 
-    /// Whether every message that was begun is complete.
+    /// Whether every started message is complete.
     pub const fn is_between(&self) -> bool {
         self.held == 0 && self.left == 0
     }

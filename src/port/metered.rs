@@ -1,5 +1,5 @@
-//! Charges each call to its connection's [`Account`], with its request and what is not sent yet of its answer, and limits
-//! the time that a gRPC request may take to arrive. Between the HTTP server of [`super::listen`] and the routes.
+//! The layer between the HTTP server and the routes. Charges each call's request and unsent
+//! response to the connection's [`Account`], and limits how long a gRPC request may take to arrive.
 
 use std::{
     convert::Infallible,
@@ -26,17 +26,18 @@ use crate::{
     unread::Reader,
 };
 
-/// A gRPC message arrives whole in this time, and so does the request of a call that has only one.
+/// Time limit for receiving one streamed gRPC message, or the whole request of any other call.
 pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The methods whose clients send messages when they like.
+/// Methods on which the client may be idle between messages.
 const CLIENT_STREAMS: [&str; 2] =
     ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
-/// Most that a body which is no gRPC counts: the gateway keeps one JSON text at a time.
+/// The maximum charge for a body that is not gRPC. The gateway keeps only one JSON value at a time.
 const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// What the HTTP server keeps for each piece of an answer besides its bytes.
+/// The HTTP server's memory overhead per response chunk.
 const PIECE_BYTES: usize = 256;
 
-/// Has the routes answer. Whoever keeps more for the call finds the account among the request's extensions.
+/// Passes a request to the routes. Handlers that hold more memory find the account in the request's
+/// extensions.
 pub(super) fn call<D: DirectServices>(
     routes: &Routes<D>,
     account: Account,
@@ -65,21 +66,20 @@ pub(super) fn call<D: DirectServices>(
     })
 }
 
-/// The body of a request.
 #[derive(Debug)]
 struct RequestBody {
     body: Incoming,
     reader: Reader,
     account: Account,
-    /// None unless it is gRPC.
+    /// `None` unless the request is gRPC.
     messages: Option<Messages>,
     is_stream: bool,
     is_http2: bool,
-    /// Bytes since the present message began.
+    /// Bytes received since the current message started.
     received: usize,
     /// Shared with the response: the decoded request outlives this body.
     call: Arc<Mutex<Charge>>,
-    /// Runs from the first wait for the rest of an incomplete request or message.
+    /// Starts at the first wait for the rest of an incomplete request or message.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -107,7 +107,7 @@ impl RequestBody {
 }
 
 impl Drop for RequestBody {
-    /// What has arrived and was not wanted no longer waits.
+    /// Drains the frames that arrived but were not read, so that they are no longer charged.
     fn drop(&mut self) {
         let mut context = Context::from_waker(Waker::noop());
         while self.is_http2
@@ -151,12 +151,12 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// The body of an answer. The call is under way until this is dropped.
+/// A response body. The call counts as active until this is dropped.
 #[derive(Debug)]
 pub(super) struct ResponseBody {
     body: Body,
     account: Account,
-    /// Bytes of the largest piece so far.
+    /// Size of the largest chunk so far.
     largest: usize,
     /// A stream's encoder keeps a buffer of that size while it waits for more.
     encoder: Charge,
@@ -193,7 +193,7 @@ impl http_body::Body for ResponseBody {
     }
 }
 
-/// A piece of an answer; the HTTP server drops it when it is written.
+/// A response chunk. It is charged until the HTTP server has written and dropped it.
 #[derive(Debug)]
 pub(super) struct Unsent {
     bytes: Bytes,

@@ -1,4 +1,4 @@
-//! What one port answers, by the path of a request.
+//! Dispatches the requests of one port by path.
 
 use std::convert::Infallible;
 

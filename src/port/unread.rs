@@ -1,5 +1,6 @@
-//! Charges a connection for the DATA frames that the HTTP/2 server has taken in and no call has read. They pile up behind a
-//! call that reads no more, as a stream does whose answers are not taken, as far as flow control lets them.
+//! Charges a connection for DATA frames that the HTTP/2 server has buffered but no call has read.
+//! They accumulate, up to the flow-control window, when a call stops reading. A stream does that
+//! while the client does not read its responses.
 
 use std::sync::Arc;
 
@@ -9,17 +10,18 @@ use crate::admission::{Account, Charge};
 
 /// Flow-control window of a connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// Flow-control window of a stream. h2 ends a connection on which small frames wait that take half of the connection's
-/// window at [`FRAME_BYTES_MIN`] each; a stream that is full of lease renewals must stay below that.
+/// Flow-control window of a stream. h2 closes a connection once its buffered small frames, at
+/// [`FRAME_BYTES_MIN`] each, fill half of the connection window. A stream full of lease renewals
+/// must stay below that.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-/// What h2 keeps for a frame, however small.
+/// The memory that h2 uses for a frame, however small.
 const FRAME_BYTES_MIN: usize = 256;
-/// Most that can wait: the connection's window, and half as much in small frames.
+/// The most that can be buffered: the connection window, plus half as much in small frames.
 const WAITING_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// The charge is rounded down to this, so ordinary requests do not change it.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// What waits on one connection. Cheap to clone; the default charges nobody.
+/// The unread frames of one connection. Cheap to clone. The default has no account.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unread(Arc<Mutex<Waiting>>);
 
@@ -29,13 +31,14 @@ pub(super) struct Reader(Unread);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Too high by the frames that came for calls that were over, until there is no reader.
+    /// Overestimates by the frames that arrived for finished calls. Reset when the last reader is
+    /// dropped.
     bytes: usize,
     readers: usize,
     charge: Charge,
 }
 
-/// What a frame with a payload of this length counts.
+/// Returns the charge for a frame with a payload of `length` bytes.
 pub(super) fn frame_bytes(length: usize) -> usize {
     if length == 0 { 0 } else { length.max(FRAME_BYTES_MIN) }
 }
@@ -46,7 +49,8 @@ impl Unread {
         Self(Arc::new(Mutex::new(Waiting { charge, ..Waiting::default() })))
     }
 
-    /// Frames that count so much were read from the socket. Their calls may not have begun yet.
+    /// Records frames read from the socket, measured by [`frame_bytes`]. Their calls may not have
+    /// started yet.
     pub(super) fn arrived(&self, bytes: usize) {
         if bytes > 0 {
             self.change(|waiting| waiting.bytes = (waiting.bytes + bytes).min(WAITING_BYTES_MAX));
@@ -67,7 +71,7 @@ impl Unread {
 }
 
 impl Reader {
-    /// It has taken a frame with a payload of this length.
+    /// Records that the call has read a frame with a payload of `length` bytes.
     pub(super) fn has_read(&self, length: usize) {
         self.0.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(frame_bytes(length)));
     }

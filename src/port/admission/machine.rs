@@ -1,4 +1,5 @@
-//! What the machine leaves for connections: all file descriptors but 150, as in etcd, and half of the memory.
+//! Derives connection limits from the machine: all file descriptors except 150, as in etcd, and
+//! half of the memory.
 
 use std::{
     fs,
@@ -9,19 +10,21 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::Limits;
 
-/// Descriptors that clients never get: etcd's number. They are for files, for connections to peers, and for [`PEERS`] and
-/// [`METRICS`].
+/// Descriptors withheld from clients, as many as in etcd. They serve files, outgoing peer
+/// connections, [`PEERS`] and [`METRICS`].
 const RESERVED: u64 = 150;
-/// Connections of peers that no client can displace; further ones are admitted like those of clients.
+/// Slots for peer connections that clients cannot evict. Further peer connections share the
+/// clients' pool.
 pub const PEERS: Limits = Limits { connections: 32, bytes: usize::MAX };
 /// For `--listen-metrics-urls`.
 pub const METRICS: Limits = Limits { connections: 16, bytes: 64 * 1024 * 1024 };
 
-/// What clients get on the smallest machine, and where its size is unknown.
+/// The minimum memory for clients, also used if the machine's memory is unknown.
 const BYTES_MIN: usize = 256 * 1024 * 1024;
-/// One connection is admitted for so much of the memory for clients: its buffers are not charged.
+/// Client memory required per admitted connection, because connection buffers are not charged.
 const CONNECTION_BYTES: usize = 128 * 1024;
-/// Connections to the leader for each of the two kinds of question about a lease. The least come from [`RESERVED`].
+/// Minimum number of connections to the leader for each of the two kinds of forwarded lease
+/// request. This many are covered by [`RESERVED`].
 pub const LEASE_QUESTIONS_MIN: usize = 16;
 const LEASE_QUESTIONS_MAX: usize = 512;
 
@@ -33,15 +36,15 @@ pub struct Shares {
     pub lease_questions: usize,
 }
 
-/// The limit of open files leaves nothing for clients.
+/// The open file limit leaves no descriptors for clients.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "file descriptor limit[{0}] of etcd process is too low, and should be set higher than [{RESERVED}] to ensure internal usage"
 )]
 pub struct TooFewDescriptors(u64);
 
-/// The shares, with as much memory for clients as is `given`, if any is. Raises the soft limit of open files to the hard
-/// one, as Go's runtime does.
+/// Computes the shares. `given` overrides the memory for clients, in bytes. Raises the soft open
+/// file limit to the hard limit, as Go's runtime does.
 ///
 /// # Errors
 /// If no descriptor is left for clients.
@@ -59,25 +62,26 @@ fn shares(open_files: u64, bytes: usize) -> Result<Shares, TooFewDescriptors> {
     Ok(Shares { clients, lease_questions })
 }
 
-/// The limit that holds afterwards.
+/// Raises the soft open file limit if possible, and returns the resulting limit.
 fn raise_open_files() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return u64::MAX };
     let is_raised = soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok();
     if is_raised { hard } else { soft }
 }
 
-/// The machine's memory, or the lowest limit of the control groups that this process is in.
+/// Returns the machine's memory or the lowest memory limit of this process's cgroups, whichever is
+/// smaller.
 fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
     let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let total_kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<usize>().ok());
     let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    // Without a limit the file says `max`, or a huge number.
+    // Without a limit, the file contains `max` or a huge number.
     let limits = limit_files(&cgroups).into_iter().filter_map(|it| read(&it)?.trim().parse().ok());
     limits.chain(total_kib.map(|kib| kib.saturating_mul(1024))).min()
 }
 
-/// The files with the memory limits of these control groups and those above them, in either version of cgroups.
+/// Lists the memory limit files of the given cgroups and their ancestors, for cgroup v1 and v2.
 fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {

@@ -1,4 +1,4 @@
-//! Who gives way in a full pool.
+//! Tests which connection a full pool evicts.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn closed(accounts: &[Account]) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn the_address_with_most_connections_gives_up_the_one_idle_for_longest() {
+async fn the_longest_idle_connection_of_the_largest_address_is_evicted() {
     let pool = pool(5, usize::MAX);
     let accounts = connect_all(&pool, &[1, 2, 2, 2, 2]).await;
     let _under_way = accounts[1].charge(CALL_BYTES);
@@ -43,7 +43,7 @@ async fn the_address_with_most_connections_gives_up_the_one_idle_for_longest() {
 }
 
 #[tokio::test]
-async fn connections_in_use_give_way_only_until_the_shares_are_even() {
+async fn busy_connections_are_evicted_only_until_the_shares_are_even() {
     let pool = pool(4, usize::MAX);
     let accounts = connect_all(&pool, &[1, 1, 1, 1]).await;
     let mut calls: Vec<Charge> = accounts.iter().map(|it| it.charge(CALL_BYTES)).collect();
@@ -67,7 +67,7 @@ async fn memory_is_taken_from_the_address_that_holds_most() {
     assert!(closed(&accounts).is_empty());
     charges[0].set(400);
     assert_eq!(closed(&accounts), [2], "not the largest connection, nor the one that grew");
-    // Until its calls have ended, the closed one costs no other its place.
+    // The evicted connection's remaining calls must not cause another eviction.
     charges[2].set(5000);
     assert_eq!((closed(&accounts), pool.bytes.load(Ordering::Relaxed)), (vec![2], 800));
     drop(charges);

@@ -2,9 +2,9 @@
 
 use super::hpack::Field;
 
-/// Octets before a frame's payload.
+/// Length of a frame header.
 pub(super) const HEAD_BYTES: usize = 9;
-/// The largest payload every receiver takes.
+/// The largest payload that every receiver must accept.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const CONTINUATION: u8 = 9;
@@ -13,18 +13,17 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
-/// Index 0 stands for nothing, so no decoder takes this block.
+/// Index 0 is invalid, so every decoder rejects this block.
 const BAD_BLOCK: &[u8] = &[0x80];
 
-/// The nine octets before a payload.
+/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHead {
-    /// Payload's length, at most 2^24 - 1.
+    /// Payload length, at most 2^24 - 1.
     pub(super) length: usize,
-    /// Type.
     pub(super) kind: u8,
     flags: u8,
-    /// As sent, with the reserved bit.
+    /// The stream ID as sent, including the reserved bit.
     pub(super) stream: [u8; 4],
 }
 
@@ -48,18 +47,19 @@ impl FrameHead {
     }
 }
 
-/// A header block and what its HEADERS frame says beside.
+/// A header block, with the stream, flags and priority of its HEADERS frame.
 #[derive(Debug)]
 pub(super) struct Block {
     pub(super) stream: [u8; 4],
     ends_stream: bool,
     priority: Option<[u8; PRIORITY_BYTES]>,
-    /// The compressed fields, so far as they came.
+    /// The compressed fields received so far.
     pub(super) fragment: Vec<u8>,
 }
 
 impl Block {
-    /// A HEADERS frame without its padding; none if the padding or the priority does not fit it.
+    /// Starts a block from a HEADERS frame and strips the padding. Returns `None` if the payload is
+    /// too short for its padding or priority.
     pub(super) fn open(head: FrameHead, mut payload: &[u8]) -> Option<Self> {
         if head.flags & PADDED != 0 {
             let (&padding, rest) = payload.split_first()?;
@@ -89,7 +89,7 @@ impl Block {
         self.write_payload(&payload, wire);
     }
 
-    /// Appends a HEADERS frame that ends the connection at whoever decodes it.
+    /// Appends an undecodable HEADERS frame, which makes the server close the connection.
     pub(super) fn write_refused(stream: [u8; 4], wire: &mut Vec<u8>) {
         let block = Self { stream, ends_stream: false, priority: None, fragment: Vec::new() };
         block.write_payload(BAD_BLOCK, wire);

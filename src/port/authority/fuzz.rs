@@ -11,12 +11,12 @@ use super::{
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What the server acts on.
+/// A unit of input as the server sees it.
 #[derive(Debug, PartialEq)]
 enum Item {
-    /// A header block, of however many frames.
+    /// A header block, which may span several frames.
     Headers {
-        /// Its frame without fields: the stream, the priority, and whether the stream ends.
+        /// The frame without its fields: stream, priority and end-of-stream flag.
         empty_frame: Vec<u8>,
         fields: Fields,
     },
@@ -24,26 +24,26 @@ enum Item {
     Other(FrameHead, Vec<u8>),
 }
 
-/// Checks what becomes of the bytes after a client's preface.
+/// Checks how the bytes after a client's preface are rewritten.
 pub(crate) fn check(frames: &[u8]) -> Outcome {
     let sent = [PREFACE, frames].concat();
-    let onward = mended([&sent[..]]);
-    assert_eq!(mended(fuzzer::pieces(&sent)), onward, "the cuts matter");
+    let onward = rewritten([&sent[..]]);
+    assert_eq!(rewritten(fuzzer::pieces(&sent)), onward, "the cuts matter");
     if !frames.starts_with(PREFACE) {
-        assert_eq!(mended(fuzzer::pieces(frames)), frames, "what is no HTTP/2 was changed");
+        assert_eq!(rewritten(fuzzer::pieces(frames)), frames, "what is no HTTP/2 was changed");
     }
 
     let (mut ours, mut theirs) = (Decoder::new(), loona_hpack::Decoder::new());
     let (mut expected, outcome) = read(frames, |block| {
         let fields = ours.decode(block).ok()?.into_iter();
         let fields: Fields = fields.map(|field| (field.name, field.value)).collect();
-        // The other refuses a block of nothing but size updates, once it has applied them.
+        // The other decoder rejects a block of only size updates, after applying them.
         assert_eq!(theirs.decode(block).unwrap_or_default(), fields);
         Some(fields)
     });
     let first = expected.iter_mut().find(|item| matches!(item, Item::Headers { .. }));
     if first.is_none_or(|first| authorities(first).all(|(_, value)| is_valid(value))) {
-        assert_eq!(onward, sent, "nothing needed mending");
+        assert_eq!(onward, sent, "nothing needed rewriting");
         return outcome;
     }
 
@@ -65,7 +65,7 @@ pub(crate) fn check(frames: &[u8]) -> Outcome {
     outcome
 }
 
-fn mended<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+fn rewritten<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let (mut rewriter, mut onward) = (AuthorityRewriter::new(), Vec::new());
     for mut piece in pieces {
         while !piece.is_empty() {
@@ -78,7 +78,7 @@ fn mended<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     onward
 }
 
-/// The items up to the first that is malformed, and whether these are all.
+/// Parses items up to the first malformed one. The outcome is `Accepted` if there is none.
 fn read(mut wire: &[u8], mut decode: impl FnMut(&[u8]) -> Option<Fields>) -> (Vec<Item>, Outcome) {
     let mut items = Vec::new();
     while !wire.is_empty() {

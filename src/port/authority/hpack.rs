@@ -1,6 +1,8 @@
-//! HPACK (RFC 7541) as far as mending a request's head needs it: decoding with the dynamic table, and encoding each field
-//! as a literal that enters no table. Our own, because of the crates there are, one indexes past the end of a truncated
-//! block and the others build the Huffman tables anew for every string. [`super::rewriter`] is its only caller.
+//! The part of HPACK (RFC 7541) that [`super::rewriter`] needs: decoding with a dynamic table, and
+//! encoding fields as unindexed literals.
+//!
+//! No crate fits: one indexes past the end of a truncated block, and the others rebuild the Huffman
+//! tables for every string.
 
 mod huffman;
 mod table;
@@ -11,44 +13,39 @@ use std::collections::VecDeque;
 
 use thiserror::Error;
 
-/// What the dynamic table may hold unless the server's SETTINGS say otherwise, and ours do not.
+/// The default size of the dynamic table. Our SETTINGS do not change it.
 const TABLE_BYTES_MAX: usize = 4096;
-/// What the table's size and the list's size count for a field beside its octets.
+/// Per-field overhead in the size of a table or header list.
 const FIELD_OVERHEAD_BYTES: usize = 32;
-/// Largest list of fields that one block may unfold to; hyper takes 16 KiB.
+/// The largest decoded header list. hyper itself accepts only 16 KiB.
 const LIST_BYTES_MAX: usize = 64 * 1024;
-/// Octets of an integer after its prefix; four keep it below 2^29.
+/// Maximum octets of an integer after its prefix. Four keep it below 2^29.
 const INTEGER_OCTETS_MAX: u32 = 4;
 
-/// Why a block cannot be decoded. The connection is lost then: the tables of both sides differ.
+/// Why a block cannot be decoded. Each error is fatal to the connection, because the two sides'
+/// tables then differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum HpackError {
-    /// The block ends within a field.
     #[error("the header block ends within a field")]
     Truncated,
-    /// An integer of too many octets.
     #[error("an integer in the header block is too long")]
     IntegerTooLong,
-    /// An index that neither table has.
     #[error("no header field has index {0}")]
     NoSuchIndex(usize),
-    /// A bad fill, or the end-of-string mark within a string.
+    /// Invalid padding, or the end-of-string symbol inside a string.
     #[error("a string in the header block is not in the Huffman code")]
     Huffman,
-    /// A size update above the limit or behind a field.
+    /// A size update above the limit or after a field.
     #[error("the header block may not resize the table so")]
     Resize,
-    /// More fields than we take.
     #[error("the header block unfolds to more than {LIST_BYTES_MAX} bytes")]
     ListTooLarge,
 }
 
-/// One header field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
-    /// In lower case, a pseudo header's with its colon.
+    /// Lower case. The name of a pseudo-header includes the colon.
     pub(super) name: Vec<u8>,
-    /// Any octets.
     pub(super) value: Vec<u8>,
 }
 
@@ -57,7 +54,7 @@ impl Field {
         self.name.len() + self.value.len() + FIELD_OVERHEAD_BYTES
     }
 
-    /// Appends the field as a literal without indexing, its strings as they are.
+    /// Appends the field as a literal, without indexing or Huffman coding.
     pub(super) fn encode(&self, block: &mut Vec<u8>) {
         block.push(0);
         for string in [&self.name, &self.value] {
@@ -67,7 +64,7 @@ impl Field {
     }
 }
 
-/// A string's length with seven bits of prefix and the Huffman bit clear.
+/// Appends a string length with a 7-bit prefix and the Huffman bit clear.
 fn encode_length(length: usize, block: &mut Vec<u8>) {
     let Some(mut rest) = length.checked_sub(0x7f) else {
         block.push(low_bits(length));
@@ -90,19 +87,18 @@ fn low_bits(value: usize) -> u8 {
 pub(super) struct Decoder {
     /// Newest first.
     entries: VecDeque<Field>,
-    /// Their size as RFC 7541 counts it.
+    /// The size of `entries` as RFC 7541 defines it.
     bytes: usize,
-    /// What the other side last set, within [`TABLE_BYTES_MAX`].
+    /// The table size that the client last set, at most [`TABLE_BYTES_MAX`].
     bytes_max: usize,
 }
 
 impl Decoder {
-    /// The state at a connection's start.
     pub(super) fn new() -> Self {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max: TABLE_BYTES_MAX }
     }
 
-    /// The fields of one whole block, in order. After an error the decoder is of no more use.
+    /// Decodes one complete block. The decoder must not be used after an error.
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<Vec<Field>, HpackError> {
         let mut reader = Reader { rest: block };
         let mut fields = Vec::new();
@@ -171,7 +167,7 @@ impl Decoder {
     }
 }
 
-/// What is left of a block.
+/// The unread part of a block.
 #[derive(Debug)]
 struct Reader<'a> {
     rest: &'a [u8],
@@ -190,7 +186,8 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// RFC 7541, 5.1: the prefix' bits of the first octet, then seven bits an octet.
+    /// Reads an integer (RFC 7541, 5.1): `prefix_bits` from the first octet, then seven bits per
+    /// octet.
     fn integer(&mut self, prefix_bits: u32) -> Result<usize, HpackError> {
         let prefix_max = (1 << prefix_bits) - 1;
         let mut value = usize::from(self.octet()?) & prefix_max;

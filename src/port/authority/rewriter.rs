@@ -1,15 +1,9 @@
-//! Follows the bytes a client sends and mends each request's `:authority` on a connection that needs it. No IO: the wrapper
-//! in [`super`] pushes what came in and hands out what goes on.
+//! Rewrites malformed `:authority` headers in the bytes that a client sends. Does no I/O: the
+//! wrapper in [`super`] pushes input and reads output.
 //!
-//! ```text
-//! Preface ── HTTP/1.1 ───────────────────────────────┐
-//!    │                                               │
-//!    v            good authority, no block in bounds v
-//!   Head ─> Body (HEADERS, CONTINUATION) ──────────> Through
-//!    ^ │     │ bad authority: mend this block and all after
-//!    │ v     │
-//!   Rest <───┘ (other frames, streamed)
-//! ```
+//! The first header block decides. If its authority is valid, or the connection is not HTTP/2,
+//! everything passes unchanged. Otherwise that block and all later ones are decoded and re-encoded,
+//! while other frames are streamed through.
 
 use http::uri::Authority;
 
@@ -18,36 +12,37 @@ use super::{
     hpack::{Decoder, Field},
 };
 
-/// What every HTTP/2 client says first.
+/// The first bytes that every HTTP/2 client sends.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Frames of one header block, heads and padding included.
+/// Maximum size of the frames of one header block, including frame headers and padding.
 const BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Stands for an authority of which nothing can be kept.
+/// Replaces an authority from which no host can be extracted.
 const NO_HOST: &[u8] = b"localhost";
 
 /// One connection's state.
 #[derive(Debug)]
 pub(super) struct AuthorityRewriter {
     stage: Stage,
-    /// The block's frames as they came, or the part of a head: all that was taken in and not handed on.
+    /// Input that was consumed but not yet forwarded: the frames of the current block, or part of a
+    /// frame header.
     held: Vec<u8>,
     /// The block whose frames are in `held`.
     block: Option<Block>,
-    /// There from the first malformed authority on: all blocks are decoded, and none reaches the server as it came.
+    /// Set from the first malformed authority on. Every later block is then re-encoded.
     decoder: Option<Decoder>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// So many octets of the preface came.
+    /// `matched` octets of the preface have arrived.
     Preface { matched: usize },
-    /// Reads a frame's head, `at` in `held`.
+    /// Reading a frame header that starts at `held[at]`.
     Head { at: usize },
-    /// Reads the payload of a frame that belongs to a header block; it begins `at` in `held`.
+    /// Reading the payload of a HEADERS or CONTINUATION frame, which starts at `held[at]`.
     Body { at: usize, head: FrameHead },
-    /// Hands on what is left of any other frame.
+    /// Forwarding the remaining payload of any other frame.
     Rest { left: usize },
-    /// Hands on everything.
+    /// Forwarding everything unchanged.
     Through,
 }
 
@@ -61,8 +56,9 @@ impl AuthorityRewriter {
         self.stage == Stage::Through
     }
 
-    /// Takes a part of `input` (not empty), appends to `onward` what may go on, and says how much it took: at least an
-    /// octet, and no more than one header block, so that `onward` stays small.
+    /// Consumes part of `input`, which must not be empty, and appends any output to `onward`.
+    /// Returns the number of octets consumed: at least one, and at most one header block so that
+    /// `onward` stays small.
     pub(super) fn push(&mut self, input: &[u8], onward: &mut Vec<u8>) -> usize {
         match self.stage {
             Stage::Preface { matched } => self.push_preface(matched, input, onward),
@@ -93,7 +89,8 @@ impl AuthorityRewriter {
         }
     }
 
-    /// The client sends no more: what is held goes on, for the server to see where it broke off.
+    /// Forwards all held input and stops rewriting. At end of input, this lets the server see where
+    /// the stream broke off.
     pub(super) fn end(&mut self, onward: &mut Vec<u8>) {
         onward.append(&mut self.held);
         self.stage = Stage::Through;
@@ -158,15 +155,15 @@ impl AuthorityRewriter {
     }
 
     fn end_block(&mut self, block: &Block, onward: &mut Vec<u8>) {
-        let mending = self.decoder.is_some();
+        let rewriting = self.decoder.is_some();
         let mut decoder = self.decoder.take().unwrap_or_else(Decoder::new);
         let Ok(mut fields) = decoder.decode(&block.fragment) else {
-            self.decoder = mending.then_some(decoder);
+            self.decoder = rewriting.then_some(decoder);
             self.give_up(block.stream, onward);
             return;
         };
-        let mended = mend(&mut fields);
-        if !mending && !mended {
+        let rewritten = rewrite(&mut fields);
+        if !rewriting && !rewritten {
             self.end(onward);
             return;
         }
@@ -176,8 +173,9 @@ impl AuthorityRewriter {
         self.stage = Stage::Head { at: 0 };
     }
 
-    /// The server shall refuse what we cannot follow. As long as nothing was changed it can do so from the original;
-    /// later its table differs from the client's, and the original might mean something else to it.
+    /// Leaves undecodable input for the server to reject. If nothing has been rewritten, the
+    /// original is forwarded. Otherwise the server's table differs from the client's and might give
+    /// the original a meaning, so an invalid block is sent instead.
     fn give_up(&mut self, stream: [u8; 4], onward: &mut Vec<u8>) {
         if self.decoder.is_some() {
             self.held.clear();
@@ -192,18 +190,18 @@ fn rest(left: usize) -> Stage {
 }
 
 /// Replaces malformed authorities; true if there were any.
-fn mend(fields: &mut [Field]) -> bool {
-    let mut mended = false;
+fn rewrite(fields: &mut [Field]) -> bool {
+    let mut rewritten = false;
     for field in fields.iter_mut().filter(|field| field.name == b":authority") {
         if Authority::try_from(field.value.as_slice()).is_err() {
             field.value = host_and_port(&field.value).unwrap_or_else(|| NO_HOST.to_vec());
-            mended = true;
+            rewritten = true;
         }
     }
-    mended
+    rewritten
 }
 
-/// `http://host:port/path` without its ends.
+/// Extracts `host:port` from `http://host:port/path`.
 fn host_and_port(value: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(value).ok()?;
     let text = text.split_once("://").map_or(text, |(_, after)| after);

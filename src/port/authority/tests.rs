@@ -1,4 +1,4 @@
-//! Connections as clients send them, through the wrapper, into another HPACK decoder and into h2's server.
+//! Sends client connections through the rewriter into another HPACK decoder and into h2's server.
 
 use loona_hpack::Encoder;
 use proptest::{collection::vec, prelude::*};
@@ -21,7 +21,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
 }
 
-/// What etcdctl sends before its request.
+/// The preface and SETTINGS frame that etcdctl sends before its request.
 fn opening() -> Vec<u8> {
     [PREFACE, &frame(4, 0, 0, &[])].concat()
 }
@@ -48,7 +48,7 @@ fn connection(authorities: &[&[u8]]) -> Vec<u8> {
     sent
 }
 
-/// Pushes in pieces; what goes on, and the rewriter after it.
+/// Pushes `sent` in pieces. Returns the output and the rewriter.
 fn pushed(sent: &[u8], piece_bytes: usize) -> (Vec<u8>, AuthorityRewriter) {
     let (mut rewriter, mut onward) = (AuthorityRewriter::new(), Vec::new());
     for mut piece in sent.chunks(piece_bytes) {
@@ -59,7 +59,7 @@ fn pushed(sent: &[u8], piece_bytes: usize) -> (Vec<u8>, AuthorityRewriter) {
     (onward, rewriter)
 }
 
-/// The frames behind the preface.
+/// Splits the frames that follow the preface.
 fn frames(mut wire: &[u8]) -> Vec<(FrameHead, Vec<u8>)> {
     wire = wire.strip_prefix(PREFACE).unwrap();
     let mut frames = Vec::new();
@@ -73,7 +73,7 @@ fn frames(mut wire: &[u8]) -> Vec<(FrameHead, Vec<u8>)> {
     frames
 }
 
-/// The authority of each request, by a decoder that saw nothing but the mended blocks.
+/// Returns each request's authority, as read by a decoder that sees only the rewritten blocks.
 fn authorities(wire: &[u8]) -> Vec<String> {
     let mut decoder = loona_hpack::Decoder::new();
     let mut found = Vec::new();
@@ -104,7 +104,7 @@ fn http_1_passes_untouched() {
 }
 
 #[test]
-fn a_good_authority_passes_byte_for_byte_and_ends_the_look() {
+fn a_valid_authority_passes_unchanged_and_ends_the_rewriting() {
     for authority in [&b"127.0.0.1:2379"[..], b"[::1]:2379", b"db.example"] {
         let sent = connection(&[authority, authority]);
         for piece_bytes in 1..=sent.len() {
@@ -177,7 +177,7 @@ fn a_block_too_long_for_a_frame_is_continued() {
 }
 
 #[test]
-fn what_cannot_be_followed_at_first_passes_as_it_came() {
+fn an_undecodable_first_block_passes_unchanged() {
     let fine = block(&mut Encoder::new(), b"http://a:1");
     let mut endless = frame(HEADERS, 0, 1, b"\x82");
     for _ in 0..10 {
@@ -200,7 +200,7 @@ fn what_cannot_be_followed_at_first_passes_as_it_came() {
 }
 
 #[test]
-fn a_client_that_leaves_within_a_block_is_seen_to() {
+fn a_truncated_block_is_forwarded_at_end_of_input() {
     let sent = connection(&[b"http://a:1"]);
     let cut = &sent[..opening().len() + 30];
     let (mut onward, mut rewriter) = pushed(cut, 7);
@@ -209,13 +209,13 @@ fn a_client_that_leaves_within_a_block_is_seen_to() {
     assert_eq!(onward, cut);
 }
 
-/// h2's server behind the wrapper: the authorities of the requests it saw, at most so many, and whether it refused the
-/// connection.
+/// Runs h2's server behind the wrapper for up to `requests_max` requests. Returns their
+/// authorities, and whether the server rejected the connection.
 async fn served(sent: Vec<u8>, requests_max: usize) -> (Vec<String>, bool) {
     let (mut client, server) = tokio::io::duplex(1024);
     let sending = tokio::spawn(async move {
         client.write_all(&sent).await.unwrap();
-        // The server's frames, until it hangs up.
+        // Drain the server's frames until it disconnects.
         let mut answer = Vec::new();
         drop(client.read_to_end(&mut answer).await);
     });
@@ -248,7 +248,7 @@ async fn h2_takes_requests_that_refer_to_the_table() {
     assert!(!refused);
 }
 
-/// The day this fails the wrapper can go.
+/// If this test fails, h2 accepts such requests and the wrapper can be removed.
 #[tokio::test]
 async fn without_the_wrapper_h2_resets_the_stream() {
     let (mut client, server) = tokio::io::duplex(64 * 1024);
@@ -257,7 +257,7 @@ async fn without_the_wrapper_h2_resets_the_stream() {
         let mut requests = h2::server::handshake(server).await.unwrap();
         requests.accept().await.is_some()
     });
-    // If the server takes the request, it hangs up after it and this ends as well.
+    // If the server accepts the request, it disconnects afterwards and this loop ends too.
     let mut head = [0; HEAD_BYTES];
     while client.read_exact(&mut head).await.is_ok() && FrameHead::parse(head).kind != RST_STREAM {
         client.read_exact(&mut vec![0; FrameHead::parse(head).length]).await.unwrap();
@@ -268,7 +268,7 @@ async fn without_the_wrapper_h2_resets_the_stream() {
 }
 
 #[tokio::test]
-async fn h2_refuses_a_block_that_went_bad_after_mending() {
+async fn h2_rejects_an_undecodable_block_after_a_rewritten_one() {
     let mut sent = connection(&[b"http://a:1"]);
     sent.extend(frame(HEADERS, END_HEADERS, 3, b"\xff\xff"));
     let (_, refused) = served(sent, 2).await;
@@ -291,18 +291,18 @@ async fn reads_go_straight_to_the_connection_after_a_good_request() {
     let mut rest = Vec::new();
     server.read_to_end(&mut rest).await.unwrap();
     assert_eq!(rest, [7; 1000]);
-    assert!(server.look.is_none());
+    assert!(server.rewriting.is_none());
     sending.await.unwrap();
 }
 
 proptest! {
     #[test]
     fn garbage_never_panics_wherever_it_is_cut(
-        mended in any::<bool>(),
+        rewritten in any::<bool>(),
         parts in vec((0..12_u8, any::<u8>(), 0..4_u8, vec(any::<u8>(), 0..90)), 0..30),
         tail in vec(any::<u8>(), 0..200),
     ) {
-        let mut sent = if mended { connection(&[b"http://a:1"]) } else { opening() };
+        let mut sent = if rewritten { connection(&[b"http://a:1"]) } else { opening() };
         for (kind, flags, stream, payload) in &parts {
             sent.extend(frame(*kind, *flags, *stream, payload));
         }

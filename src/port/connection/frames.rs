@@ -1,32 +1,32 @@
-//! Walks over HTTP/2 frames without keeping them: RFC 9113, section 4.1.
+//! Finds HTTP/2 frame headers in a byte stream without buffering payloads (RFC 9113, section 4.1).
 
-/// Length of a frame's head.
+/// Length of a frame header.
 const HEAD: usize = 9;
 
-/// A frame's head.
+/// A frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Frame {
     /// DATA is 0, HEADERS 1, RST_STREAM 3, PING 6.
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) stream: u32,
-    /// Of its payload.
+    /// Payload length.
     pub(super) length: usize,
 }
 
-/// Where in the frames a stream of bytes is.
+/// Tracks the position within a stream of frames.
 #[derive(Debug, Default)]
 pub(super) struct Walker {
     head: [u8; HEAD],
-    /// So much of the head was seen.
+    /// Bytes of the current frame header seen so far.
     seen: usize,
-    /// So much of the frame's payload is to come.
+    /// Payload bytes of the current frame that are still to come.
     left: usize,
 }
 
 impl Walker {
-    /// Goes on over `bytes`, and tells of each frame when its head is complete.
-    pub(super) fn walk(&mut self, mut bytes: &[u8], mut tell: impl FnMut(Frame)) {
+    /// Advances over `bytes` and calls `on_frame` for each completed frame header.
+    pub(super) fn walk(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(Frame)) {
         loop {
             let passed = self.left.min(bytes.len());
             self.left -= passed;
@@ -45,7 +45,7 @@ impl Walker {
             self.left = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
             self.seen = 0;
             let stream = u32::from_be_bytes(stream) & 0x7fff_ffff;
-            tell(Frame { kind, flags, stream, length: self.left });
+            on_frame(Frame { kind, flags, stream, length: self.left });
         }
     }
 

@@ -1,6 +1,7 @@
-//! How often a client may ping: grpc-go's rules. Each ping sooner than allowed after the one before is a strike, unless
-//! something was sent to the client meanwhile; the third strike ends the connection with GOAWAY, ENHANCE_YOUR_CALM,
-//! `too_many_pings`, by which clients know to ping less.
+//! Limits how often a client may ping, by grpc-go's rules. A ping that comes too soon after the
+//! previous one is a strike, unless data or headers were sent to the client in between. The third
+//! strike ends the connection with a GOAWAY of ENHANCE_YOUR_CALM and `too_many_pings`, which tells
+//! the client to ping less often.
 
 use std::time::Duration;
 
@@ -13,21 +14,22 @@ const PING: u8 = 6;
 const FLAG_ACK: u8 = 1;
 const FLAG_END_STREAM: u8 = 1;
 
-/// Without a call under way.
+/// Minimum time between pings while no call is active.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// Strikes that are forgiven.
+/// The number of strikes that is tolerated.
 const STRIKES_MAX: u32 = 2;
 
-/// What is known of a connection's pings.
+/// The ping history of one connection.
 #[derive(Debug)]
 pub(super) struct Pings {
-    /// With a call under way.
+    /// Minimum time between pings while a call is active.
     interval: Duration,
     last: Option<Instant>,
     strikes: u32,
-    /// Something was sent since the last ping.
+    /// Whether data or headers were sent since the last ping.
     sent: bool,
-    /// Calls begun, and ended. Those that the client resets count as ended, even twice: the idle rule then holds sooner.
+    /// Calls started and finished. A reset stream may be counted as finished twice, which only
+    /// makes the idle rule apply sooner.
     begun: u64,
     ended: u64,
     newest_stream: u32,
@@ -38,7 +40,7 @@ impl Pings {
         Self { interval, last: None, strikes: 0, sent: false, begun: 0, ended: 0, newest_stream: 0 }
     }
 
-    /// A frame of the client.
+    /// Records a frame from the client.
     pub(super) fn received(&mut self, frame: Frame, now: Instant) {
         match frame.kind {
             HEADERS if frame.stream > self.newest_stream => {
@@ -63,7 +65,7 @@ impl Pings {
         }
     }
 
-    /// A frame of ours.
+    /// Records a frame sent to the client.
     pub(super) fn sent(&mut self, frame: Frame) {
         if matches!(frame.kind, DATA | HEADERS) {
             self.sent = true;
@@ -73,12 +75,11 @@ impl Pings {
         }
     }
 
-    /// Whether it is enough.
     pub(super) const fn are_too_many(&self) -> bool {
         self.strikes > STRIKES_MAX
     }
 
-    /// The GOAWAY frame that says so.
+    /// Builds the `too_many_pings` GOAWAY frame.
     pub(super) fn goaway(&self) -> Vec<u8> {
         const TEXT: &[u8] = b"too_many_pings";
         const ENHANCE_YOUR_CALM: [u8; 4] = [0, 0, 0, 11];

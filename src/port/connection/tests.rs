@@ -1,4 +1,4 @@
-//! Slow clients and pings, with a clock that is turned by hand, and how many writes many answers take.
+//! Tests slow clients and pings on a paused clock, and the batching of responses into writes.
 
 use std::{
     convert::Infallible,
@@ -21,14 +21,14 @@ use crate::executor::Calls;
 
 const MIN_TIME: Duration = Duration::from_secs(5);
 const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
-/// An empty HEADERS frame of stream 1: a call begins.
+/// An empty HEADERS frame on stream 1, which starts a call.
 const CALL: [u8; 9] = [0, 0, 0, 1, 4, 0, 0, 0, 1];
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_says_nothing_is_cut_off() {
-    for said in [b"".as_slice(), b"PRI * HTT"] {
+async fn a_client_that_sends_nothing_is_disconnected() {
+    for sent in [b"".as_slice(), b"PRI * HTT"] {
         let (mut client, server) = duplex(1024);
-        client.write_all(said).await.unwrap();
+        client.write_all(sent).await.unwrap();
         let mut server = Guarded::new(server, MIN_TIME, Unread::default());
         let before = Instant::now();
         let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
@@ -37,7 +37,7 @@ async fn a_client_that_says_nothing_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_reads_nothing_is_cut_off() {
+async fn a_client_that_reads_nothing_is_disconnected() {
     let (_client, server) = duplex(1024);
     let mut server = Guarded::new(server, MIN_TIME, Unread::default());
     let before = Instant::now();
@@ -46,7 +46,7 @@ async fn a_client_that_reads_nothing_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_reads_slowly_is_not() {
+async fn a_client_that_reads_slowly_stays_connected() {
     let (mut client, server) = duplex(1024);
     let mut server = Guarded::new(server, MIN_TIME, Unread::default());
     let reading = tokio::spawn(async move {
@@ -60,7 +60,8 @@ async fn a_client_that_reads_slowly_is_not() {
     reading.await.unwrap();
 }
 
-/// Begins, and sends pings at a distance until the connection ends; how many were taken, and what the client was told.
+/// Sends `begin`, then a ping every `distance` until the connection fails. Returns the number of
+/// pings sent and the bytes that the client received.
 async fn ping(begin: &[u8], distance: Duration, answer: bool) -> (usize, Vec<u8>) {
     let (mut client, server) = duplex(64 * 1024);
     let mut server = Guarded::new(server, MIN_TIME, Unread::default());
@@ -71,12 +72,12 @@ async fn ping(begin: &[u8], distance: Duration, answer: bool) -> (usize, Vec<u8>
         client.write_all(&PING).await.unwrap();
         if server.read(&mut part).await.is_err() {
             drop(server);
-            let mut told = Vec::new();
-            client.read_to_end(&mut told).await.unwrap();
-            return (count, told);
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            return (count, received);
         }
         if answer {
-            // DATA of no length on stream 1.
+            // An empty DATA frame on stream 1.
             server.write_all(&[0, 0, 0, 0, 0, 0, 0, 0, 1]).await.unwrap();
         }
         sleep(distance).await;
@@ -86,11 +87,11 @@ async fn ping(begin: &[u8], distance: Duration, answer: bool) -> (usize, Vec<u8>
 
 #[tokio::test(start_paused = true)]
 async fn the_third_ping_too_soon_ends_the_connection_as_in_grpc_go() {
-    let (count, told) = ping(&CALL, Duration::from_secs(1), false).await;
+    let (count, received) = ping(&CALL, Duration::from_secs(1), false).await;
     assert_eq!(count, 4, "the first has none before it, and two are forgiven");
     let goaway =
         [&[0, 0, 22, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 11], b"too_many_pings".as_slice()];
-    assert_eq!(told, goaway.concat());
+    assert_eq!(received, goaway.concat());
     assert_eq!(ping(&CALL, MIN_TIME, false).await.0, 20, "at the interval that is allowed");
     assert_eq!(ping(&CALL, Duration::ZERO, true).await.0, 20, "while answers are sent");
     assert_eq!(ping(&[], Duration::from_secs(60), false).await.0, 4, "without a call");
@@ -158,7 +159,8 @@ impl AsyncWrite for Counted {
     }
 }
 
-// Of the kind that serves clients: a task that was woken by another runs before all that wait.
+// The same kind of runtime as for clients: a task woken by another task runs before those already
+// queued.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn answers_that_are_ready_together_leave_in_few_writes() {
     const CALLS: usize = 100;
@@ -174,7 +176,7 @@ async fn answers_that_are_ready_together_leave_in_few_writes() {
                 if together.wait().await.is_leader() {
                     before_answers.store(writes.load(Ordering::Relaxed), Ordering::Relaxed);
                 }
-                // About an event with a value of 256 bytes.
+                // About the size of an event with a 256-byte value.
                 Ok::<_, Infallible>(Response::new(Full::new(Bytes::from_static(&[7; 300]))))
             }
         })

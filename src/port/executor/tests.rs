@@ -1,4 +1,5 @@
-//! Calls beside a future that stands for their connection: none is forgotten, and none keeps others waiting.
+//! Tests that the executor loses no wake and starves no task. A plain future stands in for the
+//! connection.
 
 use std::{future::pending, sync::atomic::AtomicUsize};
 
@@ -14,7 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_wake_from_another_thread_is_lost() {
-    // Among many calls, the next wake would make up for one that was lost.
+    // With many calls, the next wake would hide a lost one.
     ask_another_thread(1, 10_000).await;
     ask_another_thread(200, 50).await;
 }
@@ -48,18 +49,18 @@ async fn ask_another_thread(count: usize, exchanges: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_always_ready_leaves_turns_to_its_connection_and_to_other_tasks() {
     let polls = Arc::new(AtomicUsize::new(0));
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let calls = Calls::default();
     let (executor, counted) = (calls.executor(), Arc::clone(&polls));
     let connection = async move {
         let seen = Arc::clone(&counted);
-        tokio::spawn(async move { tell.send(seen.load(Ordering::Relaxed)).unwrap() });
+        tokio::spawn(async move { sender.send(seen.load(Ordering::Relaxed)).unwrap() });
         executor.execute(poll_fn(move |context| {
             assert!(counted.fetch_add(1, Ordering::Relaxed) < 10 * CALLS_PER_TURN);
             context.waker().wake_by_ref();
             Poll::Pending
         }));
-        told.await.unwrap()
+        receiver.await.unwrap()
     };
     let before_the_other_task = tokio::spawn(calls.run(connection)).await.unwrap();
     assert_eq!(before_the_other_task, CALLS_PER_TURN);
@@ -68,12 +69,12 @@ async fn a_call_that_is_always_ready_leaves_turns_to_its_connection_and_to_other
 #[tokio::test]
 async fn slow_calls_take_one_turn_each() {
     let done = Arc::new(AtomicUsize::new(0));
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let calls = Calls::default();
     let executor = calls.executor();
     let connection = async move {
         let seen = Arc::clone(&done);
-        tokio::spawn(async move { tell.send(seen.load(Ordering::Relaxed)).unwrap() });
+        tokio::spawn(async move { sender.send(seen.load(Ordering::Relaxed)).unwrap() });
         for done in std::iter::repeat_n(done, 10) {
             executor.execute(async move {
                 let end = Instant::now() + TURN_MAX;
@@ -81,7 +82,7 @@ async fn slow_calls_take_one_turn_each() {
                 done.fetch_add(1, Ordering::Relaxed);
             });
         }
-        told.await.unwrap()
+        receiver.await.unwrap()
     };
     let before_the_other_task = tokio::spawn(calls.run(connection)).await.unwrap();
     assert_eq!(before_the_other_task, 1);

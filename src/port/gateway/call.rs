@@ -1,4 +1,4 @@
-//! Calls a method of the node's own gRPC services without a connection, with messages that stay bytes.
+//! Calls the node's own gRPC services in-process, with messages that are already encoded.
 
 use axum::Router;
 use bytes::{Buf, BufMut, Bytes};
@@ -11,7 +11,7 @@ use tonic::{
 
 use super::table::Method;
 
-/// One message for one.
+/// Calls a unary method.
 ///
 /// # Errors
 /// The method's status.
@@ -25,10 +25,10 @@ pub(super) async fn unary(
     grpc.unary(request, method.grpc_path.clone(), Opaque).await
 }
 
-/// Many messages, for many or one.
+/// Calls a method that returns a stream.
 ///
 /// # Errors
-/// The method's status, if it refuses before its first message.
+/// The method's status, if it fails before its first message.
 pub(super) async fn streaming<S>(
     services: Router,
     method: &'static Method,
@@ -46,7 +46,7 @@ async fn ready(grpc: &mut Grpc<Router>) -> Result<(), Status> {
     grpc.ready().await.map_err(|never| match never {})
 }
 
-/// Messages that someone else encodes and decodes.
+/// A codec that passes encoded messages through.
 #[derive(Debug, Clone, Copy)]
 struct Opaque;
 

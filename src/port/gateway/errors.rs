@@ -1,4 +1,4 @@
-//! Errors as etcd's gateway tells them: which HTTP status a gRPC code becomes, and the bodies.
+//! Formats errors as etcd's gateway does: the HTTP status for each gRPC code, and the JSON bodies.
 
 use axum::{
     body::Body,
@@ -11,7 +11,7 @@ use super::write;
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
 
-/// The answer to a call that failed before it had any other answer.
+/// Builds the response for a failed call.
 pub(super) fn refuse(status: &Status) -> Response {
     let text = write::text(status.message());
     let body =
@@ -19,12 +19,12 @@ pub(super) fn refuse(status: &Status) -> Response {
     (http_status(status.code()), JSON, body).into_response()
 }
 
-/// The answer to a call of many messages that failed before the first.
+/// Builds the response for a streaming call that failed before its first message.
 pub(super) fn refuse_stream(status: &Status) -> Response {
     (http_status(status.code()), JSON, Body::from(chunk(status))).into_response()
 }
 
-/// The last part of an answer of many messages that fails midway; no line feed follows.
+/// Formats the error that ends a streamed response. No line feed follows it.
 pub(super) fn chunk(status: &Status) -> String {
     let http = http_status(status.code());
     format!(

@@ -1,5 +1,5 @@
-//! The fuzz target `request`: what a client puts into a call. The first line of an input is a path of the gateway; then
-//! come headers, an empty line and the body.
+//! The fuzz target `request`. An input is a gateway path on the first line, then headers, an empty
+//! line and the body.
 
 use std::convert::Infallible;
 
@@ -40,7 +40,7 @@ fn target(input: &[u8]) -> Outcome {
     Outcome::accepted_if(is_accepted && error.is_none())
 }
 
-/// The lines `name:value` up to an empty one, and what follows that.
+/// Parses `name:value` lines up to an empty line. Returns the headers and the rest.
 fn split_headers(mut rest: &[u8]) -> (HeaderMap, &[u8]) {
     let mut headers = HeaderMap::new();
     loop {
@@ -60,7 +60,7 @@ fn is_json(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// The values of a body, and the error that ends them.
+/// Returns the JSON values of a body, and the error that ended them, if any.
 fn split<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<String>, Option<String>) {
     let pieces = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Bytes::copy_from_slice(piece)));
     let mut body = Values::new(stream::iter(pieces), VALUE_BYTES_MAX);
@@ -73,7 +73,8 @@ fn split<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<String>, Option
     }
 }
 
-/// Whether the text is such a message. If so, it is the same once it was written as an answer is, and read again.
+/// Returns whether `text` is a valid message of this kind. If so, asserts that it survives a round
+/// trip.
 fn check_message(kind: &MessageDescriptor, text: &str) -> bool {
     let Ok(message) = encode(kind, text) else { return false };
     let written = String::from_utf8(json(kind, message.clone()).unwrap()).unwrap();

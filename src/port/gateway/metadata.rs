@@ -1,4 +1,4 @@
-//! What goes from HTTP headers into a call's metadata and back, with etcd's gateway's rules.
+//! Converts between HTTP headers and gRPC metadata by the rules of etcd's gateway.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use tonic::{
     metadata::{AsciiMetadataKey, MetadataMap},
 };
 
-/// Headers with this prefix are metadata without it; metadata of answers get it.
+/// Stripped from request headers to form metadata keys, and added to response metadata.
 const PREFIX: &str = "grpc-metadata-";
 
-/// Headers that go in as `grpcgateway-NAME`: the standing ones of HTTP.
-const STANDING: [&str; 24] = [
+/// The permanent HTTP headers, which are forwarded as `grpcgateway-NAME`.
+const PERMANENT: [&str; 24] = [
     "accept",
     "accept-charset",
     "accept-language",
@@ -43,10 +43,10 @@ const STANDING: [&str; 24] = [
     "warning",
 ];
 
-/// The metadata of a call.
+/// Builds a call's metadata from the request headers.
 ///
 /// # Errors
-/// If a binary header is no base64.
+/// If a binary header is not valid base64.
 pub(super) fn of_request(headers: &HeaderMap) -> Result<MetadataMap, Status> {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -59,7 +59,7 @@ pub(super) fn of_request(headers: &HeaderMap) -> Result<MetadataMap, Status> {
                 check_binary(name, value)?;
             }
             add(&mut metadata, key, value);
-        } else if STANDING.contains(&name) {
+        } else if PERMANENT.contains(&name) {
             add(&mut metadata, &format!("grpcgateway-{name}"), value);
         } else if name == "x-forwarded-host" || name == "x-forwarded-for" {
             add(&mut metadata, name, value);
@@ -68,7 +68,7 @@ pub(super) fn of_request(headers: &HeaderMap) -> Result<MetadataMap, Status> {
     Ok(MetadataMap::from_headers(metadata))
 }
 
-/// Adds it, if it is no name that gRPC keeps for itself.
+/// Appends an entry, unless gRPC reserves its key.
 fn add(metadata: &mut HeaderMap, key: &str, value: &HeaderValue) {
     let own = key.starts_with("grpc-") || matches!(key, "content-type" | "te" | "");
     if let (false, Ok(key)) = (own, HeaderName::try_from(key)) {
@@ -92,7 +92,7 @@ fn check_binary(name: &str, value: &HeaderValue) -> Result<(), Status> {
     }
 }
 
-/// `Grpc-Metadata-X` as Go writes a header's name.
+/// Capitalises a header name as Go does: `Grpc-Metadata-X`.
 fn canonical(name: &str) -> String {
     let words = name.split('-').map(|word| {
         let mut letters = word.chars();
@@ -103,10 +103,10 @@ fn canonical(name: &str) -> String {
     words.collect::<Vec<_>>().join("-")
 }
 
-/// The time a call may take, if `Grpc-Timeout` says so.
+/// Parses the `Grpc-Timeout` header, if there is one.
 ///
 /// # Errors
-/// If it says nothing that can be understood.
+/// If it is malformed.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout").filter(|value| !value.is_empty()) else {
         return Ok(None);
@@ -128,7 +128,8 @@ pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     }
 }
 
-/// Adds an answer's metadata as `Grpc-Metadata-NAME`; with Go's server its content type is always there.
+/// Adds response metadata as `Grpc-Metadata-NAME` headers. Go's server always includes the content
+/// type.
 pub(super) fn into_response(metadata: &MetadataMap, headers: &mut HeaderMap) {
     headers.append(
         HeaderName::from_static("grpc-metadata-content-type"),

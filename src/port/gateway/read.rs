@@ -1,7 +1,7 @@
-//! A JSON text as a protobuf message, by its descriptor, with the rules and the words of the library etcd's gateway
-//! uses (golang/protobuf's `jsonpb`): unknown fields are passed over, names may be the original or the camelCase
-//! ones, numbers may stand in quotes, bytes are padded standard base64. docs/decisions/0022-json-gateway.md says why
-//! this is no library's code.
+//! Parses JSON into a protobuf message, with the rules and error texts of golang/protobuf's
+//! `jsonpb`, which etcd's gateway uses. Unknown fields are ignored, names may be original or
+//! camelCase, numbers may be quoted, and bytes are padded standard base64.
+//! docs/decisions/0022-json-gateway.md explains why no library is used.
 
 use std::collections::HashMap;
 
@@ -16,10 +16,10 @@ use serde_json::value::RawValue;
 
 use super::scan;
 
-/// Messages within messages: what a protobuf decoder takes.
+/// Maximum nesting of messages, the same as in a protobuf decoder.
 const DEPTH_MAX: usize = 100;
 
-/// Go's base64: padded, spare bits at the end not looked at.
+/// Go's base64: padding is required and trailing bits are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -27,10 +27,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
 );
 
-/// Reads a text that [`super::scan`] found to be one JSON value.
+/// Parses a text that [`super::scan`] has found to be one JSON value.
 ///
 /// # Errors
-/// What does not fit the message, in Go's words.
+/// Go's error text if the value does not fit the message.
 pub(super) fn message(kind: &MessageDescriptor, text: &str) -> Result<DynamicMessage, String> {
     nested(kind, text, 0)
 }
@@ -92,7 +92,7 @@ fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A number, or one within quotes.
+/// Parses a number, which may be quoted.
 fn number<T: std::str::FromStr + Default>(text: &str, kind: &str) -> Result<T, String> {
     let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     let text = match quoted {
@@ -121,7 +121,7 @@ fn string(text: &str) -> Result<String, String> {
     serde_json::from_str(text).map_err(|_error| mismatch(text, "string"))
 }
 
-/// Base64, or as Go takes it too, an array of numbers.
+/// Parses base64, or an array of numbers, which Go also accepts.
 fn bytes(text: &str) -> Result<Vec<u8>, String> {
     if text == "null" {
         return Ok(Vec::new());
@@ -139,7 +139,8 @@ fn bytes(text: &str) -> Result<Vec<u8>, String> {
     })
 }
 
-/// The first byte at which a text is no base64, as Go counts: a group that is cut off counts from its begin.
+/// Returns the offset that Go reports for invalid base64. For a truncated group, that is the
+/// group's start.
 fn where_base64_ends(text: &[u8]) -> usize {
     let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let Some(at) = text.iter().position(|byte| !is_letter(byte)) else { return text.len() / 4 * 4 };
@@ -161,7 +162,7 @@ fn enumeration(kind: &EnumDescriptor, text: &str) -> Result<i32, String> {
         .ok_or_else(|| format!("unknown value {text:?} for enum {}", kind.full_name()))
 }
 
-/// Go's complaint of a value of another kind.
+/// Go's error text for a value of the wrong type.
 fn mismatch(text: &str, kind: &str) -> String {
     format!("json: cannot unmarshal {} into Go value of type {kind}", name_of(text))
 }

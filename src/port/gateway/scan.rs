@@ -1,37 +1,33 @@
-//! Finds the end of a JSON value in bytes that come in pieces, and says what is wrong with it in the words of Go's
-//! `encoding/json`, which etcd's gateway hands on to its clients.
+//! Finds the end of a JSON value in a byte stream. Errors have the texts of Go's `encoding/json`,
+//! which etcd's gateway returns to clients.
 
-/// A byte that no JSON value has at its place: `invalid character 'x' …`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SyntaxError {
-    /// What was expected there.
     #[error("invalid character {} {place}", quoted(*byte))]
     Byte {
-        /// The byte that does not fit.
         byte: u8,
-        /// Go's words for the place.
+        /// Go's description of the context, such as "in string literal".
         place: String,
     },
-    /// Go's limit, too.
     #[error("exceeded max depth")]
     Depth,
 }
 
-/// Arrays and objects within each other, as in Go.
+/// Maximum nesting of arrays and objects, as in Go.
 const DEPTH_MAX: usize = 10_000;
 
-/// Where the value ends, seen from the byte that was given last.
+/// Where the value ends, relative to the byte just pushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Not yet.
+    /// The value continues.
     More,
-    /// With this byte.
+    /// This byte is the value's last.
     With,
-    /// Before this byte.
+    /// The value ended before this byte.
     Before,
 }
 
-/// What comes next in an array or object.
+/// The kind of item being read in an array or object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Nested {
     Key,
@@ -63,7 +59,7 @@ enum State {
     Exponent,
     ExponentSign,
     ExponentDigits,
-    /// `true`, `false`, `null` and how much of it was read.
+    /// A literal (`true`, `false` or `null`) and the number of its bytes read so far.
     Word(&'static str, usize),
 }
 
@@ -72,7 +68,7 @@ enum State {
 pub(super) struct Scanner {
     nested: Vec<Nested>,
     state: State,
-    /// A byte that is no space was read.
+    /// Whether a byte other than whitespace has been read.
     begun: bool,
 }
 
@@ -81,20 +77,20 @@ impl Scanner {
         Self { nested: Vec::new(), state: State::Value, begun: false }
     }
 
-    /// Whether a value has begun.
     pub(super) const fn has_begun(&self) -> bool {
         self.begun
     }
 
-    /// Whether the value, if the text ends here, is whole: only a number, a word or a text at the top can be.
+    /// Whether the value is complete if the input ends here. Only a top-level number, literal or
+    /// string can be.
     pub(super) fn is_whole_at_end(&mut self) -> bool {
         self.begun && matches!(self.push(b' '), Ok(Step::Before | Step::With))
     }
 
-    /// Takes the next byte.
+    /// Consumes the next byte.
     ///
     /// # Errors
-    /// If no value goes on with it.
+    /// If the byte is invalid at this position.
     pub(super) fn push(&mut self, byte: u8) -> Result<Step, SyntaxError> {
         self.begun |= !is_space(byte);
         match self.state {
@@ -223,10 +219,10 @@ impl Scanner {
     }
 }
 
-/// Checks a whole text that must hold one value, and nothing but spaces round it.
+/// Checks that `text` is exactly one JSON value, and returns it without surrounding whitespace.
 ///
 /// # Errors
-/// What is wrong, in Go's words.
+/// Go's error text.
 pub(super) fn check(text: &str) -> Result<&str, String> {
     let mut scanner = Scanner::new();
     let mut ended = false;
@@ -254,7 +250,7 @@ const fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
-/// The byte as Go quotes it, as a letter of Latin-1.
+/// Quotes a byte as Go does, treating it as a Latin-1 character.
 fn quoted(byte: u8) -> String {
     match byte {
         b'\'' => r"'\''".to_owned(),
@@ -279,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_those_of_go() {
+    fn error_texts_are_those_of_go() {
         for (text, words) in [
             ("", "unexpected end of JSON input"),
             ("{", "unexpected end of JSON input"),
@@ -304,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_serde_reads_is_read_and_what_it_refuses_is_not() {
+    fn the_scanner_accepts_the_same_texts_as_serde_json() {
         let parts = ["{", "}", "[", "]", ",", ":", "\"a\"", "1", "-0.5e+3", "null", " ", "tr", "0"];
         let mut seed = 7_usize;
         for _ in 0..20_000 {

@@ -1,5 +1,5 @@
-//! Takes JSON values off a request's body one after another, as it comes in: each as soon as it is whole, and none
-//! above a limit.
+//! Splits a request body into JSON values of bounded size, and yields each as soon as it is
+//! complete.
 
 use bytes::{Buf, BytesMut};
 use futures::StreamExt;
@@ -7,24 +7,23 @@ use tokio_stream::Stream;
 
 use super::scan::{Scanner, Step, SyntaxError};
 
-/// Why there is no further value.
+/// Why the next value cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SplitError {
-    /// No JSON.
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
     /// The body ended within a value.
     #[error("unexpected EOF")]
     Unfinished,
-    /// Larger than any request may be: its limit in bytes.
+    /// The value exceeds the given limit in bytes.
     #[error("grpc: received message larger than max (JSON of more than {0} bytes)")]
     TooLarge(usize),
-    /// The connection's failure.
+    /// The connection failed.
     #[error("{0}")]
     Body(String),
 }
 
-/// A body and what was read of it.
+/// A reader of consecutive JSON values.
 #[derive(Debug)]
 pub(super) struct Values<B> {
     body: B,
@@ -37,15 +36,16 @@ where
     B: Stream<Item = Result<bytes::Bytes, E>> + Unpin,
     E: std::fmt::Display,
 {
-    /// Values of at most `bytes_max` bytes each.
+    /// Creates a reader that accepts values of up to `bytes_max` bytes.
     pub(super) fn new(body: B, bytes_max: usize) -> Self {
         Self { body, read: BytesMut::new(), bytes_max }
     }
 
-    /// The next value's text; none at the end of the body. What is no UTF-8 in it is replaced, as Go does.
+    /// Returns the next value's text, or `None` at the end of the body. Invalid UTF-8 is replaced,
+    /// as in Go.
     ///
     /// # Errors
-    /// See [`SplitError`]; nothing can be read after one.
+    /// See [`SplitError`]. The reader must not be used after an error.
     pub(super) async fn next(&mut self) -> Result<Option<String>, SplitError> {
         let mut scanner = Scanner::new();
         let mut at = 0;
@@ -74,7 +74,7 @@ where
         }
     }
 
-    /// Reads the body to its end, and keeps nothing.
+    /// Reads and discards the rest of the body.
     pub(super) async fn discard(&mut self) {
         self.read = BytesMut::new();
         while let Some(Ok(_)) = self.body.next().await {}

@@ -1,4 +1,4 @@
-//! Which method is served under which path: read from the descriptors of the API, where `google.api.http` says it.
+//! Maps HTTP paths to gRPC methods, using the `google.api.http` options in the API's descriptors.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -10,21 +10,19 @@ use prost_reflect::{
 /// A method of the API.
 #[derive(Debug)]
 pub(super) struct Method {
-    /// `/etcdserverpb.KV/Range`.
+    /// For example `/etcdserverpb.KV/Range`.
     pub(super) grpc_path: PathAndQuery,
-    /// What it is asked with.
     pub(super) input: MessageDescriptor,
-    /// What it answers.
     pub(super) output: MessageDescriptor,
-    /// The body may hold several messages.
+    /// Whether the client streams: the body may hold several messages.
     pub(super) takes_many: bool,
-    /// The answer is a message per line.
+    /// Whether the server streams: the response has one message per line.
     pub(super) gives_many: bool,
 }
 
 static TABLE: LazyLock<HashMap<String, Method>> = LazyLock::new(build);
 
-/// The method under a path, `/v3/kv/range` for example.
+/// Returns the method for a path such as `/v3/kv/range`.
 pub(super) fn find(path: &str) -> Option<&'static Method> {
     TABLE.get(path)
 }
@@ -88,7 +86,7 @@ mod tests {
         assert_eq!(range.grpc_path, "/etcdserverpb.KV/Range");
         assert!(find("/v3/kv/lease/revoke").is_some(), "an additional binding");
         assert!(find("/v3/watch").unwrap().takes_many);
-        // The reader knows no maps.
+        // The JSON reader does not support maps.
         assert!(
             pool.all_messages()
                 .flat_map(|message| message.fields().collect::<Vec<_>>())

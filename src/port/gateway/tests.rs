@@ -1,4 +1,4 @@
-//! Calls of many messages, through a service that answers what the test can foresee.
+//! Tests streaming calls through the gateway against a stub Watch service.
 
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
@@ -13,7 +13,8 @@ use wire::etcdserverpb::{
 
 use super::*;
 
-/// Says `created` to each creation, with the watch id asked for; fails at a cancellation; ends with its requests.
+/// Confirms each create request with the requested watch ID, fails on any other request, and ends
+/// with the request stream.
 #[derive(Debug)]
 struct Echo;
 
@@ -92,7 +93,7 @@ async fn a_refusal_before_the_first_line_has_its_status_and_one_midway_a_line() 
 }
 
 #[tokio::test]
-async fn a_body_that_goes_wrong_ends_there_and_one_that_begins_so_is_refused() {
+async fn malformed_json_ends_a_stream_or_fails_it_if_it_comes_first() {
     let (status, text) = ask(Body::from(format!("{CREATE}{{x")), "").await;
     assert_eq!((status, text.as_str()), (StatusCode::OK, CREATED));
     let (status, text) = ask(Body::from("{x"), "").await;

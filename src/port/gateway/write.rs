@@ -1,15 +1,16 @@
-//! A protobuf message as JSON, as etcd's gateway writes it: original field names, fields of zero left out, 64-bit
-//! numbers as text, enums by name, bytes as base64, and in texts `<`, `>`, `&` escaped as Go does.
+//! Writes a protobuf message as JSON like etcd's gateway: original field names, default values
+//! omitted, 64-bit numbers as strings, enums by name, bytes as base64, and `<`, `>` and `&`
+//! escaped.
 
 use std::io;
 
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use serde_json::ser::Formatter;
 
-/// The text, without a line feed.
+/// Serialises a message, without a trailing line feed.
 ///
 /// # Errors
-/// None: the messages of the API hold nothing that JSON does not.
+/// None in practice: JSON can represent every message of the API.
 pub(super) fn message(message: &DynamicMessage) -> Result<Vec<u8>, serde_json::Error> {
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
@@ -21,7 +22,7 @@ pub(super) fn message(message: &DynamicMessage) -> Result<Vec<u8>, serde_json::E
     Ok(text)
 }
 
-/// A text as Go writes it, quotes included.
+/// Serialises a string as Go does, including the quotes.
 pub(super) fn text(text: &str) -> String {
     let mut written = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut written, LikeGo);
@@ -53,7 +54,7 @@ impl Formatter for LikeGo {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn letters_that_html_knows_are_escaped_as_in_go() {
+    fn html_characters_are_escaped_as_in_go() {
         assert_eq!(super::text("a<b>&\u{2028}\"\n"), r#""a\u003cb\u003e\u0026\u2028\"\n""#);
     }
 }

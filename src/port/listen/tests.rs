@@ -1,4 +1,5 @@
-//! Clients that do not finish what they began, against the whole HTTP server and a clock that is turned by hand.
+//! Tests the complete HTTP server, on a paused clock, against clients that leave their requests
+//! unfinished.
 
 use std::convert::Infallible;
 
@@ -60,8 +61,8 @@ fn call(path: &str, flags: u8) -> Vec<u8> {
     [hello(), frame(HEADERS, flags, &loona_hpack::Encoder::new().encode(headers))].concat()
 }
 
-/// After how many seconds the server closes a connection that begins so and says `more` every 7 s; none if not within
-/// ten minutes.
+/// Sends `begin`, then `more` every 7 s. Returns the seconds until the server closes the
+/// connection, or `None` after ten minutes.
 async fn closed_after(begin: &[u8], more: &[u8]) -> Option<u64> {
     let router = Router::new().fallback(post(async |_whole: Bytes| ()));
     let zero = Duration::ZERO;

@@ -1,6 +1,5 @@
-//! HPACK's Huffman code (RFC 7541, appendix B), decoding only.
-//! The code is canonical: codes of one length follow one another and the longer ones continue from them, so that the
-//! number of codes of each length and the order of the symbols say everything.
+//! Decodes HPACK's Huffman code (RFC 7541, appendix B). The code is canonical, so the number of
+//! codes of each length and the order of the symbols define it completely.
 
 use super::HpackError;
 
@@ -9,7 +8,8 @@ pub(super) const COUNTS: [usize; 31] = [
     0, 0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19,
     29, 0, 4,
 ];
-/// The symbols in the order of their codes; the one after the last is the end-of-string mark, which no string may hold.
+/// The symbols in code order. The position after the last one is the end-of-string symbol, which is
+/// invalid in a string.
 pub(super) const SYMBOLS: [u8; 256] = [
     48, 49, 50, 97, 99, 101, 105, 111, 115, 116, 32, 37, 45, 46, 47, 51, 52, 53, 54, 55, 56, 57,
     61, 65, 95, 98, 100, 102, 103, 104, 108, 109, 110, 112, 114, 117, 58, 66, 67, 68, 69, 70, 71,
@@ -25,10 +25,9 @@ pub(super) const SYMBOLS: [u8; 256] = [
     253, 254, 2, 3, 4, 5, 6, 7, 8, 11, 12, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28,
     29, 30, 31, 127, 220, 249, 10, 13, 22,
 ];
-/// A string's last octet is filled with at most so many bits of the end-of-string mark, which are ones.
+/// The last octet is padded with at most this many one bits.
 const FILL_BITS_MAX: usize = 7;
 
-/// The octets that `coded` stands for.
 pub(super) fn decode(coded: &[u8]) -> Result<Vec<u8>, HpackError> {
     let mut plain = Vec::with_capacity(coded.len() * 8 / 5);
     let mut walk = Walk::default();
@@ -44,21 +43,22 @@ pub(super) fn decode(coded: &[u8]) -> Result<Vec<u8>, HpackError> {
     if filled { Ok(plain) } else { Err(HpackError::Huffman) }
 }
 
-/// The way down the code's tree since the last symbol.
+/// The decoder's progress through the current code.
 #[derive(Debug, Default)]
 struct Walk {
-    /// Bits taken.
+    /// The number of bits consumed.
     bits: usize,
-    /// Their value.
+    /// The value of those bits.
     code: usize,
-    /// The least code of the length `bits` …
+    /// The smallest code of length `bits`.
     first: usize,
-    /// … and the place of its symbol.
+    /// The index of that code's symbol in [`SYMBOLS`].
     place: usize,
 }
 
 impl Walk {
-    /// Takes a bit; gives the symbol's place once the code is complete, at 30 bits at the latest: the code has no gaps.
+    /// Consumes a bit. Returns the symbol's index once the code is complete. The code has no gaps,
+    /// so that takes at most 30 bits.
     fn step(&mut self, bit: usize) -> Option<usize> {
         let shorter = COUNTS[self.bits];
         self.place += shorter;

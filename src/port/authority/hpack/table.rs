@@ -1,6 +1,6 @@
-//! The static table of RFC 7541, appendix A: what the indices 1 to 61 stand for.
+//! HPACK's static table (RFC 7541, appendix A).
 
-/// Name and value of index 1 and up.
+/// Names and values for the indices 1 to 61.
 pub(super) const STATIC: [(&[u8], &[u8]); 61] = [
     (b":authority", b""),
     (b":method", b"GET"),

@@ -1,10 +1,10 @@
-//! Against the examples of the RFC, and against another implementation.
+//! Tests HPACK against the RFC's examples and another implementation.
 
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
 
-/// As text, `name: value`.
+/// Formats fields as `name: value`.
 fn lines(fields: &[Field]) -> Vec<String> {
     let text = |octets: &[u8]| String::from_utf8(octets.to_vec()).unwrap();
     fields.iter().map(|field| format!("{}: {}", text(&field.name), text(&field.value))).collect()
@@ -29,7 +29,7 @@ fn the_rfcs_requests_decode() {
     assert_eq!(decoder.bytes, 164);
 }
 
-/// The codes counted up from [`huffman`]'s tables, as the other implementation must know them.
+/// Encodes with codes derived from [`huffman`]'s tables, for the other implementation to check.
 fn huffman_coded(plain: &[u8]) -> Vec<u8> {
     let mut bits = Vec::new();
     for octet in plain {
@@ -69,14 +69,14 @@ fn a_bad_fill_or_end_of_string_mark_is_refused() {
 }
 
 #[test]
-fn the_table_forgets_what_it_has_no_room_for() {
+fn a_full_table_evicts_its_oldest_entries() {
     let mut decoder = Decoder::new();
     decoder.decode(b"\x40\x01a\x01b\x40\x01c\x01d").unwrap();
-    // Room for one entry of 34 bytes: the older one goes.
+    // Shrinks the table to one entry of 34 bytes, which evicts the older one.
     let kept = decoder.decode(b"\x3f\x03\xbe").unwrap();
     assert_eq!(lines(&kept), ["c: d"]);
     assert_eq!(decoder.decode(b"\xbf"), Err(HpackError::NoSuchIndex(63)));
-    // One larger than all the room empties it.
+    // An entry larger than the table empties it.
     decoder.decode(b"\x40\x01e\x02fg").unwrap();
     assert_eq!(decoder.decode(b"\xbe"), Err(HpackError::NoSuchIndex(62)));
 }
@@ -109,7 +109,7 @@ fn a_small_block_cannot_unfold_without_bound() {
 
 proptest! {
     #[test]
-    fn what_another_encodes_decodes_and_the_other_way_round(
+    fn blocks_round_trip_with_another_implementation(
         requests in vec(vec((vec(any::<u8>(), 1..20), vec(any::<u8>(), 0..300)), 0..12), 1..8),
     ) {
         let mut encoder = loona_hpack::Encoder::new();
@@ -129,7 +129,8 @@ proptest! {
 
     #[test]
     fn garbage_is_read_as_another_reads_it_or_refused(block in vec(any::<u8>(), 0..200)) {
-        // The other refuses a block of nothing but a size update; RFC 7541, 4.2, has no word against it.
+        // The other decoder rejects a block of only a size update, although RFC 7541, 4.2 allows
+        // it.
         let fields = Decoder::new().decode(&block).unwrap_or_default();
         if !fields.is_empty() {
             prop_assert_eq!(pairs(fields), loona_hpack::Decoder::new().decode(&block).unwrap());

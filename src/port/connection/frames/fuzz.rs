@@ -1,4 +1,5 @@
-//! The fuzz target `http2`: what a client sends after the preface, through the frame walker and the authority's rewriter.
+//! The fuzz target `http2`. The input is what a client sends after the preface; it goes through the
+//! frame walker and the authority rewriter.
 
 use fuzzer::Outcome;
 
@@ -17,7 +18,7 @@ fn target(input: &[u8]) -> Outcome {
     authority::fuzz::check(input)
 }
 
-/// The frames, and whether the last one is whole.
+/// Returns the frames, and whether the last one is complete.
 fn walk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Frame>, bool) {
     let (mut walker, mut frames) = (Walker::default(), Vec::new());
     for piece in pieces {
@@ -26,7 +27,7 @@ fn walk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Frame>, bool) {
     (frames, walker.is_between_frames())
 }
 
-/// The same as [`walk`], with all bytes at hand.
+/// A reference implementation of [`walk`] that has all bytes at once.
 fn split(bytes: &[u8]) -> (Vec<Frame>, bool) {
     let (mut frames, mut at) = (Vec::new(), 0);
     while let Some(head) = bytes.get(at..at + HEAD) {
