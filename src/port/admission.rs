@@ -79,11 +79,11 @@ pub struct Charge {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     #[error(
-        "too many connections, and this address has most of them; raise the limit of open files if they are needed"
+        "too many connections, and this address has the most; raise the open file limit to allow more"
     )]
     Connections,
     #[error(
-        "too much memory is held for clients, and most of it for this one; raise EM_CLIENT_MEMORY_MIB if it is needed"
+        "too much memory is held for clients, and this one uses the most; raise EM_CLIENT_MEMORY_MIB to allow more"
     )]
     Memory,
     #[error("the client did not finish a request in time")]

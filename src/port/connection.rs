@@ -157,7 +157,7 @@ impl<S> Guarded<S> {
         }
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL_MAX)));
         ready!(stalled.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads nothing")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
     }
 }
 
@@ -192,7 +192,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guarded<S> {
         if polled.is_pending() && this.is_incomplete() {
             let limit = this.deadline.get_or_insert_with(|| Box::pin(sleep(INCOMPLETE_TIMEOUT)));
             ready!(limit.as_mut().poll(context));
-            let error = io::Error::new(io::ErrorKind::TimedOut, "the client has fallen silent");
+            let error = io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for the client to send data",
+            );
             return Poll::Ready(Err(error));
         }
         ready!(polled)?;

@@ -229,7 +229,7 @@ async fn first(
 ) -> Result<Option<Bytes>, Status> {
     let read = timeout(BODY_TIMEOUT, values.next()).await;
     let read =
-        read.map_err(|_elapsed| Status::cancelled("the request's body did not come in time"))?;
+        read.map_err(|_elapsed| Status::cancelled("timed out waiting for the request body"))?;
     if matches!(read, Err(SplitError::TooLarge(_))) {
         drop(timeout(DISCARD_TIMEOUT, values.discard()).await);
     }

@@ -37,7 +37,7 @@ impl SocketFile {
     pub fn bind(path: &Path) -> io::Result<Self> {
         match fs::symlink_metadata(path) {
             Ok(found) if found.file_type().is_socket() => nix::unistd::unlink(path)?,
-            Ok(_) => return Err(io::Error::other("something that is no socket is there")),
+            Ok(_) => return Err(io::Error::other("the path exists and is not a socket")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -96,7 +96,7 @@ mod tests {
         drop(bound);
         assert!(!path.exists(), "it goes with its listener");
         fs::File::create(&path).unwrap();
-        assert!(SocketFile::bind(&path).unwrap_err().to_string().contains("no socket"));
+        assert!(SocketFile::bind(&path).unwrap_err().to_string().contains("not a socket"));
         assert!(path.exists());
     }
 }

@@ -33,12 +33,12 @@ pub(super) enum HpackError {
     #[error("no header field has index {0}")]
     NoSuchIndex(usize),
     /// Invalid padding, or the end-of-string symbol inside a string.
-    #[error("a string in the header block is not in the Huffman code")]
+    #[error("invalid Huffman code in the header block")]
     Huffman,
     /// A size update above the limit or after a field.
-    #[error("the header block may not resize the table so")]
+    #[error("invalid table size update in the header block")]
     Resize,
-    #[error("the header block unfolds to more than {LIST_BYTES_MAX} bytes")]
+    #[error("the decoded header block exceeds {LIST_BYTES_MAX} bytes")]
     ListTooLarge,
 }
 
