@@ -8,10 +8,10 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The body of a snapshot's request.
+/// The body of a snapshot transfer.
 pub(crate) type SnapshotBody = StreamBody<ReceiverStream<Result<Frame<Bytes>, io::Error>>>;
 
-/// The next bytes of a body, none at its end. They must come within `limit`.
+/// Returns the next chunk of a body, or `None` at its end. Fails if nothing arrives within `limit`.
 pub(crate) async fn next_chunk(body: &mut Body, limit: Duration) -> Result<Option<Bytes>, String> {
     loop {
         let frame = tokio::time::timeout(limit, body.frame()).await;

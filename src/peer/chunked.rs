@@ -1,22 +1,22 @@
-//! Takes the chunk headers out of an HTTP/1.1 body, as bytes arrive.
+//! An incremental decoder for HTTP/1.1 chunked transfer encoding.
 
 use bytes::BytesMut;
 
 use crate::codec::wide;
 
-/// Longest chunk header taken: sixteen digits and some extension.
+/// Maximum length of a chunk header after its size digits.
 const HEADER_BYTES_MAX: usize = 256;
 
 /// How a response marks the end of its body.
 #[derive(Debug)]
 pub(crate) enum BodyFraming {
-    /// By chunks.
+    /// Chunked transfer encoding.
     Chunked(Dechunker),
-    /// By the end of the connection.
+    /// The body ends when the connection closes.
     UntilClose,
 }
 
-/// What follows next in a chunked body.
+/// The decoder's state between reads.
 #[derive(Debug, Default)]
 pub(crate) struct Dechunker {
     state: State,
@@ -26,11 +26,11 @@ pub(crate) struct Dechunker {
 enum State {
     /// In the digits of a chunk header.
     Size { value: u64, digits: usize },
-    /// Behind the digits, before the line's end.
+    /// After the digits, before the end of the line.
     Extension { value: u64, bytes: usize },
     /// In the content.
     Content { left: u64 },
-    /// In the line end behind the content.
+    /// In the line ending that follows the content.
     ContentEnd,
     /// The last chunk has been seen.
     End,
@@ -42,13 +42,12 @@ impl Default for State {
     }
 }
 
-/// Not a chunked body.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer's answer is not a chunked body")]
 pub(crate) struct ChunkError;
 
 impl BodyFraming {
-    /// Appends the content found in `raw` to `out`. True once the body has ended.
+    /// Appends the content in `raw` to `out`. Returns true once the body has ended.
     pub(crate) fn feed(&mut self, raw: &[u8], out: &mut BytesMut) -> Result<bool, ChunkError> {
         match self {
             Self::Chunked(dechunker) => dechunker.feed(raw, out),
@@ -163,7 +162,7 @@ mod tests {
             }
             raw.extend_from_slice(b"0\r\n");
             let pieces: Vec<&[u8]> = raw.chunks(step).collect();
-            // The end is seen at the last chunk's header, so what follows is not fed.
+            // The body ends at the last chunk's header, so the trailer is not fed.
             let result = feed_all(&pieces);
             prop_assert_eq!(result, Ok((chunks.concat(), true)));
         }

@@ -1,5 +1,6 @@
-//! The two framings of raft messages on streams. `message`: a length and the message. `msgappv2`
-//! ([`appends`]): append messages, shortened by what both ends know from the message before.
+//! The two framings of raft messages on streams. `message` sends each message with a length prefix.
+//! `msgappv2` ([`appends`]) sends append messages without the fields that both ends can derive from
+//! the previous one.
 
 pub(crate) mod appends;
 
@@ -13,7 +14,7 @@ use self::appends::{AppendDecoder, AppendEncoder};
 /// Bytes of a length field.
 pub(crate) const LENGTH_BYTES: usize = 8;
 
-/// Which of the two streams.
+/// One of the two streams between a pair of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamKind {
     /// `msgappv2`.
@@ -23,7 +24,7 @@ pub(crate) enum StreamKind {
 }
 
 impl StreamKind {
-    /// Its part of the path.
+    /// Returns the stream's segment in the URL path.
     pub(crate) const fn segment(self) -> &'static str {
         match self {
             Self::Appends => "msgapp",
@@ -32,7 +33,7 @@ impl StreamKind {
     }
 }
 
-/// Bytes that are no frame. The connection is of no further use.
+/// Invalid input on a stream. The connection cannot be used afterwards.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("a frame of {bytes} bytes is over the limit of {PEER_MESSAGE_BYTES_MAX}")]
@@ -45,17 +46,17 @@ pub(crate) enum FrameError {
     Malformed(#[source] prost::DecodeError),
 }
 
-/// What one frame held.
+/// A decoded frame.
 #[derive(Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "handed on at once, one at a time")]
 pub(crate) enum Frame {
-    /// Only proof of life, not for raft.
+    /// A keepalive, which is not passed to raft.
     LinkHeartbeat,
     /// A message for raft.
     Message(raftpb::Message),
 }
 
-/// Appends frames to a buffer. One per connection: `msgappv2` has state.
+/// Appends frames to a buffer. Each connection needs its own, because `msgappv2` is stateful.
 #[derive(Debug)]
 pub(crate) enum Encoder {
     Appends(AppendEncoder),
@@ -78,7 +79,7 @@ impl Encoder {
     }
 }
 
-/// Takes frames from the front of a buffer. One per connection.
+/// Removes frames from the front of a buffer. Each connection needs its own.
 #[derive(Debug)]
 pub(crate) enum Decoder {
     Appends(AppendDecoder),
@@ -86,7 +87,7 @@ pub(crate) enum Decoder {
 }
 
 impl Decoder {
-    /// The next frame; none until more bytes are there.
+    /// Returns the next frame, or `None` if more bytes are needed.
     pub(crate) fn decode(&mut self, from: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let message = match self {
             Self::Appends(decoder) => return decoder.decode(from),
@@ -99,7 +100,7 @@ impl Decoder {
     }
 }
 
-/// Writes a message behind its length.
+/// Writes a message with its length prefix.
 pub(crate) fn put_framed(message: &impl Message, out: &mut BytesMut) {
     let start = out.len();
     out.put_u64(0);
@@ -109,7 +110,7 @@ pub(crate) fn put_framed(message: &impl Message, out: &mut BytesMut) {
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Takes a message behind its length; none until it is whole.
+/// Removes a length-prefixed message from `from`, or returns `None` if it is incomplete.
 pub(crate) fn take_framed<M: Message + Default>(
     from: &mut BytesMut,
 ) -> Result<Option<M>, FrameError> {
@@ -134,7 +135,7 @@ pub(crate) fn checked_length(bytes: u64) -> Result<usize, FrameError> {
         .ok_or(FrameError::TooLong { bytes })
 }
 
-/// A length or count in memory, in the width it has on the wire.
+/// Converts a length or count to its 64-bit wire type.
 pub(crate) fn wide(length: usize) -> u64 {
     u64::try_from(length).expect("no memory is larger than 64 bits tell")
 }
@@ -144,7 +145,7 @@ fn peek_u64(from: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(field.try_into().expect("eight bytes were taken")))
 }
 
-/// The `message` stream's proof of life: a heartbeat from nobody to nobody.
+/// The keepalive of the `message` stream: a heartbeat whose sender and receiver are 0.
 fn link_heartbeat_message() -> raftpb::Message {
     raftpb::Message {
         r#type: i32::from(raftpb::MessageType::MsgHeartbeat),
@@ -152,7 +153,7 @@ fn link_heartbeat_message() -> raftpb::Message {
     }
 }
 
-/// Such a message must never reach raft: it would pass for a leader's heartbeat.
+/// Recognises a keepalive. It must never reach raft, which would take it for a leader's heartbeat.
 pub(crate) fn is_link_heartbeat(message: &raftpb::Message) -> bool {
     message.r#type == i32::from(raftpb::MessageType::MsgHeartbeat)
         && message.from == 0

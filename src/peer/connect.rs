@@ -1,4 +1,4 @@
-//! Connections to peers: plain for `http`, TLS for `https`, by the URL alone.
+//! Opens connections to peers. The URL scheme alone decides whether TLS is used.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use hyper_util::{
 use tls::{ClientTls, TlsIo};
 use tokio::{net::TcpStream, time::timeout};
 
-/// How long a handshake may take; Go's transports have the same.
+/// Time limit for a TLS handshake, the same as in Go's transports.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Opens connections to peers. Cheap to clone.
@@ -24,12 +24,11 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 pub struct Connector {
     /// How long a TCP connection may take to open.
     pub(crate) dial_timeout: Duration,
-    /// For `https` URLs; without it they are not dialled.
+    /// Required for `https` URLs.
     pub(crate) tls: Option<ClientTls>,
 }
 
 impl Connector {
-    /// One that waits so long for TCP connections.
     #[must_use]
     pub fn new(dial_timeout: Duration, tls: Option<ClientTls>) -> Self {
         Self { dial_timeout, tls }
@@ -85,7 +84,7 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// A connection as hyper's client wants it.
+/// Adapts a connection to hyper's client.
 #[derive(Debug)]
 pub struct PeerIo(TokioIo<TlsIo>);
 

@@ -1,4 +1,4 @@
-//! Opens a stream at a peer: connects, asks, and judges the answer.
+//! Opens a raft stream from a peer: connects, sends the request and validates the response headers.
 
 use std::{io, time::Duration};
 
@@ -17,9 +17,9 @@ use crate::{
     urls::PeerUrl,
 };
 
-/// Longest head of an answer.
+/// Maximum size of the response headers.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// Longest text taken from a refusal.
+/// Maximum bytes read from the body of an error response.
 const REFUSAL_BYTES_MAX: usize = 1024;
 const HEADERS_MAX: usize = 64;
 /// The first version whose streams speak `msgappv2`.
@@ -65,7 +65,7 @@ pub(crate) enum StreamError {
 pub(crate) struct OpenStream<R> {
     pub(crate) io: R,
     pub(crate) framing: BodyFraming,
-    /// What came with the head of the answer.
+    /// Body bytes that were read together with the headers.
     pub(crate) raw: BytesMut,
     /// The peer's server version.
     pub(crate) version: semver::Version,
@@ -110,7 +110,7 @@ fn request(shared: &Shared, link: &Link, kind: StreamKind, authority: &str) -> V
     request
 }
 
-/// Reads the head of the answer; a refusal is an error.
+/// Reads the response headers. Any status other than 200 is an error.
 pub(crate) async fn read_answer<R>(mut io: R) -> Result<OpenStream<R>, StreamError>
 where
     R: AsyncRead + Unpin,
@@ -196,7 +196,7 @@ async fn refusal<R: AsyncRead + Unpin>(mut io: R, mut raw: BytesMut, head: &Head
 mod tests {
     use super::*;
 
-    async fn judge(answer: &[u8]) -> Result<OpenStream<io::Cursor<Vec<u8>>>, StreamError> {
+    async fn parse_response(answer: &[u8]) -> Result<OpenStream<io::Cursor<Vec<u8>>>, StreamError> {
         read_answer(io::Cursor::new(answer.to_vec())).await
     }
 
@@ -208,20 +208,20 @@ mod tests {
     async fn a_chunked_answer_opens_the_stream_and_keeps_what_came_with_it() {
         let mut answer = head("200 OK\r\nX-Server-Version: 3.4.23\r\nTransfer-Encoding: chunked");
         answer.extend_from_slice(b"1\r\n\0\r\n");
-        let stream = judge(&answer).await.unwrap();
+        let stream = parse_response(&answer).await.unwrap();
         assert_eq!(stream.raw[..], b"1\r\n\0\r\n"[..]);
         assert!(matches!(stream.framing, BodyFraming::Chunked(_)));
     }
 
     #[tokio::test]
-    async fn every_refusal_is_told_apart() {
-        assert!(matches!(judge(&head("410 Gone")).await, Err(StreamError::Removed)));
-        assert!(matches!(judge(&head("404 Not Found")).await, Err(StreamError::Unknown)));
-        let other = judge(&head("503 Busy")).await;
+    async fn each_error_status_has_its_own_variant() {
+        assert!(matches!(parse_response(&head("410 Gone")).await, Err(StreamError::Removed)));
+        assert!(matches!(parse_response(&head("404 Not Found")).await, Err(StreamError::Unknown)));
+        let other = parse_response(&head("503 Busy")).await;
         assert!(matches!(other, Err(StreamError::Status { status }) if status == 503));
         let mut mismatch = head("412 Precondition Failed\r\nContent-Length: 20");
         mismatch.extend_from_slice(b"cluster ID mismatch\n and more");
-        match judge(&mismatch).await {
+        match parse_response(&mismatch).await {
             Err(StreamError::Refused { reason }) => assert_eq!(reason, "cluster ID mismatch"),
             other => panic!("{other:?}"),
         }
@@ -231,8 +231,8 @@ mod tests {
     async fn an_old_or_nameless_version_has_no_streams() {
         for version in ["", "X-Server-Version: 2.0.9\r\n", "X-Server-Version: new\r\n"] {
             let answer = head(&format!("200 OK\r\n{version}Transfer-Encoding: chunked"));
-            let judged = judge(&answer).await;
-            assert!(matches!(judged, Err(StreamError::Unsupported { .. })), "{judged:?}");
+            let parsed = parse_response(&answer).await;
+            assert!(matches!(parsed, Err(StreamError::Unsupported { .. })), "{parsed:?}");
         }
     }
 
@@ -241,11 +241,12 @@ mod tests {
         let endless = [&b"HTTP/1.1 200 OK\r\nA: "[..], &[b'a'; 20_000]].concat();
         let many = format!("200 OK\r\n{}", "A: b\r\n".repeat(100));
         for bad in [&b"SSH-2.0-OpenSSH\r\n\r\n"[..], &endless, &head(&many), b"\0\0\0\0"] {
-            let judged = judge(bad).await;
-            assert!(matches!(judged, Err(StreamError::Http)), "{judged:?}");
+            let parsed = parse_response(bad).await;
+            assert!(matches!(parsed, Err(StreamError::Http)), "{parsed:?}");
         }
-        assert!(matches!(judge(b"HTTP/1.1 200").await, Err(StreamError::Closed)));
-        let short = judge(&head("412 Precondition Failed\r\nContent-Length: 99999999")).await;
+        assert!(matches!(parse_response(b"HTTP/1.1 200").await, Err(StreamError::Closed)));
+        let short =
+            parse_response(&head("412 Precondition Failed\r\nContent-Length: 99999999")).await;
         assert!(matches!(short, Err(StreamError::Refused { .. })), "{short:?}");
     }
 }

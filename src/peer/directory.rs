@@ -1,5 +1,4 @@
-//! Whom messages can be sent to, and by which channel: full peers with streams, and remotes that
-//! the log does not know yet, which are posted to.
+//! Routes outgoing messages to members and chooses the channel for each.
 
 use std::sync::{
     Arc,
@@ -19,25 +18,25 @@ use crate::{
     urls::PeerUrl,
 };
 
-/// Whom messages can be sent to.
+/// The members that messages can be sent to.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Directory {
     pub(crate) peers: Vec<Arc<Peer>>,
     pub(crate) remotes: Vec<Arc<Remote>>,
 }
 
-/// A member of the cluster.
+/// A member of the cluster, with streams in both directions.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) link: Arc<Link>,
     appends: Arc<Slot>,
     messages: Arc<Slot>,
     pipeline: mpsc::Sender<raftpb::Message>,
-    /// Whether a snapshot is on its way.
+    /// Whether a snapshot is being sent.
     snapshot: Arc<AtomicBool>,
 }
 
-/// A member that the log does not know yet; it can only be posted to.
+/// A member that is not in the local membership yet. It is reached only by POST requests.
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(crate) link: Arc<Link>,
@@ -111,8 +110,9 @@ impl Peer {
         self.link.status.deactivate("remove", &"no peer any more");
     }
 
-    /// Chooses the channel: snapshots go their own way, appends by `msgappv2` if it is attached,
-    /// all else by `message` if it is attached, and what is left by single posts.
+    /// Sends a message on the best channel. A snapshot gets its own task, and an append uses
+    /// `msgappv2` if that is attached. Anything else uses the `message` stream if that is attached,
+    /// and otherwise a POST request.
     pub(crate) fn send(&self, shared: &Arc<Shared>, mut message: raftpb::Message) {
         if message.r#type == i32::from(MessageType::MsgSnap) {
             return self.send_snapshot(shared, message);
@@ -131,7 +131,7 @@ impl Peer {
 
     fn send_snapshot(&self, shared: &Arc<Shared>, request: raftpb::Message) {
         if self.snapshot.swap(true, Ordering::AcqRel) {
-            // Its end will be reported, and raft asks again if that was not enough.
+            // The running transfer will be reported, and raft asks again if it needs another.
             tracing::debug!(peer = %self.link.id, "a snapshot is on its way already");
             return;
         }
@@ -157,7 +157,7 @@ impl Remote {
     }
 }
 
-/// Clears the flag when the task ends, however it does.
+/// Clears the flag when the task ends for any reason.
 struct Busy(Arc<AtomicBool>);
 
 impl Drop for Busy {

@@ -1,5 +1,4 @@
-//! What the transport asks of the server: where received messages go, and where snapshots come
-//! from. Implemented by the server core; called from the transport's tasks.
+//! The interface through which the transport's tasks call the server.
 
 use std::{any::Any, fmt, io, path::PathBuf};
 
@@ -8,35 +7,34 @@ use bolt::Sink;
 use futures::future::BoxFuture;
 use wire::raftpb;
 
-/// The server behind the transport. Nothing here may block: the callers are tasks that read
-/// sockets.
+/// Implemented by the server. No method may block, because the callers are tasks that read sockets.
 pub trait PeerEvents: Send + Sync + 'static {
-    /// Takes a message meant for raft. The cluster, the receiver and the sender's not being
-    /// removed are checked already; its content is not. When the raft owner is busy it is dropped.
+    /// Delivers a message to raft, or drops it if raft's queue is full. The transport has checked
+    /// the cluster, the receiver and that the sender is not removed, but not the content.
     fn step(&self, message: raftpb::Message);
 
-    /// Whether a member was removed from the cluster for good. True makes that member stop.
+    /// Whether a member was permanently removed. Returning true makes that member stop.
     fn is_removed(&self, id: MemberId) -> bool;
 
-    /// Messages to a peer were lost.
+    /// Reports that messages to a peer were lost.
     fn report_unreachable(&self, id: MemberId);
 
-    /// A snapshot reached a peer, or did not.
+    /// Reports whether a snapshot reached a peer.
     fn report_snapshot(&self, id: MemberId, ok: bool);
 
-    /// A peer said that this member is removed for good: the server has to stop. Told again and
-    /// again until it does.
+    /// A peer reported that this member was permanently removed, so the server must stop. Called
+    /// repeatedly until it does.
     fn removed_from_cluster(&self);
 
-    /// Builds the snapshot that goes to a peer instead of raft's request: the message with the
-    /// applied state's position and the v2 store, and a bbolt file of that same state.
+    /// Builds the snapshot to send in place of raft's `request`: a message with the applied
+    /// position and the v2 store, and a bbolt file of the same state.
     fn snapshot_for(
         &self,
         request: raftpb::Message,
     ) -> BoxFuture<'static, Result<OutgoingSnapshot, SnapshotError>>;
 
-    /// Takes a snapshot whose bbolt file is durable at `db` (`%016x.snap.db`, in hexadecimal the
-    /// index); resolves once raft was given the message.
+    /// Delivers a snapshot whose bbolt file is durable at `db`, named `%016x.snap.db` after its
+    /// index. Resolves once raft has the message.
     fn receive_snapshot(
         &self,
         message: raftpb::Message,
@@ -44,26 +42,25 @@ pub trait PeerEvents: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), SnapshotError>>;
 }
 
-/// Why a snapshot could not be built or taken. The sender tries again when raft asks again.
+/// Why a snapshot could not be built or accepted. The sender retries when raft asks again.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct SnapshotError {
-    /// What went wrong, for the log and the peer's answer.
+    /// Appears in the log and in the response to the peer.
     pub reason: String,
-    /// The failure below, if there is one.
     #[source]
     pub source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl SnapshotError {
-    /// An error without a cause below it.
+    /// Creates an error without a source.
     #[must_use]
     pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), source: None }
     }
 }
 
-/// Gives a file to a sink, from its first byte to its last. Ends with the sink's error if there is one.
+/// Writes a whole file to a sink, and returns the sink's error if it fails.
 pub type Content = Box<dyn FnOnce(Sink) -> io::Result<()> + Send>;
 
 /// A snapshot ready to be sent.
@@ -72,9 +69,9 @@ pub struct OutgoingSnapshot {
     pub message: raftpb::Message,
     /// The bbolt file.
     pub db: Content,
-    /// Its length.
+    /// The length of `db`.
     pub db_bytes: u64,
-    /// Dropped when sending has ended either way.
+    /// Dropped when the transfer ends, successfully or not.
     pub guard: Box<dyn Any + Send + Sync>,
 }
 

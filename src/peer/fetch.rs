@@ -1,6 +1,6 @@
-//! Questions to a peer's HTTP port, for bootstrap, the version monitor and the corruption check:
-//! members, version, hash of the key space, promotion of a learner, and for a member that has lost its key space the
-//! state itself. Every answer is bounded in time, and all but the last in size.
+//! Single requests to another member's peer port: member list, version, key space hash, learner
+//! promotion, leases and snapshots. Every response has a time limit, and all except snapshots have
+//! a size limit.
 
 mod lease;
 mod snapshot;
@@ -24,83 +24,61 @@ use crate::{
     urls::{PeerUrl, PeerUrlError},
 };
 
-/// Most bytes of an answer.
+/// Maximum size of a response body.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// How much of an error's body is kept.
 const ERROR_TEXT_BYTES_MAX: usize = 512;
 
-/// Asks peers. Cheap to clone; keeps connections alive for less than etcd's read deadline of 5 s.
+/// The client for these requests. Cheap to clone. It drops idle connections before etcd's 5 s read
+/// deadline does.
 #[derive(Debug, Clone)]
 pub struct Fetcher {
     client: Client<Connector, Full<Bytes>>,
 }
 
-/// Why a question to a peer has no answer. Any but `Url` may succeed when asked again.
+/// Why a request to a peer failed. A retry may succeed, except after `Url`.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// The URL cannot be dialled.
     #[error("refuse the peer's URL")]
     Url(#[source] PeerUrlError),
-    /// No connection, or it broke.
+    /// The connection could not be opened, or it broke.
     #[error("reach {url}")]
     Connect {
-        /// The URL asked.
         url: String,
-        /// What failed.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// No answer in time.
     #[error("{url} did not answer within {limit:?}")]
-    Timeout {
-        /// The URL asked.
-        url: String,
-        /// The time given.
-        limit: Duration,
-    },
-    /// An answer that is not a success.
+    Timeout { url: String, limit: Duration },
+    /// The peer returned an error status.
     #[error("{url} answered {status}: {text}")]
     Status {
-        /// The URL asked.
         url: String,
-        /// The status.
         status: StatusCode,
-        /// The start of the body, without the newline at its end.
+        /// The start of the body, without trailing whitespace.
         text: String,
     },
-    /// A snapshot did not come whole, or there is no room for it.
+    /// A snapshot arrived incomplete, or there is not enough disk space for it.
     #[error("take a snapshot of {url}: {reason}")]
-    Snapshot {
-        /// The URL asked.
-        url: String,
-        /// What stood in the way.
-        reason: String,
-    },
-    /// An answer that cannot be understood.
+    Snapshot { url: String, reason: String },
+    /// The response is malformed or unusable.
     #[error("{url} answered something else than expected: {reason}")]
-    Answer {
-        /// The URL asked.
-        url: String,
-        /// What was wrong with it.
-        reason: String,
-    },
+    Answer { url: String, reason: String },
 }
 
-/// A member as `/members` tells it.
+/// A member in the response of `/members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchedMember {
-    /// Its id.
     pub id: u64,
-    /// Where its peers reach it.
     #[serde(rename = "peerURLs", default, deserialize_with = "null_is_empty")]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote.
     #[serde(rename = "isLearner", default)]
     pub is_learner: bool,
-    /// Its name; empty until it has published itself.
+    /// Empty until the member has published its attributes.
     #[serde(default)]
     pub name: String,
-    /// Where clients reach it; empty until it has published itself.
+    /// Empty until the member has published its attributes.
     #[serde(rename = "clientURLs", default, deserialize_with = "null_is_empty")]
     pub client_urls: Vec<String>,
 }
@@ -108,43 +86,41 @@ pub struct FetchedMember {
 /// A cluster as one of its members sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedMembers {
-    /// From the answer's header.
+    /// From the `X-Etcd-Cluster-ID` header.
     pub cluster: ClusterId,
-    /// All members.
     pub members: Vec<FetchedMember>,
 }
 
-/// Versions as `/version` tells them.
+/// The response of `/version`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct FetchedVersion {
-    /// Of the server.
     #[serde(rename = "etcdserver")]
     pub server: String,
-    /// Of the cluster; `not_decided` before the first decision.
+    /// The cluster version, or `not_decided` before one is set.
     #[serde(rename = "etcdcluster", default)]
     pub cluster: String,
 }
 
-/// A hash of the key space as `/members/hashkv` tells it.
+/// The response of `/members/hashkv`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedHashKv {
-    /// The cluster, if the peer named it.
+    /// The cluster ID, if the peer sent it.
     pub cluster: Option<ClusterId>,
     /// The peer's current revision.
     pub revision: Revision,
-    /// The hash at the revision asked for.
+    /// The hash at the requested revision.
     pub hash: u32,
     /// The peer's compacted revision; -1 if it never compacted.
     pub compact_revision: Revision,
 }
 
 #[derive(Serialize)]
-struct HashKvQuestion {
+struct HashKvRequest {
     revision: i64,
 }
 
 #[derive(Deserialize)]
-struct HashKvAnswer {
+struct HashKvResponse {
     #[serde(default)]
     header: HashKvHeader,
     #[serde(default)]
@@ -177,9 +153,9 @@ impl Fetcher {
     /// # Errors
     /// See [`FetchError`].
     pub async fn members(&self, url: &str, limit: Duration) -> Result<FetchedMembers, FetchError> {
-        let answer = self.ask(url, "/members", Question::get(limit)).await?;
+        let answer = self.ask(url, "/members", FetchRequest::get(limit)).await?;
         let Some(cluster) = answer.cluster() else {
-            return Err(answer.misunderstood("no X-Etcd-Cluster-ID header"));
+            return Err(answer.unexpected("no X-Etcd-Cluster-ID header"));
         };
         Ok(FetchedMembers { cluster, members: answer.json()? })
     }
@@ -189,7 +165,7 @@ impl Fetcher {
     /// # Errors
     /// See [`FetchError`].
     pub async fn version(&self, url: &str, limit: Duration) -> Result<FetchedVersion, FetchError> {
-        self.ask(url, "/version", Question::get(limit)).await?.json()
+        self.ask(url, "/version", FetchRequest::get(limit)).await?.json()
     }
 
     /// `GET /members/hashkv` at a revision (0: the peer's current one).
@@ -203,13 +179,13 @@ impl Fetcher {
         revision: Revision,
         limit: Duration,
     ) -> Result<FetchedHashKv, FetchError> {
-        let body = serde_json::to_vec(&HashKvQuestion { revision: revision.get() })
+        let body = serde_json::to_vec(&HashKvRequest { revision: revision.get() })
             .expect("a struct of one number is JSON");
         let question =
-            Question { body: body.into(), cluster: Some(cluster), ..Question::get(limit) };
+            FetchRequest { body: body.into(), cluster: Some(cluster), ..FetchRequest::get(limit) };
         let answer = self.ask(url, "/members/hashkv", question).await?;
         let cluster = answer.cluster();
-        let hash: HashKvAnswer = answer.json()?;
+        let hash: HashKvResponse = answer.json()?;
         Ok(FetchedHashKv {
             cluster,
             revision: Revision::new(hash.header.revision),
@@ -223,18 +199,19 @@ impl Fetcher {
     /// # Errors
     /// See [`FetchError`].
     pub async fn downgrade_enabled(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
-        let answer = self.ask(url, "/downgrade/enabled", Question::get(limit)).await?;
+        let answer = self.ask(url, "/downgrade/enabled", FetchRequest::get(limit)).await?;
         match answer.body.as_ref() {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(answer.misunderstood("neither true nor false")),
+            _ => Err(answer.unexpected("neither true nor false")),
         }
     }
 
-    /// `POST /members/promote/ID`: asks the leader to give a learner its vote.
+    /// `POST /members/promote/ID`: asks the leader to promote a learner.
     ///
     /// # Errors
-    /// See [`FetchError`]; 404 no such member, 412 no learner or not caught up.
+    /// See [`FetchError`]. Status 404 means that there is no such member, and 412 that it is not a
+    /// learner or has not caught up.
     pub async fn promote(
         &self,
         url: &str,
@@ -242,11 +219,16 @@ impl Fetcher {
         limit: Duration,
     ) -> Result<Vec<FetchedMember>, FetchError> {
         let path = format!("/members/promote/{}", learner.get());
-        let question = Question { method: Method::POST, ..Question::get(limit) };
+        let question = FetchRequest { method: Method::POST, ..FetchRequest::get(limit) };
         self.ask(url, &path, question).await?.json()
     }
 
-    async fn ask(&self, url: &str, path: &str, question: Question) -> Result<Answer, FetchError> {
+    async fn ask(
+        &self,
+        url: &str,
+        path: &str,
+        question: FetchRequest,
+    ) -> Result<Answer, FetchError> {
         let url = PeerUrl::parse(url).map_err(FetchError::Url)?.join(path);
         let limit = question.limit;
         match tokio::time::timeout(limit, self.ask_unbounded(&url, question)).await {
@@ -255,7 +237,7 @@ impl Fetcher {
         }
     }
 
-    async fn ask_unbounded(&self, url: &str, question: Question) -> Result<Answer, FetchError> {
+    async fn ask_unbounded(&self, url: &str, question: FetchRequest) -> Result<Answer, FetchError> {
         let mut request = Request::builder().method(question.method).uri(url);
         if let Some(cluster) = question.cluster {
             request = request.header("X-Etcd-Cluster-ID", cluster.to_string());
@@ -265,7 +247,7 @@ impl Fetcher {
         }
         let request = request
             .body(Full::new(question.body))
-            .map_err(|error| misunderstood(url, &format!("no request to it: {error}")))?;
+            .map_err(|error| unexpected(url, &format!("no request to it: {error}")))?;
         let broken = |source| FetchError::Connect { url: url.to_owned(), source };
         let response =
             self.client.request(request).await.map_err(|error| broken(Box::new(error)))?;
@@ -280,16 +262,16 @@ impl Fetcher {
     }
 }
 
-struct Question {
+struct FetchRequest {
     method: Method,
     body: Bytes,
-    /// The body's type.
+    /// The content type of `body`.
     kind: &'static str,
     cluster: Option<ClusterId>,
     limit: Duration,
 }
 
-impl Question {
+impl FetchRequest {
     fn get(limit: Duration) -> Self {
         Self {
             method: Method::GET,
@@ -308,15 +290,15 @@ impl Answer {
 
     fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, FetchError> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| misunderstood(&self.url, &error.to_string()))
+            .map_err(|error| unexpected(&self.url, &error.to_string()))
     }
 
-    fn misunderstood(&self, reason: &str) -> FetchError {
-        misunderstood(&self.url, reason)
+    fn unexpected(&self, reason: &str) -> FetchError {
+        unexpected(&self.url, reason)
     }
 }
 
-fn misunderstood(url: &str, reason: &str) -> FetchError {
+fn unexpected(url: &str, reason: &str) -> FetchError {
     FetchError::Answer { url: url.to_owned(), reason: reason.to_owned() }
 }
 
@@ -325,7 +307,7 @@ fn null_is_empty<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
-/// An HTTP/1.1 client whose idle connections end before the peer's read deadline ends them.
+/// Builds an HTTP/1.1 client that closes idle connections before the peer's read deadline does.
 pub(crate) fn http_client<B>(connector: Connector) -> Client<Connector, B>
 where
     B: http_body::Body + Send,

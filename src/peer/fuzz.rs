@@ -1,5 +1,6 @@
-//! The fuzz target `peer`: what another member answers. The first byte of an input says what the rest is: a `message`
-//! stream (`m`), a `msgappv2` stream (`a`), either in chunks (`M`, `A`), or the time of a probe (`t`).
+//! The fuzz target `peer`: data from another member. The first byte selects the format of the rest:
+//! a `message` stream (`m`), a `msgappv2` stream (`a`), either of them chunked (`M`, `A`), or a
+//! probe's timestamp (`t`).
 
 use base::MemberId;
 use bytes::BytesMut;
@@ -36,7 +37,7 @@ fn target(input: &[u8]) -> Outcome {
     }
 }
 
-/// The content, and whether the last chunk came.
+/// Returns the content, and `Accepted` if the last chunk arrived.
 fn dechunk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (BytesMut, Outcome) {
     let (mut framing, mut content) = (BodyFraming::Chunked(Dechunker::default()), BytesMut::new());
     let mut fed = pieces.into_iter().map(|piece| framing.feed(piece, &mut content));
@@ -64,7 +65,7 @@ fn check_stream(kind: u8, stream: &[u8]) -> Outcome {
     outcome
 }
 
-/// The frames, and the error that ends them.
+/// Returns the frames, and the error that ended them, if any.
 fn decode<'a>(
     kind: u8,
     pieces: impl IntoIterator<Item = &'a [u8]>,

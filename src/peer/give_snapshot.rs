@@ -1,5 +1,6 @@
-//! `GET /members/snapshot`: a member that has lost its key space, and still has its log, asks another for the state. It gets
-//! what a leader posts to a member that is behind the log. An etcd has no such path (docs/decisions/0027-a-lost-key-space-is-taken-from-another-member.md).
+//! Serves `GET /members/snapshot` to a member that has lost its key space but still has its log.
+//! The response has the format of a leader's snapshot. Go etcd has no such endpoint. See
+//! docs/decisions/0027-a-lost-key-space-is-taken-from-another-member.md.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use wire::raftpb::{self, MessageType};
 
 use crate::{Inner, headers::sender_of, refusal::Refusal, send_snapshot::Transfer};
 
-/// Answers with the applied state of this member, whether it leads or not.
+/// Responds with this member's applied state, whether or not it is the leader.
 pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, Refusal> {
     let shared = &inner.shared;
     let from = sender_of(headers);

@@ -3,7 +3,7 @@
 use base::MemberId;
 use http::{HeaderMap, HeaderName};
 
-/// The oldest cluster version whose peers are understood, sent and checked as etcd does.
+/// The oldest supported cluster version. It is sent and checked as in etcd.
 pub(crate) const MIN_CLUSTER_VERSION: semver::Version = semver::Version::new(3, 0, 0);
 
 pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");

@@ -39,7 +39,7 @@ mod rfc3339;
 mod router;
 mod send_snapshot;
 mod serve;
-mod snapshot_folder;
+mod snapshot_directory;
 mod status;
 pub mod urls;
 
@@ -60,7 +60,7 @@ pub use self::{
     link::{Timeouts, TransportConfig},
     metrics::PeerCounters,
     serve::{Terms, serve, with_short_bodies},
-    snapshot_folder::SnapshotFolder,
+    snapshot_directory::SnapshotDirectory,
 };
 use self::{
     directory::{Directory, Peer, Remote},
@@ -68,18 +68,18 @@ use self::{
     urls::{PeerUrl, PeerUrlError},
 };
 
-/// Members that are not known here but may be answered.
+/// Maximum number of remotes: senders that get replies although they are not in the local
+/// membership.
 const REMOTES_MAX: usize = 64;
-/// How long tasks may take to end on stop.
+/// How long [`Transport::stop`] waits for tasks to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// This member's end of the peer protocol. A cheap handle.
+/// This member's end of the peer protocol. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Transport {
     inner: Arc<Inner>,
 }
 
-/// What the transport's handles share.
 struct Inner {
     shared: Arc<Shared>,
     /// Read without a lock on every send.
@@ -89,10 +89,11 @@ struct Inner {
 }
 
 impl Transport {
-    /// A transport without peers. Must be called inside a tokio runtime, where its tasks will run.
+    /// Creates a transport without peers. Must be called inside the tokio runtime on which its
+    /// tasks will run.
     ///
     /// # Errors
-    /// One of this member's own URLs is not `http://host:port` or `https://host:port`.
+    /// If one of this member's own URLs is not `http://host:port` or `https://host:port`.
     pub fn new(config: TransportConfig, events: Arc<dyn PeerEvents>) -> Result<Self, PeerUrlError> {
         for url in &config.urls {
             PeerUrl::parse(url)?;
@@ -102,13 +103,14 @@ impl Transport {
         Ok(Self { inner: Arc::new(Inner { shared, directory, changes: Mutex::new(()) }) })
     }
 
-    /// The routes `/raft` and below, for the peer listeners.
+    /// Returns the routes under `/raft`, and `/members/snapshot`, for the peer listeners.
     pub fn router(&self) -> axum::Router {
         router::router(self.inner.clone())
     }
 
-    /// Sends messages, each to the member it names. Never blocks: what has no room is dropped and
-    /// reported as unreachable. Snapshots are built by [`PeerEvents::snapshot_for`] first.
+    /// Sends each message to its receiver without blocking. If a queue is full, the message is
+    /// dropped and the peer is reported unreachable. Snapshots are first built by
+    /// [`PeerEvents::snapshot_for`].
     pub fn send(&self, messages: Vec<raftpb::Message>) {
         let directory = self.inner.directory.load();
         for message in messages {
@@ -123,29 +125,29 @@ impl Transport {
         }
     }
 
-    /// Starts to talk to a member. Nothing happens if it is a peer already.
+    /// Starts the tasks for a member, unless it is already a peer.
     pub fn add_peer(&self, id: MemberId, urls: &[String]) {
         self.inner.add_peer(id, urls);
     }
 
-    /// Starts to answer a member that the log does not know yet, by posts only.
+    /// Adds a member that is not in the local membership yet. It is reached only by POST requests.
     pub fn add_remote(&self, id: MemberId, urls: &[String]) {
         self.inner.add_remote(id, urls);
     }
 
-    /// Changes where a peer is reached.
+    /// Replaces a peer's URLs.
     pub fn update_peer(&self, id: MemberId, urls: &[String]) {
         if let Some(peer) = self.inner.directory.load().peer(id) {
             peer.link.urls.update(usable_urls(id, urls));
         }
     }
 
-    /// Stops to talk to a member.
+    /// Closes the connections to a member and stops its tasks.
     pub fn remove_peer(&self, id: MemberId) {
         self.inner.change(|directory| directory.remove(id));
     }
 
-    /// Stops to talk to all members; to be followed by adding those of a new membership.
+    /// Removes all peers and remotes, before those of a new membership are added.
     pub fn remove_all_peers(&self) {
         self.inner.change(|directory| {
             directory.close();
@@ -153,31 +155,31 @@ impl Transport {
         });
     }
 
-    /// Since when a peer is active; none if it is not, or is no peer.
+    /// Returns when a peer became active, or `None` if it is inactive or unknown.
     #[must_use]
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.inner.directory.load().peer(id)?.link.status.active_since()
     }
 
-    /// For how long a peer has been active; none if it is not, or is no peer.
+    /// Returns how long a peer has been active, or `None` if it is inactive or unknown.
     #[must_use]
     pub fn active_for(&self, id: MemberId) -> Option<Duration> {
         self.inner.directory.load().peer(id)?.link.status.active_for()
     }
 
-    /// The server version that a peer last reported; none before the first connection to it.
+    /// Returns the server version that a peer last reported, or `None` before the first connection.
     #[must_use]
     pub fn version_of(&self, id: MemberId) -> Option<semver::Version> {
         self.inner.directory.load().peer(id)?.link.version.lock().clone()
     }
 
-    /// The counters of every member met so far; those of senders without an id under 0.
+    /// Returns the counters of every member seen so far. Senders without an ID are counted under 0.
     #[must_use]
     pub fn counters(&self) -> Vec<(MemberId, Arc<PeerCounters>)> {
         self.inner.shared.all_counters()
     }
 
-    /// Ends all streams and tasks. The transport is of no further use.
+    /// Stops all streams and tasks. The transport cannot be used afterwards.
     pub async fn stop(&self) {
         self.inner.shared.cancel.cancel();
         self.remove_all_peers();
@@ -237,7 +239,7 @@ impl fmt::Debug for Inner {
     }
 }
 
-/// The URLs that can be dialled; the others are logged.
+/// Parses a peer's URLs, and logs and skips the invalid ones.
 fn usable_urls(id: MemberId, urls: &[String]) -> Vec<PeerUrl> {
     let parse = |url: &String| match PeerUrl::parse(url) {
         Ok(url) => Some(url),

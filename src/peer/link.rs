@@ -1,4 +1,5 @@
-//! What all tasks of one transport share, and what all tasks of one remote member share.
+//! The transport's configuration, the state shared by all its tasks ([`Shared`]), and the state per
+//! remote member ([`Link`]).
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -20,69 +21,66 @@ use crate::{
         CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, PEER_URLS, SERVER_FROM, SERVER_VERSION,
     },
     metrics::PeerCounters,
-    snapshot_folder::SnapshotFolder,
+    snapshot_directory::SnapshotDirectory,
     status::PeerStatus,
     urls::{PeerUrl, UrlPicker},
 };
 
-/// Patience with peers' connections.
+/// Timeouts for peer connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
-    /// A connection on which nothing comes for so long is dead; also how long an answer may take.
+    /// A connection is closed if nothing arrives for this long. Also limits the wait for a
+    /// response.
     pub read: Duration,
-    /// A connection that takes nothing for so long is dead.
+    /// A connection is closed if a write makes no progress for this long.
     pub write: Duration,
 }
 
 impl Timeouts {
-    /// etcd's defaults, and least values.
+    /// etcd's defaults, which are also its minimums.
     pub const DEFAULT: Self = Self { read: Duration::from_secs(5), write: Duration::from_secs(5) };
 }
 
-/// Who this member is and what its transport works with.
+/// The local member's identity and the transport's dependencies.
 #[derive(Debug, Clone)]
 pub struct TransportConfig {
-    /// This member.
     pub member: MemberId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its advertised peer URLs: a peer that does not know us yet calls back there.
+    /// The advertised peer URLs. A peer that does not know this member yet replies to these.
     pub urls: Vec<String>,
-    /// The version told to peers, `X.Y.Z`. A Go peer refuses streams if its minor is too old.
+    /// The version reported to peers. A Go peer rejects streams if the minor version is too old.
     pub server_version: semver::Version,
-    /// Opens connections; etcd lets them take 1 s plus the election timeout.
+    /// Opens connections. etcd's dial timeout is 1 s plus the election timeout.
     pub connector: Connector,
-    /// When a connection is given up.
     pub timeouts: Timeouts,
-    /// Received snapshots are written there.
-    pub snapshots: SnapshotFolder,
-    /// For the time since when a peer is active.
+    /// Where received snapshots are written.
+    pub snapshots: SnapshotDirectory,
     pub clock: Arc<dyn Clock>,
 }
 
-/// One transport's surroundings, shared by its tasks.
+/// The state shared by all tasks of a transport.
 pub(crate) struct Shared {
     pub(crate) config: TransportConfig,
     pub(crate) events: Arc<dyn PeerEvents>,
-    /// The headers of every request to a peer (but `X-Raft-To`).
+    /// The headers of every request to a peer, except `X-Raft-To`.
     pub(crate) headers: HeaderMap,
     pub(crate) posts: Client<Connector, Full<Bytes>>,
     pub(crate) snapshots: Client<Connector, SnapshotBody>,
     pub(crate) runtime: Handle,
     pub(crate) tasks: TaskTracker,
     pub(crate) cancel: CancellationToken,
-    /// Snapshots that may be received at a time.
+    /// Limits concurrent incoming snapshots.
     pub(crate) receiving: Semaphore,
-    /// Snapshots that members who ask may be given at a time.
+    /// Limits concurrent downloads of `/members/snapshot`.
     pub(crate) giving: Arc<Semaphore>,
     counters: Mutex<Vec<(MemberId, Arc<PeerCounters>)>>,
 }
 
-/// Counters are kept for this many ids; further unknown senders share those of id 0.
+/// Maximum number of IDs with their own counters. Further senders share those of ID 0.
 const COUNTED_MEMBERS_MAX: usize = 256;
-/// Snapshots received at the same time; each takes disk space.
+/// Maximum concurrent incoming snapshots. Each takes disk space.
 const SNAPSHOTS_RECEIVED_MAX: usize = 2;
-/// Snapshots given at the same time; each keeps a view of the store.
+/// Maximum concurrent snapshot downloads. Each holds a view of the store.
 const SNAPSHOTS_GIVEN_MAX: usize = 2;
 
 impl Shared {
@@ -105,7 +103,7 @@ impl Shared {
         }
     }
 
-    /// The counters of a member, made at first use.
+    /// Returns a member's counters, creating them on first use.
     pub(crate) fn counters(&self, id: MemberId) -> Arc<PeerCounters> {
         let mut all = self.counters.lock();
         if let Some((_, counters)) = all.iter().find(|(member, _)| *member == id) {
@@ -120,7 +118,6 @@ impl Shared {
         counters
     }
 
-    /// The counters of every member met so far.
     pub(crate) fn all_counters(&self) -> Vec<(MemberId, Arc<PeerCounters>)> {
         self.counters.lock().clone()
     }
@@ -135,7 +132,7 @@ impl fmt::Debug for Shared {
 fn request_headers(config: &TransportConfig) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut put = |name, text: String| {
-        // Ids, versions and parsed URLs are plain ASCII; anything else is left out, not sent wrong.
+        // IDs, versions and parsed URLs are ASCII. An invalid value is omitted.
         if let Ok(value) = HeaderValue::from_str(&text) {
             headers.insert(name, value);
         }
@@ -148,7 +145,7 @@ fn request_headers(config: &TransportConfig) -> HeaderMap {
     headers
 }
 
-/// One remote member as its tasks share it.
+/// The state shared by the tasks of one remote member.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) id: MemberId,
@@ -157,7 +154,7 @@ pub(crate) struct Link {
     /// The server version that the member reported when a stream was last opened.
     pub(crate) version: Mutex<Option<semver::Version>>,
     pub(crate) counters: Arc<PeerCounters>,
-    /// Ends this member's tasks; a child of the transport's.
+    /// Cancels this member's tasks. A child of the transport's token.
     pub(crate) cancel: CancellationToken,
 }
 
@@ -174,7 +171,7 @@ impl Link {
         }
     }
 
-    /// A message was dropped for want of room: raft must stop counting on it.
+    /// Records a message that was dropped because a queue was full, and reports the loss to raft.
     pub(crate) fn dropped(&self, shared: &Shared, message: &raftpb::Message) {
         self.counters.sent_failures.add(1);
         tracing::debug!(peer = %self.id, kind = message.r#type, "queue to the peer is full: message dropped");

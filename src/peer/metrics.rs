@@ -1,5 +1,5 @@
-//! Counters of the traffic with one peer: written by the transport's tasks, read by the metrics
-//! registry under etcd's `etcd_network_*` names.
+//! Traffic counters per peer. The transport's tasks update them, and the node exports them under
+//! etcd's `etcd_network_*` names.
 
 use std::time::Duration;
 
@@ -44,12 +44,12 @@ pub struct SnapshotCounters {
     pub duration: Histogram<10>,
 }
 
-/// How long it took to lay leaders' snapshots on the disk, whoever sent them.
+/// The time taken to write received snapshots to disk, for all senders.
 #[derive(Debug)]
 pub struct ReceivedFiles {
-    /// `etcd_snap_db_fsync_duration_seconds`: the last sync of each.
+    /// `etcd_snap_db_fsync_duration_seconds`: the final sync of each file.
     pub sync: Histogram<14>,
-    /// `etcd_snap_db_save_total_duration_seconds`: from the first byte to the file's name.
+    /// `etcd_snap_db_save_total_duration_seconds`: from the first byte to the rename.
     pub whole: Histogram<10>,
 }
 

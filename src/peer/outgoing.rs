@@ -1,12 +1,8 @@
-//! The writing end of a stream: a slot per peer and kind that holds the attached connection, and
-//! the response body that hyper pulls batches of encoded messages from.
+//! The writing end of a stream. Raft queues messages in a [`Slot`], one per peer and stream kind.
+//! hyper pulls them in encoded batches from an [`OutgoingStream`], the body of the response.
 //!
-//! ```text
-//! raft thread -> Slot::try_send -> queue -> OutgoingStream::poll_frame -> hyper -> one writev
-//! ```
-//!
-//! The body itself drains the queue and encodes, so a batch costs one wake of the connection's
-//! task and nothing more. When the socket is full hyper stops pulling and the queue fills.
+//! The body itself drains the queue and encodes, so a batch costs only one wake of the connection's
+//! task and one write. When the socket is full, hyper stops pulling and the queue fills.
 
 use std::{
     convert::Infallible,
@@ -44,12 +40,12 @@ pub(crate) struct Slot {
 
 #[derive(Debug, Default)]
 struct SlotState {
-    /// Counts attachments, so that the end of a replaced one changes nothing.
+    /// Counts attachments, so that closing a replaced connection does not affect its successor.
     generation: u64,
     queue: Option<mpsc::Sender<raftpb::Message>>,
 }
 
-/// Why a slot did not take a message. Boxed, as it is the rare way out.
+/// Why a slot rejected a message. The message is boxed because this is rare.
 #[derive(Debug)]
 pub(crate) enum Refused {
     /// No connection: use another channel.
@@ -69,7 +65,7 @@ impl Slot {
         })
     }
 
-    /// Attaches a new connection; the one before ends.
+    /// Attaches a new connection and ends the previous one.
     fn attach(&self) -> (u64, mpsc::Receiver<raftpb::Message>) {
         let (sender, receiver) = mpsc::channel(PEER_QUEUE_MAX);
         let mut state = self.state.lock();
@@ -94,7 +90,7 @@ impl Slot {
         self.state.lock().generation == generation
     }
 
-    /// Frees the slot unless another connection has taken it; whether it did.
+    /// Frees the slot unless a newer connection holds it. Returns whether it was freed.
     fn detach(&self, generation: u64) -> bool {
         let mut state = self.state.lock();
         let current = state.generation == generation;
@@ -142,7 +138,8 @@ impl OutgoingStream {
         Self { shared, link, slot, kind, generation, queue, encoder, buffer, heartbeat }
     }
 
-    /// Encodes what is queued, up to a batch. False once the slot has let go of this connection.
+    /// Encodes up to one batch of queued messages. Returns false once this connection is detached
+    /// from the slot.
     fn fill(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.slot.is_current(self.generation) {
             return false;
@@ -192,7 +189,7 @@ impl Drop for OutgoingStream {
         if lost {
             self.link.counters.sent_failures.add(1);
         }
-        // What the socket had taken may be lost too, so raft has to probe in any case.
+        // Data already written to the socket may be lost too, so raft must probe either way.
         if lost || broken {
             self.shared.events.report_unreachable(self.link.id);
         }

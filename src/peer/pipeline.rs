@@ -1,5 +1,5 @@
-//! Posts single messages to a peer whose streams are not attached. One task per peer, up to four
-//! posts at a time.
+//! Sends messages as single POST requests to a peer whose streams are not attached. There is one
+//! task per peer, with up to four requests in flight.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,13 +18,13 @@ use crate::{
     link::{Link, Shared},
 };
 
-/// Messages waiting for a post.
+/// Maximum messages queued per peer.
 pub(crate) const PIPELINE_QUEUE_MAX: usize = 64;
-/// Posts under way to one peer.
+/// Maximum requests in flight per peer.
 const POSTS_MAX: usize = 4;
 /// How long a post may take once connected.
 const POST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest answer read.
+/// Maximum size of a response body.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a post failed.
@@ -58,7 +58,7 @@ pub(crate) enum PostError {
     Status { status: StatusCode, text: String },
 }
 
-/// Posts what comes from `queue` until the link is cancelled.
+/// Posts the messages from `queue` until the link is cancelled.
 pub(crate) async fn run(
     shared: Arc<Shared>,
     link: Arc<Link>,
@@ -117,7 +117,7 @@ async fn post(shared: &Shared, link: &Link, body: Bytes) -> Result<(), PostError
     result
 }
 
-/// What every failed post means to the peer's state and to raft.
+/// Marks the peer inactive and reports the failure to the server.
 pub(crate) fn post_failed(shared: &Shared, link: &Link, error: &PostError) {
     link.counters.sent_failures.add(1);
     link.status.deactivate("post", error);
@@ -127,7 +127,7 @@ pub(crate) fn post_failed(shared: &Shared, link: &Link, error: &PostError) {
     }
 }
 
-/// A request that carries all headers a peer checks.
+/// Builds a POST request with all headers that a peer checks.
 pub(crate) fn post_request<B>(
     headers: &HeaderMap,
     url: &str,
@@ -147,7 +147,7 @@ pub(crate) fn post_request<B>(
     Ok(request)
 }
 
-/// Reads the answer; only 204 is a success, and 403 means that we are removed.
+/// Reads a response. Only 204 is a success, and 403 means that this member was removed.
 pub(crate) async fn check_answer<B>(url: &str, response: http::Response<B>) -> Result<(), PostError>
 where
     B: Body,

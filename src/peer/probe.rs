@@ -1,5 +1,5 @@
-//! Measures the way to each peer every four seconds: round trip and difference of the clocks.
-//! It only counts and warns; nothing depends on it (R15).
+//! Measures the round-trip time and clock difference to each peer every four seconds. The results
+//! feed only metrics and warnings; no decision depends on them (R15).
 
 use std::{
     sync::Arc,
@@ -18,11 +18,11 @@ use crate::{
     rfc3339,
 };
 
-/// Shorter than the read deadline, so that the connection lives on.
+/// Shorter than the read deadline, so that the connection stays open.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const ANSWER_BYTES_MAX: usize = 4096;
-/// A difference of the clocks worth a warning.
+/// A larger clock difference is logged as a warning.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
@@ -50,7 +50,7 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>) {
     link.cancel.run_until_cancelled(work).await;
 }
 
-/// What was found; a change is worth a log line.
+/// The result of a probe. Only changes are logged.
 #[derive(Debug, Clone, Copy)]
 struct Verdict {
     healthy: bool,
@@ -88,7 +88,7 @@ async fn run_once(shared: &Shared, link: &Link, last: &Verdict) -> Verdict {
     Verdict { healthy: health.ok, in_step }
 }
 
-/// Records the difference; whether it is small.
+/// Records the clock difference, and returns whether it is within the limit.
 fn compare_clocks(shared: &Shared, link: &Link, theirs: SystemTime, round_trip: Duration) -> bool {
     let ours = shared.config.clock.wall() - round_trip / 2;
     let (ahead, size) = match theirs.duration_since(ours) {

@@ -1,5 +1,5 @@
-//! The reading end of a stream: dials the peer again and again, and hands every message that
-//! comes to the server. One task per peer and kind.
+//! The reading end of a stream. One task per peer and stream kind keeps redialling the peer and
+//! passes each message to the server.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -18,13 +18,14 @@ use crate::{
     link::{Link, Shared},
 };
 
-/// Least time between two dials.
+/// Minimum time between two dials.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same after the peer said that we are removed: the server is about to stop.
+/// The interval after the peer reported that this member was removed, when the server is about to
+/// stop.
 const REDIAL_INTERVAL_REMOVED: Duration = Duration::from_secs(2);
-/// Room made for messages at a time; those decoded from it share it.
+/// Size of the decode buffer. Decoded messages share its allocation.
 const CONTENT_BYTES: usize = 16 * 1024;
-/// Bytes asked from the socket at a time.
+/// Size of a socket read.
 const READ_BYTES: usize = 64 * 1024;
 
 /// Keeps one stream from a peer open until the link is cancelled.
@@ -47,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, kind: StreamKind) 
     cancelled.run_until_cancelled(work).await;
 }
 
-/// One dial and, if it works, one stream to its end. Tells whether it was opened.
+/// Dials once and reads the stream until it ends. Returns whether it was opened, and the error.
 async fn run_once(shared: &Shared, link: &Link, kind: StreamKind) -> (bool, StreamError) {
     let Some(url) = link.urls.pick() else { return (false, StreamError::NoUrl) };
     let stream = match dial::dial(shared, link, kind, &url).await {
@@ -80,7 +81,7 @@ fn report(shared: &Shared, link: &Link, kind: StreamKind, error: &StreamError, r
         tracing::warn!(peer = %link.id, stream, error = %ErrorChain(error), "no stream from the peer");
     }
     match error {
-        // The peer ended the stream in good order, perhaps for a newer one.
+        // The peer closed the stream cleanly, perhaps for a newer one.
         StreamError::Closed | StreamError::Unsupported { .. } => {}
         StreamError::Removed => {
             shared.events.removed_from_cluster();
@@ -90,15 +91,14 @@ fn report(shared: &Shared, link: &Link, kind: StreamKind, error: &StreamError, r
     }
 }
 
-/// Takes what a stream brought.
+/// Receives the output of a stream.
 pub(crate) trait Sink {
-    /// So many bytes of the body came.
+    /// Reports the number of body bytes read.
     fn received(&mut self, bytes: usize);
-    /// A message came.
     fn message(&mut self, message: raftpb::Message);
 }
 
-/// Lets through what may reach raft.
+/// A sink that passes only valid messages to raft.
 #[derive(Debug)]
 pub(crate) struct Gate<'a> {
     shared: &'a Shared,
@@ -140,8 +140,8 @@ pub(crate) enum Inadmissible {
     BareSnapshot,
 }
 
-/// What is checked of every message but a snapshot's, whatever way it came. `peer` is who is known
-/// not to be removed (its link would be gone).
+/// Validates a message from a stream or a POST to `/raft`. `peer` is a member known not to be
+/// removed, because its link still exists.
 pub(crate) fn check_message(
     message: &raftpb::Message,
     local: MemberId,
@@ -160,7 +160,8 @@ pub(crate) fn check_message(
     Ok(())
 }
 
-/// Reads a stream to its end, which always has a reason. Silence for `silence_max` is one.
+/// Reads a stream until it ends, and returns the reason. It also ends if nothing arrives for
+/// `silence_max`.
 pub(crate) async fn read_stream<R>(
     stream: OpenStream<R>,
     decoder: &mut Decoder,
@@ -204,7 +205,7 @@ where
     }
 }
 
-/// Notices that nothing came for a while. Arms its timer once per deadline, not per read.
+/// An idle timeout that rearms its timer once per deadline rather than on every read.
 struct SilenceWatch {
     limit: Duration,
     heard: Instant,

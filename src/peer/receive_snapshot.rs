@@ -1,5 +1,5 @@
-//! Takes a snapshot from a peer: the message, then the bbolt file, which goes straight to the
-//! disk. Only when the file is durable under its name is raft given the message.
+//! Receives a snapshot from a peer: first the message, then the bbolt file, which is streamed to
+//! disk. Raft gets the message only once the file is durable under its final name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     body::next_chunk, codec::take_framed, link::Shared, metrics::PeerCounters, refusal::Refusal,
 };
 
-/// Takes one snapshot from a request's body.
+/// Receives one snapshot from a request body.
 pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refusal> {
     let started = Instant::now();
     let mut start = BytesMut::new();
@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refu
     result
 }
 
-/// Reads up to the end of the message; what follows it stays in `start`.
+/// Reads the leading message of a body. Any bytes after it remain in `start`.
 pub(crate) async fn read_message(
     body: &mut Body,
     start: &mut BytesMut,

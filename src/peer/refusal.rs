@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 
-/// An answer that is not a success, in the form Go's `http.Error` gives it.
+/// An error response, formatted like Go's `http.Error`.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     status: StatusCode,

@@ -1,6 +1,7 @@
-//! What peers ask of us: `/raft`, `/raft/stream/...`, `/raft/snapshot` and `/raft/probing`, with etcd's checks, status
-//! codes and texts, and `/members/snapshot`, which only members of ours have. 403 and 410 make a Go peer stop for good, so
-//! they are answered to ids in the removed set only.
+//! Handlers for `/raft`, `/raft/stream/...`, `/raft/snapshot` and `/raft/probing`, with etcd's
+//! checks, status codes and texts, and for `/members/snapshot`, which Go etcd lacks.
+//!
+//! Status 403 or 410 makes a Go peer stop permanently, so only removed members get them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -89,8 +90,8 @@ async fn take_message_checked(inner: &Inner, request: Request) -> Result<(), Ref
     Ok(())
 }
 
-/// The whole body; none if it breaks off, stalls or is too long (which is seen beforehand if it
-/// tells its length).
+/// Reads a whole body. Returns `None` if it breaks off, stalls or is too long. A declared length is
+/// checked before reading.
 async fn read_body(mut body: Body, limit: Duration) -> Option<Bytes> {
     if body.size_hint().lower() > PEER_MESSAGE_BYTES_MAX {
         return None;
@@ -189,7 +190,7 @@ fn with_cluster(shared: &Shared, answer: Result<Response, Refusal>) -> Response 
     response
 }
 
-/// The version rule, then the cluster's id.
+/// Checks version compatibility, then the cluster ID.
 fn check_headers(headers: &HeaderMap, shared: &Shared) -> Result<(), Refusal> {
     let refuse = |text: &str| Refusal::new(StatusCode::PRECONDITION_FAILED, text);
     let own = &shared.config.server_version;
@@ -213,7 +214,7 @@ fn minor(version: &semver::Version) -> (u64, u64) {
     (version.major, version.minor)
 }
 
-/// A missing version counts as 2.0.0, a malformed one as none.
+/// Parses a version header. A missing one counts as 2.0.0, and a malformed one gives `None`.
 fn version_of(headers: &HeaderMap, name: &HeaderName) -> Option<semver::Version> {
     match text_of(headers, name) {
         "" => Some(semver::Version::new(2, 0, 0)),
@@ -222,7 +223,8 @@ fn version_of(headers: &HeaderMap, name: &HeaderName) -> Option<semver::Version>
 }
 
 impl Inner {
-    /// Whoever posts to us can be answered, even if our log does not know it yet.
+    /// Registers the sender as a remote, so that it gets replies before it is in the local
+    /// membership.
     fn add_remote_from(&self, headers: &HeaderMap) {
         if let Ok(from) = text_of(headers, &SERVER_FROM).parse() {
             self.add_remote_urls(from, headers);

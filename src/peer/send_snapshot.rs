@@ -1,5 +1,6 @@
-//! Sends a snapshot to a peer that is behind the log: the message, then the bbolt file while it is
-//! made. One task per snapshot, at most one per peer; memory is bounded by a few chunks.
+//! Sends a snapshot to a peer that has fallen behind the log: first the message, then the bbolt
+//! file as it is generated. Each snapshot has one task, at most one per peer, and holds only a few
+//! chunks in memory.
 
 use std::{
     any::Any,
@@ -27,25 +28,25 @@ use crate::{
     pipeline::{PostError, check_answer, post_failed, post_request},
 };
 
-/// Bytes given to the socket at a time.
+/// Size of the chunks passed to the socket.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Chunks made ahead of the socket.
+/// Chunks generated ahead of the socket.
 const CHUNKS_AHEAD: usize = 2;
-/// A peer that takes nothing for so long is given up.
+/// A transfer fails if the peer reads nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the peer may take to make the whole file durable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often progress is looked at.
+/// How often progress is checked.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much of the file was given to the socket.
+/// How much of the file has been passed to the request body.
 #[derive(Debug, Default)]
 struct Progress {
     bytes: AtomicU64,
     total: u64,
 }
 
-/// Builds and sends the snapshot raft asked for, and reports how it went.
+/// Builds and sends the snapshot that raft requested, and reports the result.
 pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::Message) {
     let counters = &link.counters.snapshot_send;
     let _in_flight = counters.in_flight.hold();
@@ -78,16 +79,16 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
     shared.events.report_snapshot(link.id, ok);
 }
 
-/// A snapshot on its way.
+/// A snapshot being sent.
 pub(crate) struct Transfer {
-    /// The message, then the file while it is made.
+    /// The message, followed by the file as it is generated.
     pub(crate) body: SnapshotBody,
     /// Length of the body.
     pub(crate) bytes: u64,
     progress: Arc<Progress>,
-    /// Ends when all of the body was taken, or the body dropped.
+    /// Finishes when the body has been consumed or dropped.
     pub(crate) feeding: JoinHandle<()>,
-    /// To be dropped after that.
+    /// Must be dropped after `feeding` finishes.
     pub(crate) guard: Box<dyn Any + Send + Sync>,
 }
 
@@ -127,7 +128,7 @@ async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Resul
         result = post => result,
         error = stalled(&progress) => Err(error),
     };
-    // The request is gone, so this ends at its next chunk.
+    // The request has been dropped, so the task stops at its next chunk.
     if let Err(error) = feeding.await {
         tracing::error!(%error, "making a snapshot's file failed");
     }
@@ -139,10 +140,10 @@ async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Resul
     result
 }
 
-/// Feeds a request's body until all is taken, or the request is dropped.
+/// Feeds a request body until the file is complete or the request is dropped.
 struct Feed {
     chunks: mpsc::Sender<Result<Frame<Bytes>, io::Error>>,
-    /// Bytes of the file that make no chunk yet.
+    /// Bytes of the file that do not fill a chunk yet.
     pending: BytesMut,
     progress: Arc<Progress>,
 }
@@ -160,7 +161,7 @@ impl Feed {
             Ok(()) if is_short => io::ErrorKind::UnexpectedEof.into(),
             Ok(()) => return,
         };
-        // It breaks the request off, if that is not gone anyway.
+        // Aborts the request, if it still exists.
         drop(chunks.blocking_send(Err(error)));
     }
 
@@ -182,7 +183,7 @@ impl Feed {
     }
 }
 
-/// Resolves when the peer takes nothing any more.
+/// Resolves when the transfer has made no progress for too long.
 async fn stalled(progress: &Progress) -> PostError {
     let mut seen = (0, Instant::now());
     loop {

@@ -1,5 +1,5 @@
-//! Serves the peer port: accepts connections and ends those that stall. Streams and posts
-//! share it (HTTP/1.1 and HTTP/2 are told apart by their first bytes).
+//! The accept loop of the peer port. Serves HTTP/1.1 or HTTP/2, depending on a connection's first
+//! bytes, and closes connections that stall.
 
 use std::{
     io::{self, IoSlice},
@@ -36,19 +36,19 @@ use tower::ServiceExt;
 
 use crate::Timeouts;
 
-/// Largest question of a peer, raft's traffic apart.
+/// Maximum request body, except for raft's own traffic.
 const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
-/// Pause after a failed accept (out of file descriptors, mostly).
+/// Pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// How connections of peers are served.
+/// Settings for the connections of a peer listener.
 #[derive(Debug, Clone)]
 pub struct Terms {
     pub timeouts: Timeouts,
-    /// Peers' own places, enough for a cluster at work.
+    /// Slots reserved for peers, enough for normal operation.
     pub reserved: Arc<Pool>,
-    /// Where further connections are admitted, beside those of clients: a Go member opens one for each renewal of a lease
-    /// that it passes on.
+    /// The clients' pool, which takes any further connections. A Go member opens one for each lease
+    /// renewal that it forwards.
     pub shared: Arc<Pool>,
 }
 
@@ -64,8 +64,8 @@ impl Terms {
     }
 }
 
-/// Serves `router` on a peer listener until cancelled; resolves when all connections have ended. With `tls` only what
-/// passes its handshake is served.
+/// Serves `router` on a peer listener until cancelled, then waits for all connections to close.
+/// With `tls`, every connection must complete a handshake.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<ServerTls>,
@@ -103,7 +103,8 @@ pub async fn serve(
     tasks.wait().await;
 }
 
-/// Lets `router` have only requests whose short body has arrived within the read timeout.
+/// Wraps `router` so that it receives only small request bodies that arrived within the read
+/// timeout.
 pub fn with_short_bodies(router: Router, timeouts: Timeouts) -> Router {
     router.layer(middleware::from_fn(move |request: Request, next: Next| async move {
         let (head, body) = request.into_parts();
@@ -115,16 +116,16 @@ pub fn with_short_bodies(router: Router, timeouts: Timeouts) -> Router {
     }))
 }
 
-/// Ends a connection whose first request has not come within the read timeout.
+/// Serves one connection. Closes it if the first request does not arrive within the read timeout.
 async fn serve_connection<S>(io: S, router: Router, account: Account, timeouts: Timeouts)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // Also ends connections kept alive without a request, as etcd does.
+    // This also closes idle keep-alive connections, as etcd does.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(timeouts.read);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(Duration::from_secs(10));
-    // From its first request on a connection counts as in use.
+    // A connection counts as busy from its first request on.
     let in_use = Arc::new(OnceLock::new());
     let noted = Arc::clone(&in_use);
     let service =
@@ -144,12 +145,12 @@ where
     }
 }
 
-/// A connection that fails when it takes no bytes for too long.
+/// A connection whose writes fail after making no progress for too long.
 #[derive(Debug)]
 struct WriteDeadline<T> {
     io: T,
     write_max: Duration,
-    /// While a write waits.
+    /// Runs while a write is blocked.
     write: Option<Pin<Box<Sleep>>>,
 }
 
@@ -158,8 +159,8 @@ impl<T> WriteDeadline<T> {
         Self { io, write_max, write: None }
     }
 
-    /// Passes a write's outcome on, unless it has waited for too long.
-    fn judge<R>(
+    /// Returns the result of a write, or a timeout if it has been blocked for too long.
+    fn limit_stall<R>(
         &mut self,
         cx: &mut Context<'_>,
         outcome: Poll<io::Result<R>>,
@@ -192,7 +193,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteDeadline<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.judge(cx, outcome)
+        self.limit_stall(cx, outcome)
     }
 
     fn poll_write_vectored(
@@ -201,7 +202,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteDeadline<T> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.io).poll_write_vectored(cx, slices);
-        self.judge(cx, outcome)
+        self.limit_stall(cx, outcome)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -210,12 +211,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteDeadline<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.io).poll_flush(cx);
-        self.judge(cx, outcome)
+        self.limit_stall(cx, outcome)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.io).poll_shutdown(cx);
-        self.judge(cx, outcome)
+        self.limit_stall(cx, outcome)
     }
 }
 
@@ -257,9 +258,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_never_asks_ends_but_a_stream_may_be_silent() {
-        let ends_after = async |said: &[u8]| {
+        let ends_after = async |sent: &[u8]| {
             let (io, mut peer) = tokio::io::duplex(4096);
-            peer.write_all(said).await.unwrap();
+            peer.write_all(sent).await.unwrap();
             let router = Router::new().fallback(std::future::pending::<()>);
             let ticket = Pool::new(port::admission::PEERS).try_admit(None).unwrap();
             let served = serve_connection(io, router, ticket.account().clone(), Timeouts::DEFAULT);
@@ -267,8 +268,8 @@ mod tests {
             let ended = tokio::time::timeout(Timeouts::DEFAULT.read * 3, served).await;
             ended.ok().map(|()| started.elapsed())
         };
-        for said in ["", "P", "GET /raft HTTP/1.1\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
-            assert_eq!(ends_after(said.as_bytes()).await, Some(Timeouts::DEFAULT.read), "{said:?}");
+        for sent in ["", "P", "GET /raft HTTP/1.1\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
+            assert_eq!(ends_after(sent.as_bytes()).await, Some(Timeouts::DEFAULT.read), "{sent:?}");
         }
         assert_eq!(ends_after(b"GET /raft HTTP/1.1\r\n\r\n").await, None);
     }

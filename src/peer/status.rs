@@ -1,5 +1,5 @@
-//! Whether a peer is active, and since when: set by every channel to it, read by the checks of
-//! membership changes and by leader transfer.
+//! Tracks whether a peer is active, and since when. Every channel to the peer updates it;
+//! membership changes and leader transfer read it.
 
 use std::{
     sync::Arc,
@@ -25,7 +25,7 @@ impl PeerStatus {
         Self { id, clock, counters, since: Mutex::new(None) }
     }
 
-    /// A channel to the peer works.
+    /// Records that a channel to the peer works.
     pub(crate) fn activate(&self) {
         let mut since = self.since.lock();
         if since.is_none() {
@@ -35,7 +35,7 @@ impl PeerStatus {
         }
     }
 
-    /// A channel to the peer failed; `action` names it.
+    /// Records that the channel named `action` failed.
     pub(crate) fn deactivate(&self, action: &str, error: &dyn std::fmt::Display) {
         if self.since.lock().take().is_some() {
             self.counters.active.set(0);
@@ -50,7 +50,6 @@ impl PeerStatus {
         *self.since.lock()
     }
 
-    /// For how long it has been active.
     pub(crate) fn active_for(&self) -> Option<Duration> {
         self.active_since().map(|since| self.clock.now().saturating_duration_since(since))
     }

@@ -1,4 +1,4 @@
-//! Whole transports talking over loopback, plain requests against one, and a real etcd.
+//! Tests complete transports over loopback: against each other, raw HTTP requests and a real etcd.
 
 mod exchange;
 mod puppet;

@@ -1,4 +1,4 @@
-//! Peer URLs: parsed once, tried in turn.
+//! Parses peer URLs, and rotates through them when one is unreachable.
 
 use parking_lot::Mutex;
 use url::Url;
@@ -6,7 +6,8 @@ use url::Url;
 /// Where a peer listens: `http://host:port` or `https://host:port`, nothing after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerUrl {
-    /// `host:port`, with brackets round an IPv6 address: what the Host header and a dial need.
+    /// `host:port`, with brackets around an IPv6 address, as needed for dialling and for the Host
+    /// header.
     authority: String,
     secure: bool,
 }
@@ -14,27 +15,17 @@ pub struct PeerUrl {
 /// A peer URL that cannot be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerUrlError {
-    /// Not a URL.
     #[error("peer URL {url:?} cannot be parsed")]
     Malformed {
-        /// As given.
         url: String,
-        /// What the parser said.
         #[source]
         source: url::ParseError,
     },
-    /// Neither `http` nor `https`.
     #[error("peer URL {url:?} is neither http nor https")]
-    Scheme {
-        /// As given.
-        url: String,
-    },
-    /// No host, or something after the port.
+    Scheme { url: String },
+    /// The host is missing, or something follows the port.
     #[error("peer URL {url:?} is not of the form http://host:port or https://host:port")]
-    Form {
-        /// As given.
-        url: String,
-    },
+    Form { url: String },
 }
 
 impl PeerUrl {
@@ -69,7 +60,7 @@ impl PeerUrl {
         self.secure
     }
 
-    /// The URL of a path (which starts with a slash) there.
+    /// Returns the URL of `path`, which must start with a slash.
     #[must_use]
     pub fn join(&self, path: &str) -> String {
         let scheme = if self.secure { "https" } else { "http" };
@@ -98,7 +89,7 @@ impl UrlPicker {
         *self.state.lock() = Picked { urls, at: 0 };
     }
 
-    /// The URL to use; none if the peer has no usable one.
+    /// Returns the current URL, or `None` if the peer has no usable one.
     pub(crate) fn pick(&self) -> Option<PeerUrl> {
         let state = self.state.lock();
         state.urls.get(state.at).cloned()
@@ -132,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_url_gives_way_to_the_next_once() {
+    fn an_unreachable_url_advances_the_picker_once() {
         let url = |port: u16| PeerUrl::parse(&format!("http://a:{port}")).unwrap();
         let picker = UrlPicker::new(vec![url(1), url(2)]);
         picker.unreachable(&url(1));

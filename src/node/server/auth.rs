@@ -119,7 +119,7 @@ impl Server {
         let limit = if enables { ENABLE_ANSWER_MAX } else { KNOWS_USERS_MAX };
         let ask = |member: Member| async move {
             for url in &member.peer_urls {
-                match self.fetcher.tells_of_leases(url, limit).await {
+                match self.fetcher.serves_leases(url, limit).await {
                     Ok(true) => return Ok(()),
                     Ok(false) => {
                         tracing::warn!(

@@ -15,7 +15,7 @@ use crossbeam_channel::Receiver;
 use disk::Disk;
 use parking_lot::Mutex;
 use peer::{
-    Connector, SnapshotFolder, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
+    Connector, SnapshotDirectory, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
 };
 use state::{Machine, quota::Quota};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -205,7 +205,7 @@ impl Server {
             server_version: crate::own_version(),
             connector: connector(&self.settings),
             timeouts: self.settings.peer_timeouts,
-            snapshots: SnapshotFolder {
+            snapshots: SnapshotDirectory {
                 path: self.snap_dir.clone(),
                 disk: Arc::clone(&self.disk),
                 clock: Arc::clone(&self.clock),

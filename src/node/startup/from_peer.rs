@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use base::{ErrorChain, Index, MemberId};
 use http::StatusCode;
 use peer::{
-    SnapshotFolder,
+    SnapshotDirectory,
     fetch::{FetchError, Requester},
 };
 use prost::Message;
@@ -85,7 +85,7 @@ async fn ask(
     others: &[(MemberId, Vec<String>)],
 ) -> Result<Snapshot, Refused> {
     let around = start.around;
-    let folder = SnapshotFolder {
+    let folder = SnapshotDirectory {
         path: start.layout.snap.clone(),
         disk: Arc::clone(&around.disk),
         clock: Arc::clone(&around.clock),

@@ -1,5 +1,5 @@
-//! The `msgappv2` framing. Both ends keep the term and the last index of the message before; an
-//! append that follows on it is sent as its entries and commit index only.
+//! The `msgappv2` framing. Both ends remember the term and last index of the previous message. An
+//! append that continues from there is sent as only its entries and commit index.
 
 use base::MemberId;
 use bytes::{Buf, BufMut, BytesMut};
@@ -12,12 +12,12 @@ pub(crate) const LINK_HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const WHOLE_MESSAGE: u8 = 2;
 
-/// Most entries taken in one message; raft sends at most 1 MiB of them, so far fewer.
+/// Maximum entries in one message. Raft sends at most 1 MiB of entries, which is far fewer.
 const ENTRIES_MAX: u64 = 1 << 20;
-/// Room made ahead for entries whose number the peer announced.
-const ENTRIES_ROOM: usize = 1024;
+/// Maximum entries allocated in advance, whatever count the peer announces.
+const ENTRIES_PREALLOCATED: usize = 1024;
 
-/// Where the stream stands; equal at both ends after each frame.
+/// The stream's log position, which is equal at both ends after each frame.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Position {
     term: u64,
@@ -75,7 +75,7 @@ impl AppendEncoder {
     }
 }
 
-/// The reading end. A frame of entries is taken entry by entry as its bytes arrive.
+/// The reading end. Decodes a frame entry by entry as its bytes arrive.
 #[derive(Debug)]
 pub(crate) struct AppendDecoder {
     local: MemberId,
@@ -84,7 +84,7 @@ pub(crate) struct AppendDecoder {
     partial: Option<Partial>,
 }
 
-/// A frame of entries of which not all bytes were there.
+/// A frame of entries that has not fully arrived.
 #[derive(Debug)]
 struct Partial {
     missing: u64,
@@ -113,7 +113,8 @@ impl AppendDecoder {
                     return Err(FrameError::TooManyEntries { count });
                 }
                 from.advance(1 + super::LENGTH_BYTES);
-                let room = usize::try_from(count).map_or(ENTRIES_ROOM, |it| it.min(ENTRIES_ROOM));
+                let room = usize::try_from(count)
+                    .map_or(ENTRIES_PREALLOCATED, |it| it.min(ENTRIES_PREALLOCATED));
                 let entries = Vec::with_capacity(room);
                 self.partial = Some(Partial { missing: count, bytes: 0, entries });
                 self.decode_entries(from)
@@ -173,15 +174,15 @@ impl AppendDecoder {
 
 #[cfg(test)]
 impl AppendDecoder {
-    /// Room held for entries still to come.
-    pub(crate) fn entries_room(&self) -> usize {
+    /// Returns the capacity allocated for the current frame's entries.
+    pub(crate) fn entries_capacity(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.entries.capacity())
     }
 }
 
 #[cfg(test)]
 impl AppendEncoder {
-    /// Whether both ends stand at the same position.
+    /// Whether both ends are at the same position.
     pub(crate) fn in_step_with(&self, decoder: &AppendDecoder) -> bool {
         self.at == decoder.at
     }

@@ -1,5 +1,4 @@
-//! The framings against bytes taken from etcd's wire format, against each other on random
-//! sequences, and against hostile input.
+//! Tests both framings with bytes captured from etcd, random round trips and malformed input.
 
 use base::MemberId;
 use proptest::prelude::*;
@@ -20,7 +19,7 @@ fn encoder() -> Encoder {
     Encoder::Appends(AppendEncoder::new(LOCAL, REMOTE))
 }
 
-/// The decoder at the other end: what is local there is remote here.
+/// The decoder for the other end, where local and remote are swapped.
 fn decoder() -> Decoder {
     Decoder::Appends(AppendDecoder::new(REMOTE, LOCAL))
 }
@@ -117,7 +116,7 @@ fn an_append_is_whole_first_and_then_only_entries_and_commit() {
 }
 
 #[test]
-fn what_entries_and_commit_cannot_tell_is_sent_whole() {
+fn a_message_with_other_fields_is_sent_in_full() {
     let base = append(0, 0, 0, vec![]);
     let changes: [fn(&mut raftpb::Message); 6] = [
         |it| it.reject = true,
@@ -141,7 +140,7 @@ fn what_entries_and_commit_cannot_tell_is_sent_whole() {
 }
 
 #[test]
-fn a_heartbeat_from_nobody_never_reaches_raft() {
+fn a_link_heartbeat_never_reaches_raft() {
     let mut whole = vec![2];
     whole.extend_from_slice(&30_u64.to_be_bytes());
     whole.extend_from_slice(&KEEPALIVE);
@@ -182,14 +181,14 @@ fn entries_announced_but_not_sent_take_no_memory() {
     let mut decoder = AppendDecoder::new(REMOTE, LOCAL);
     let mut bytes = BytesMut::from(&[1, 0, 0, 0, 0, 0, 16, 0, 0][..]);
     assert!(matches!(decoder.decode(&mut bytes), Ok(None)));
-    assert!(decoder.entries_room() <= 1024);
+    assert!(decoder.entries_capacity() <= 1024);
 }
 
 /// One step of a random conversation on an append stream.
 #[derive(Debug, Clone)]
 enum Step {
     Heartbeat,
-    /// An append that follows on the last message, as a leader's steady stream does.
+    /// An append that continues from the last message, as in steady replication.
     Next {
         payloads: Vec<Vec<u8>>,
         commit: u64,

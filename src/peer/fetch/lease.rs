@@ -1,5 +1,5 @@
-//! Questions to the leader about a lease's time. Format: etcd's `leasehttp` (docs/etcd-behaviour.md, "Between
-//! members").
+//! Lease requests that are forwarded to the leader, in the format of etcd's `leasehttp`
+//! (docs/etcd-behaviour.md, "Between members").
 
 use std::{collections::HashMap, time::Duration};
 
@@ -14,7 +14,7 @@ use wire::{
     leasepb::{LeaseInternalRequest, LeaseInternalResponse},
 };
 
-use super::{FetchError, Fetcher, Question};
+use super::{FetchError, FetchRequest, Fetcher};
 
 /// The body of `POST /leases/batch`.
 #[derive(Clone, PartialEq, Message)]
@@ -23,7 +23,7 @@ pub struct LeaseBatchRequest {
     pub ids: Vec<i64>,
 }
 
-/// The answer to it.
+/// The response to a [`LeaseBatchRequest`].
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseBatchResponse {
     #[prost(message, repeated, tag = "1")]
@@ -31,10 +31,10 @@ pub struct LeaseBatchResponse {
 }
 
 impl Fetcher {
-    /// `POST /leases`: gives a lease its whole time again, in seconds.
+    /// `POST /leases`: renews a lease and returns its TTL in seconds.
     ///
     /// # Errors
-    /// See [`FetchError`]; a lease that does not exist is a `Status` with 404.
+    /// See [`FetchError`]. Status 404 means that the lease does not exist.
     pub async fn renew_lease(
         &self,
         url: &str,
@@ -46,11 +46,12 @@ impl Fetcher {
         Ok(answer.ttl)
     }
 
-    /// `POST /leases/batch`, which only members of ours have: renews many leases. The answer has their times by id, 0 for
-    /// those that do not exist, and leaves out those that are about to end.
+    /// `POST /leases/batch`, which Go etcd does not serve: renews many leases and returns their
+    /// TTLs by ID. The TTL is 0 for a lease that does not exist. Leases that are about to expire
+    /// are omitted.
     ///
     /// # Errors
-    /// See [`FetchError`]; a member without that path answers 404.
+    /// See [`FetchError`]. A member without this endpoint returns 404.
     pub async fn renew_leases(
         &self,
         url: &str,
@@ -62,7 +63,7 @@ impl Fetcher {
         Ok(answer.renewed.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
     }
 
-    /// `POST /leases/internal`: what is known of a lease's time.
+    /// `POST /leases/internal`: returns a lease's remaining TTL and, if requested, its keys.
     ///
     /// # Errors
     /// As [`Fetcher::renew_lease`].
@@ -80,13 +81,14 @@ impl Fetcher {
         Ok(answer.lease_time_to_live_response.unwrap_or_default())
     }
 
-    /// `GET /leases`: whether the peer has that path. Etcd answers that it wants a POST, and so do members of ours since
-    /// they know leases and users; earlier ones do not have it.
+    /// `GET /leases`: checks whether the peer has this endpoint. etcd rejects the method, and so do
+    /// versions of `etcd-node` that support leases and users. Earlier ones return 404.
     ///
     /// # Errors
-    /// See [`FetchError`]; a `Status` only of a member that is starting, or of a proxy before it.
-    pub async fn tells_of_leases(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
-        match self.ask(url, "/leases", Question::get(limit)).await {
+    /// See [`FetchError`]. `Status` comes only from a member that is starting, or from a proxy in
+    /// front of it.
+    pub async fn serves_leases(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
+        match self.ask(url, "/leases", FetchRequest::get(limit)).await {
             Err(FetchError::Status { status, .. }) if !status.is_server_error() => {
                 Ok(status != StatusCode::NOT_FOUND)
             }
@@ -102,13 +104,13 @@ impl Fetcher {
         message: &impl Message,
         limit: Duration,
     ) -> Result<T, FetchError> {
-        let question = Question {
+        let question = FetchRequest {
             method: Method::POST,
             body: Bytes::from(message.encode_to_vec()),
             kind: "application/protobuf",
-            ..Question::get(limit)
+            ..FetchRequest::get(limit)
         };
         let answer = self.ask(url, path, question).await?;
-        T::decode(answer.body.clone()).map_err(|error| answer.misunderstood(&error.to_string()))
+        T::decode(answer.body.clone()).map_err(|error| answer.unexpected(&error.to_string()))
     }
 }

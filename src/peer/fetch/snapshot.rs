@@ -1,4 +1,4 @@
-//! Asks a member for its state, and keeps the file that comes as if a leader had sent it.
+//! Downloads another member's state and stores it like a snapshot from the leader.
 
 use std::{io, time::Duration};
 
@@ -9,43 +9,41 @@ use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use wire::raftpb;
 
-use super::{ERROR_TEXT_BYTES_MAX, FetchError, Fetcher, misunderstood};
+use super::{ERROR_TEXT_BYTES_MAX, FetchError, Fetcher, unexpected};
 use crate::{
-    SnapshotFolder,
+    SnapshotDirectory,
     headers::{CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, SERVER_FROM, SERVER_VERSION},
     receive_snapshot::read_message,
     urls::PeerUrl,
 };
 
-/// How long nothing may come.
+/// Maximum time between two chunks.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 
-/// Who asks for a snapshot.
+/// The member that requests a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Requester {
-    /// The member.
     pub member: MemberId,
-    /// Its cluster.
     pub cluster: ClusterId,
     /// The etcd version that it reports.
     pub server_version: &'static str,
-    /// Its log begins after this entry: an earlier state is of no use to it.
+    /// Its log starts after this entry, so an older snapshot is useless to it.
     pub log_start: Index,
-    /// How long the other may take to begin: it measures its whole store first.
+    /// Time limit for the response to start. The other member first measures its whole store.
     pub begin_timeout: Duration,
 }
 
 impl Fetcher {
-    /// `GET /members/snapshot`: the member's applied state. Its bbolt file is then in `folder`, durable, under the name
-    /// that a leader's has.
+    /// `GET /members/snapshot`: downloads the member's applied state. On success the bbolt file is
+    /// durable in `directory`, named like a leader's snapshot.
     ///
     /// # Errors
-    /// See [`FetchError`]; a member that has no such path answers 404.
+    /// See [`FetchError`]. A member without this endpoint returns 404.
     pub async fn snapshot(
         &self,
         url: &str,
         requester: Requester,
-        folder: &SnapshotFolder,
+        directory: &SnapshotDirectory,
     ) -> Result<raftpb::Snapshot, FetchError> {
         let url = PeerUrl::parse(url).map_err(FetchError::Url)?.join("/members/snapshot");
         let begun =
@@ -55,17 +53,17 @@ impl Fetcher {
             limit: requester.begin_timeout,
         })??;
         let failed = |reason: String| FetchError::Snapshot { url: url.clone(), reason };
-        has_room(folder, bytes).map_err(|error| failed(error.to_string()))?;
+        check_space(directory, bytes).map_err(|error| failed(error.to_string()))?;
         let mut start = BytesMut::new();
         let message = read_message(&mut body, &mut start, STALL_LIMIT).await;
-        let snapshot = message.map_err(|reason| misunderstood(&url, &reason))?.snapshot;
+        let snapshot = message.map_err(|reason| unexpected(&url, &reason))?.snapshot;
         let index = snapshot.metadata.index;
         if index == 0 || Index::new(index) < requester.log_start {
             let reason =
                 format!("it has applied entry {index}, and {} is needed", requester.log_start);
-            return Err(misunderstood(&url, &reason));
+            return Err(unexpected(&url, &reason));
         }
-        folder.save(index, start.freeze(), body, STALL_LIMIT).await.map_err(failed)?;
+        directory.save(index, start.freeze(), body, STALL_LIMIT).await.map_err(failed)?;
         Ok(snapshot)
     }
 
@@ -81,7 +79,7 @@ impl Fetcher {
             .header(MIN_VERSION, MIN_CLUSTER_VERSION.to_string())
             .header(CLUSTER_ID, requester.cluster.to_string())
             .body(Full::new(Bytes::new()))
-            .map_err(|error| misunderstood(url, &format!("no request to it: {error}")))?;
+            .map_err(|error| unexpected(url, &format!("no request to it: {error}")))?;
         let broken = |source| FetchError::Connect { url: url.to_owned(), source };
         let response =
             self.client.request(request).await.map_err(|error| broken(Box::new(error)))?;
@@ -93,21 +91,21 @@ impl Fetcher {
         }
         let length = parts.headers.get(header::CONTENT_LENGTH);
         let bytes = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        let bytes = bytes.ok_or_else(|| misunderstood(url, "it does not say how much comes"))?;
+        let bytes = bytes.ok_or_else(|| unexpected(url, "it does not say how much comes"))?;
         Ok((bytes, Body::new(body)))
     }
 }
 
-/// The file has to fit, and the store that is made of it.
-fn has_room(folder: &SnapshotFolder, bytes: u64) -> io::Result<()> {
-    let free = folder.disk.free_bytes(&folder.path)?;
+/// Checks that there is disk space for both the file and the store built from it.
+fn check_space(directory: &SnapshotDirectory, bytes: u64) -> io::Result<()> {
+    let free = directory.disk.free_bytes(&directory.path)?;
     let needed = bytes.saturating_mul(2);
     if free >= needed {
         return Ok(());
     }
     let text = format!(
         "no space left on device: it takes {needed} bytes in {}, and {free} are free",
-        folder.path.display()
+        directory.path.display()
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }

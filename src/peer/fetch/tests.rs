@@ -1,4 +1,4 @@
-//! Questions to peers that misbehave. Well-behaved ones are real etcds, see `peer::tests`.
+//! Tests requests to misbehaving peers. `tests::real_etcd` covers well-behaved ones.
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -9,17 +9,17 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_millis(300);
 
-/// A peer that gives every caller the same bytes; its URL.
+/// Starts a server that sends `answer` to every caller, and returns its URL.
 async fn peer(answer: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut io, _)) = listener.accept().await {
             let mut request = [0; 4096];
-            // The caller may be gone already: that is what some tests are about.
+            // In some tests the caller has already disconnected.
             drop(io.read(&mut request).await);
             drop(io.write_all(&answer).await);
-            // Held open until the caller goes.
+            // Keep the connection open until the caller closes it.
             drop(io.read(&mut request).await);
         }
     });
@@ -45,7 +45,7 @@ async fn members_are_read_as_go_writes_them() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_is_given_up_in_time() {
+async fn a_request_to_an_unresponsive_peer_times_out() {
     let url = peer(Vec::new()).await;
     let error = Fetcher::new(Connector::new(LIMIT, None)).version(&url, LIMIT).await.unwrap_err();
     assert!(matches!(error, FetchError::Timeout { .. }), "{error:?}");
@@ -66,7 +66,7 @@ async fn an_answer_over_the_limit_is_not_read() {
 }
 
 #[tokio::test]
-async fn other_answers_say_what_was_wrong() {
+async fn errors_describe_the_unexpected_response() {
     let fetcher = Fetcher::new(Connector::new(LIMIT, None));
     let no_header = peer(answer("200 OK", "[]")).await;
     let error = fetcher.members(&no_header, LIMIT).await.unwrap_err();

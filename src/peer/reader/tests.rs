@@ -1,5 +1,5 @@
-//! Streams over memory with the clock held still: silence, heartbeats, ends and what must not
-//! reach raft.
+//! Tests in-memory streams on a paused clock: idle timeouts, keepalives, endings and invalid
+//! frames.
 
 use bytes::BufMut;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
@@ -64,7 +64,7 @@ async fn silence_breaks_a_stream_after_five_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn link_heartbeats_keep_a_stream_and_reach_nobody() {
+async fn link_heartbeats_keep_a_stream_open_and_are_not_delivered() {
     let (io, mut peer) = duplex(1024);
     let started = Instant::now();
     let beat = async {

@@ -1,4 +1,4 @@
-//! Two transports: what one sends reaches the other's server, by whatever channel there is.
+//! Tests that messages from one transport reach another's server on every channel.
 
 use std::sync::atomic::Ordering;
 
@@ -87,7 +87,7 @@ async fn without_streams_messages_go_by_posts() {
     ]);
     until("both arrived", || b.received() == 2).await;
     assert!(!a.is_attached(b.id, StreamKind::Appends));
-    // Each refused dial of a stream makes it inactive again, so one post may come too early.
+    // Each rejected stream dial marks the peer inactive again, so one POST may not be enough.
     until("the posts made it active", || {
         a.transport.send(vec![message(MessageType::MsgVote, a.id, b.id)]);
         a.transport.active_since(b.id).is_some()
@@ -98,7 +98,7 @@ async fn without_streams_messages_go_by_posts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_url_gives_way_to_the_next() {
+async fn the_next_url_is_tried_after_a_dead_one() {
     let (a, b) = (Node::start(0xa).await, Node::start(0xb).await);
     let dead = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dead_url = format!("http://{}", dead.local_addr().unwrap());
@@ -114,7 +114,7 @@ async fn a_dead_url_gives_way_to_the_next() {
 async fn an_updated_url_is_dialled() {
     let (a, b) = (Node::start(0xa).await, Node::start(0xb).await);
     b.transport.add_peer(a.id, &["http://127.0.0.1:1".to_owned()]);
-    // Nobody has dialled b, so what it sends goes by posts to the URL it knows.
+    // No member has dialled b, so it posts its messages to the URL that it knows.
     until("the old URL fails", || {
         b.transport.send(vec![message(MessageType::MsgHeartbeat, b.id, a.id)]);
         b.counters(a.id).sent_failures.get() > 0
@@ -129,11 +129,11 @@ async fn an_updated_url_is_dialled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_is_told_and_stops() {
+async fn a_removed_member_learns_of_its_removal() {
     let (a, b) = (Node::start(0xa).await, Node::start(0xb).await);
     a.events.removed.lock().insert(b.id.get());
     b.meet(&a);
-    until("b was told", || b.events.told_removed.load(Ordering::Relaxed)).await;
+    until("b was told", || b.events.was_removed.load(Ordering::Relaxed)).await;
     a.stop().await;
     b.stop().await;
 }

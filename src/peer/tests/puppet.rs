@@ -1,4 +1,4 @@
-//! A member whose raft is played by hand, just enough to vote, follow, lead and forget.
+//! A member with a minimal scripted raft, which can vote, follow, lead and lose its log.
 
 use std::sync::atomic::Ordering;
 
@@ -15,26 +15,25 @@ const WINDOW: usize = 512;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Says yes to everything.
+    /// Grants every vote and accepts every append.
     Follower,
-    /// Wants votes.
     Candidate,
     Leader,
     /// A follower that has lost its log.
     Forgetful,
 }
 
-/// A raft of two members, this and a real one.
+/// One member of a two-member cluster. The other is a real etcd.
 pub(super) struct Puppet {
     pub(super) node: Node,
     pub(super) peer: MemberId,
     pub(super) role: Role,
     pub(super) term: u64,
-    /// The entry of index i stands at i - 1. The first two are the bootstrap's.
+    /// The entry with index i is at position i - 1. The first two are bootstrap entries.
     pub(super) log: Vec<Entry>,
-    /// What the peer has acknowledged.
+    /// The last index that the peer has acknowledged.
     pub(super) matched: usize,
-    /// How many messages of each kind came.
+    /// The number of messages received, by type.
     pub(super) seen: [usize; 32],
     sent: usize,
     beat: tokio::time::Interval,
@@ -70,7 +69,7 @@ impl Puppet {
         self.send(self.message(MessageType::MsgTimeoutNow));
     }
 
-    /// Plays until something holds.
+    /// Runs until the condition holds.
     pub(super) async fn play_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let patience = std::time::Duration::from_secs(60);
         let deadline = tokio::time::Instant::now() + patience;
@@ -80,7 +79,7 @@ impl Puppet {
         }
     }
 
-    /// Plays while something is awaited that needs a living member here.
+    /// Runs while awaiting `work`, which needs this member to respond.
     pub(super) async fn play_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
@@ -91,7 +90,7 @@ impl Puppet {
         }
     }
 
-    /// Answers what came, sends what is due, and waits a little.
+    /// Handles received messages, sends those that are due, and waits briefly.
     pub(super) async fn turn(&mut self) {
         let came = std::mem::take(&mut *self.node.events.messages.lock());
         for message in came {
@@ -120,7 +119,7 @@ impl Puppet {
                 self.send(raftpb::Message {
                     index: last.index,
                     log_term: last.term,
-                    // Also asked for while the peer has a leader.
+                    // Makes the peer vote even while it has a leader.
                     context: Some(Bytes::from_static(b"CampaignTransfer")),
                     ..self.message(MessageType::MsgVote)
                 });

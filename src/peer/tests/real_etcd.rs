@@ -1,5 +1,5 @@
-//! A real etcd configured for two members, the second of which is our transport with a raft
-//! played by hand: it follows the real one, leads it, and takes a snapshot from it.
+//! Tests the transport against a real etcd in a two-member cluster. A scripted raft follows that
+//! etcd, leads it and receives a snapshot from it.
 
 use std::{fs::File, process::Stdio, sync::Arc, time::Duration};
 
@@ -38,21 +38,21 @@ struct RealEtcd {
     child: Child,
     peer_url: String,
     client_url: String,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl RealEtcd {
     /// Starts a member of a new cluster with us as the other one.
     async fn start(version: Version, our_url: &str) -> Self {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let peer_url = format!("http://{}", free_address().await);
         let client_url = format!("http://{}", free_address().await);
-        let log = File::create(folder.path().join("log")).unwrap();
+        let log = File::create(directory.path().join("log")).unwrap();
         let mut command = Command::new(version.program("etcd").unwrap());
         command
             .env_clear()
             .arg("--name=real")
-            .arg(format!("--data-dir={}", folder.path().join("member-dir").display()))
+            .arg(format!("--data-dir={}", directory.path().join("member-dir").display()))
             .arg(format!("--listen-peer-urls={peer_url}"))
             .arg(format!("--initial-advertise-peer-urls={peer_url}"))
             .arg(format!("--listen-client-urls={client_url}"))
@@ -66,10 +66,10 @@ impl RealEtcd {
             .stderr(log)
             .kill_on_drop(true);
         let child = command.spawn().unwrap();
-        Self { child, peer_url, client_url, folder }
+        Self { child, peer_url, client_url, directory }
     }
 
-    /// Asks the JSON gateway. None until it answers with a success.
+    /// Calls the JSON gateway. Returns `None` unless the call succeeds.
     async fn ask(&self, path: &str, body: String) -> Option<serde_json::Value> {
         let request = Request::post(format!("{}{path}", self.client_url));
         let request = request.body(Full::new(Bytes::from(body))).unwrap();
@@ -88,7 +88,7 @@ impl RealEtcd {
     }
 
     fn has_snapshot_from(&self, index: u64) -> bool {
-        let files = RealDisk.list(&self.folder.path().join("member-dir/member/snap"));
+        let files = RealDisk.list(&self.directory.path().join("member-dir/member/snap"));
         files.unwrap_or_default().iter().any(|file| {
             let at = file.name.strip_suffix(".snap").and_then(|name| name.split_once('-'));
             at.and_then(|(_, at)| u64::from_str_radix(at, 16).ok()).is_some_and(|at| at >= index)
@@ -99,7 +99,8 @@ impl RealEtcd {
 impl Drop for RealEtcd {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+            let log =
+                std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             println!("{}", lines[lines.len().saturating_sub(40)..].join("\n"));
         }
@@ -110,7 +111,7 @@ async fn free_address() -> std::net::SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
-/// A real member, and our own with the ids that the real one gave both.
+/// Starts a real etcd, and our member with the IDs that etcd computed.
 async fn start(version: Version) -> (RealEtcd, Puppet) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let our_url = format!("http://{}", listener.local_addr().unwrap());
@@ -141,7 +142,7 @@ fn put(id: u64, key: &'static str, value: Vec<u8>) -> Vec<u8> {
     InternalRaftRequest { header, put: Some(put), ..InternalRaftRequest::default() }.encode_to_vec()
 }
 
-/// The real one leads: its votes, heartbeats and appends reach us on streams, our answers it.
+/// etcd leads: its votes, heartbeats and appends arrive on streams, and our responses reach it.
 async fn follow(version: Version) {
     let (real, mut puppet) = start(version).await;
     let their_id = puppet.peer;
@@ -154,7 +155,7 @@ async fn follow(version: Version) {
         .await;
     let body = r#"{"key":"Zm9v","value":"YmFy"}"#;
     let puts = async {
-        // Clients are served once it has published itself through the log.
+        // etcd serves clients once it has published its attributes through the log.
         let mut done = 0;
         for _ in 0..600 {
             match real.ask("/v3/kv/put", body.to_owned()).await {
@@ -176,7 +177,7 @@ async fn follow(version: Version) {
     assert!(puppet.node.transport.active_since(their_id).is_some());
     puppet.play_during(expect_answers(version, &real, their_id)).await;
 
-    // A removed member is told so when it dials again, and stops in good order.
+    // A removed member learns of its removal when it redials, and exits cleanly.
     puppet.node.events.removed.lock().insert(their_id.get());
     puppet.node.transport.remove_peer(their_id);
     let mut real = real;
@@ -185,7 +186,8 @@ async fn follow(version: Version) {
     puppet.node.stop().await;
 }
 
-/// What it answers to the questions of bootstrap, version monitor and corruption check.
+/// Checks etcd's responses to the requests of bootstrap, the version monitor and the corruption
+/// check.
 async fn expect_answers(version: Version, real: &RealEtcd, id: MemberId) {
     let fetcher = Fetcher::new(Connector::new(LIMIT, None));
     let url = &real.peer_url;
@@ -219,7 +221,7 @@ async fn expect_answers(version: Version, real: &RealEtcd, id: MemberId) {
     }
 }
 
-/// We lead: the real one takes our appends, then leads and sends us its snapshot.
+/// We lead and etcd accepts our appends. Then etcd leads and sends us its snapshot.
 async fn lead_then_take_a_snapshot(version: Version) {
     const PUTS: u64 = 5600;
     let (real, mut puppet) = start(version).await;
@@ -260,7 +262,7 @@ async fn lead_then_take_a_snapshot(version: Version) {
     real.stop().await;
 }
 
-/// Reads through its own API what it applied.
+/// Checks through etcd's client API that it applied all puts.
 async fn expect_content(real: &RealEtcd, puppet: &mut Puppet, versions: u64) {
     let question = r#"{"key":"aw==","serializable":true}"#;
     let versions = versions.to_string();
@@ -273,7 +275,7 @@ async fn expect_content(real: &RealEtcd, puppet: &mut Puppet, versions: u64) {
     panic!("it never showed all puts");
 }
 
-/// The real one takes a snapshot from us too: its own, which it needs no more.
+/// Sends etcd its own snapshot back, to check that it accepts one from us.
 async fn send_back(puppet: Puppet, message: raftpb::Message, file: Box<dyn DiskFile>) {
     let Puppet { node, peer, .. } = puppet;
     let answer = raftpb::Message { from: node.id.get(), to: peer.get(), ..message };

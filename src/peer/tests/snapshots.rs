@@ -1,4 +1,4 @@
-//! Snapshots between two transports: content, reports, bounded memory and what goes wrong.
+//! Tests snapshots between two transports: content, reports, bounded memory and failures.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ use wire::raftpb::{self, MessageType};
 
 use super::world::{CLUSTER, Node, message, pair, until};
 use crate::{
-    Connector, OutgoingSnapshot, SnapshotFolder, codec,
+    Connector, OutgoingSnapshot, SnapshotDirectory, codec,
     events::Content,
     fetch::{FetchError, Fetcher, Requester},
 };
@@ -33,7 +33,7 @@ fn byte_at(offset: u64) -> u8 {
     u8::try_from((offset / 4096 + offset) % 251).unwrap()
 }
 
-/// A file whose bytes follow from their position; it counts what was taken.
+/// Generates a file whose bytes depend on their offset, and counts the bytes consumed in `taken`.
 fn synthetic(bytes: u64, taken: Arc<AtomicU64>) -> Content {
     Box::new(move |mut sink| {
         let mut piece = Vec::new();
@@ -58,7 +58,7 @@ impl Drop for Released {
     }
 }
 
-/// What a sender's file was asked for.
+/// Observes how much of the sender's file was read, and whether it was released.
 #[derive(Debug, Default, Clone)]
 struct Watch {
     read: Arc<AtomicU64>,
@@ -99,7 +99,7 @@ async fn expect_transfer(from: &Node, to: &Node) {
     let (received, path) = to.events.snapshots.lock()[0].clone();
     assert_eq!(received.snapshot.metadata.index, 0x1234);
     assert_eq!(received.snapshot.data, Some(Bytes::from_static(b"{}")));
-    assert_eq!(path, to.folder.path().join("0000000000001234.snap.db"));
+    assert_eq!(path, to.directory.path().join("0000000000001234.snap.db"));
     assert_eq!(to.files(), ["0000000000001234.snap.db"]);
     let content = std::fs::read(path).unwrap();
     assert_eq!(content.len() as u64, FILE_BYTES);
@@ -122,7 +122,7 @@ async fn a_file_of_20_mb_goes_both_ways() {
     b.stop().await;
 }
 
-/// A disk on which nothing can be written until it is opened.
+/// A disk whose writes block until the gate is opened.
 #[derive(Debug)]
 struct SlowDisk {
     gate: Arc<(Mutex<bool>, parking_lot::Condvar)>,
@@ -164,12 +164,12 @@ impl Disk for SlowDisk {
         Ok(Box::new(SlowFile { file, gate: self.gate.clone() }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>> {
-        RealDisk.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<DirItem>> {
+        RealDisk.list(directory)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.create_dir_all(folder)
+    fn create_dir_all(&self, directory: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all(directory)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -180,12 +180,12 @@ impl Disk for SlowDisk {
         RealDisk.remove_file(path)
     }
 
-    fn remove_empty_dir(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.remove_empty_dir(folder)
+    fn remove_empty_dir(&self, directory: &Path) -> io::Result<()> {
+        RealDisk.remove_empty_dir(directory)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.sync_dir(folder)
+    fn sync_dir(&self, directory: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(directory)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -214,7 +214,7 @@ async fn a_slow_receiver_holds_the_sender_back_instead_of_filling_memory() {
     a.meet(&b);
     let watch = offer(&a, file_bytes, file_bytes);
     a.transport.send(vec![request(&a, &b)]);
-    // Nothing is written yet, so what was read is in memory or in the sockets' buffers.
+    // Nothing has been written yet, so every byte read is in memory or in socket buffers.
     let read = || watch.read.load(Ordering::Relaxed);
     let mut seen = (0, tokio::time::Instant::now());
     until("the sender waits", || {
@@ -312,14 +312,14 @@ async fn a_sender_that_breaks_off_leaves_no_file() {
     until("the file was begun", || node.files().len() == 1).await;
     io.shutdown().await.unwrap();
     let mut answer = Vec::new();
-    // Whether an answer still comes does not matter.
+    // It does not matter whether a response arrives.
     drop(io.read_to_end(&mut answer).await);
     until("the file is gone", || node.files().is_empty()).await;
     assert!(node.events.snapshots.lock().is_empty());
     node.stop().await;
 }
 
-fn ask(from: &Node) -> (Fetcher, Requester, SnapshotFolder) {
+fn ask(from: &Node) -> (Fetcher, Requester, SnapshotDirectory) {
     let requester = Requester {
         member: from.id,
         cluster: CLUSTER,
@@ -327,47 +327,47 @@ fn ask(from: &Node) -> (Fetcher, Requester, SnapshotFolder) {
         log_start: Index::new(0x1000),
         begin_timeout: Duration::from_secs(20),
     };
-    let folder = SnapshotFolder {
-        path: from.folder.path().to_owned(),
+    let directory = SnapshotDirectory {
+        path: from.directory.path().to_owned(),
         disk: Arc::new(RealDisk),
         clock: Arc::new(SystemClock),
         times: Arc::default(),
     };
-    (Fetcher::new(Connector::new(Duration::from_secs(2), None)), requester, folder)
+    (Fetcher::new(Connector::new(Duration::from_secs(2), None)), requester, directory)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_asks_gets_the_state_and_its_file() {
     let (a, b) = pair().await;
     let watch = offer(&a, FILE_BYTES, FILE_BYTES);
-    let (fetcher, requester, folder) = ask(&b);
-    let snapshot = fetcher.snapshot(&a.url, requester, &folder).await.unwrap();
+    let (fetcher, requester, directory) = ask(&b);
+    let snapshot = fetcher.snapshot(&a.url, requester, &directory).await.unwrap();
     assert_eq!((snapshot.metadata.index, snapshot.metadata.term), (0x1234, 3));
     assert_eq!(b.files(), ["0000000000001234.snap.db"]);
-    let content = std::fs::read(b.folder.path().join("0000000000001234.snap.db")).unwrap();
+    let content = std::fs::read(b.directory.path().join("0000000000001234.snap.db")).unwrap();
     assert_eq!(content.len() as u64, FILE_BYTES);
     assert!((0..).zip(&content).all(|(at, byte)| byte_at(at) == *byte));
     until("the view was released", || watch.released.load(Ordering::Relaxed)).await;
-    // An earlier state is of no use to a log that begins later.
+    // A snapshot from before the start of the log is useless.
     let late = Requester { log_start: Index::new(0x1235), ..requester };
-    let refused = fetcher.snapshot(&a.url, late, &folder).await.unwrap_err();
+    let refused = fetcher.snapshot(&a.url, late, &directory).await.unwrap_err();
     assert!(refused.to_string().contains("it has applied entry 4660, and 4661 is needed"));
     a.stop().await;
     b.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_no_member_gets_no_state_and_half_a_file_is_not_kept() {
+async fn non_members_get_no_snapshot_and_a_partial_file_is_removed() {
     let (a, b) = pair().await;
     offer(&a, 1_000_000, 1_000_001);
-    let (fetcher, requester, folder) = ask(&b);
-    let status = async |requester| match fetcher.snapshot(&a.url, requester, &folder).await {
+    let (fetcher, requester, directory) = ask(&b);
+    let status = async |requester| match fetcher.snapshot(&a.url, requester, &directory).await {
         Err(FetchError::Status { status, .. }) => status.as_u16(),
         other => panic!("{other:?}"),
     };
     assert_eq!(status(Requester { member: MemberId::new(0xdead), ..requester }).await, 404);
     assert_eq!(status(Requester { cluster: ClusterId::new(9), ..requester }).await, 412);
-    let cut = fetcher.snapshot(&a.url, requester, &folder).await.unwrap_err();
+    let cut = fetcher.snapshot(&a.url, requester, &directory).await.unwrap_err();
     assert!(matches!(cut, FetchError::Snapshot { .. }), "{cut}");
     assert_eq!(b.files(), Vec::<String>::new());
     a.events.removed.lock().insert(b.id.get());

@@ -1,4 +1,4 @@
-//! Every rule of what a peer may ask, with the status and text etcd answers.
+//! Tests that each invalid peer request gets etcd's status and text.
 
 use std::sync::atomic::Ordering;
 
@@ -20,7 +20,8 @@ struct Answer {
     text: String,
 }
 
-/// The headers of a well-behaved peer, changed by `changes` (an empty value removes one).
+/// Sends a request with a valid peer's headers, modified by `changes`. An empty value removes a
+/// header.
 async fn ask(
     node: &Node,
     endpoint: (Method, &str),
@@ -95,7 +96,7 @@ async fn a_message_is_taken_with_204_and_the_clusters_id() {
 }
 
 #[tokio::test]
-async fn versions_are_judged_before_the_cluster_and_both_with_412() {
+async fn versions_are_checked_before_the_cluster_id_and_both_fail_with_412() {
     let node = node().await;
     let version = "incompatible version\n";
     let cluster = "cluster ID mismatch\n";
@@ -207,7 +208,7 @@ async fn only_ids_in_the_removed_set_get_403_and_410() {
 }
 
 #[tokio::test]
-async fn streams_are_judged_path_first_then_sender_then_receiver() {
+async fn a_stream_request_is_checked_for_path_then_sender_then_receiver() {
     let node = node().await;
     for path in ["/raft/stream/other/b", "/raft/stream/msgapp", "/raft/stream/msgapp/b/c"] {
         expect(&node, (Method::GET, path), &[], "", 404, "invalid path\n").await;
@@ -253,7 +254,7 @@ async fn an_unknown_sender_is_remembered_by_its_urls() {
 }
 
 #[tokio::test]
-async fn snapshots_that_are_none_get_400() {
+async fn malformed_snapshots_get_400() {
     let node = node().await;
     let wrong = framed(&heartbeat(&node));
     expect(&node, SNAPSHOT, &[], wrong, 400, "wrong raft message type\n").await;

@@ -1,4 +1,4 @@
-//! One end of a stream played by hand: replaced, stalled and broken connections.
+//! Tests replaced, stalled and broken streams, with a raw socket as the other end.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::codec::StreamKind;
 
 const PEER: MemberId = MemberId::new(0xb);
 
-/// Opens a stream at `node` as [`PEER`]; returns the connection behind the answer's head.
+/// Opens a stream at `node` as [`PEER`], and returns the connection after the response headers.
 async fn attach(node: &Node, segment: &str) -> TcpStream {
     let address = node.url.trim_start_matches("http://");
     let mut io = TcpStream::connect(address).await.unwrap();
@@ -40,7 +40,7 @@ async fn attach(node: &Node, segment: &str) -> TcpStream {
 
 async fn node_that_knows_the_peer() -> Node {
     let node = Node::start(0xa).await;
-    // Nobody listens there: only the streams played here matter.
+    // Nothing listens there, so only the streams opened by the test exist.
     node.transport.add_peer(PEER, &["http://127.0.0.1:1".to_owned()]);
     node
 }
@@ -69,7 +69,7 @@ async fn a_new_attachment_ends_the_old_one() {
     assert_eq!(&rest, b"0\r\n\r\n", "ended in good order");
     assert!(node.is_attached(PEER, StreamKind::Appends), "the new one holds the slot");
 
-    // The encoder starts afresh, so the first append is whole.
+    // The encoder is new, so the first append is sent in full.
     node.transport.send(vec![append(node.id, PEER, 0, Bytes::from_static(b"x"))]);
     let mut chunk = [0; 5];
     new.read_exact(&mut chunk).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_full_queue_drops_and_reports_and_a_stalled_connection_ends() {
         node.transport.send(vec![append(node.id, PEER, index, payload.clone())]);
     }
     assert_eq!(node.unreachable(), 0, "the queue holds as many as it says");
-    // The connection takes some from the queue until the socket is full.
+    // The connection drains the queue until the socket is full.
     let mut index = fits;
     until("the queue is full", || {
         node.transport.send(vec![append(node.id, PEER, index, payload.clone())]);

@@ -1,4 +1,4 @@
-//! Members made of a transport, a listener and a recorder of what reaches the server.
+//! Test members, each made of a transport, a listener and a recorder in place of the server.
 
 use std::{
     collections::BTreeSet,
@@ -22,30 +22,30 @@ use tokio_util::sync::CancellationToken;
 use wire::raftpb::{self, MessageType};
 
 use crate::{
-    Connector, OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotError, SnapshotFolder, Terms,
+    Connector, OutgoingSnapshot, PeerCounters, PeerEvents, SnapshotDirectory, SnapshotError, Terms,
     Timeouts, Transport, TransportConfig, codec::StreamKind, serve,
 };
 
 /// The cluster of all members here.
 pub(super) const CLUSTER: ClusterId = ClusterId::new(0xc1);
 
-/// How long anything may take that is not about time.
+/// The time limit for steps whose timing is not under test.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Builds the snapshot a test wants sent.
 pub(super) type SnapshotSource =
     Box<dyn Fn(raftpb::Message) -> Result<OutgoingSnapshot, SnapshotError> + Send + Sync>;
 
-/// Remembers what the transport told the server.
+/// Records the transport's calls to the server.
 #[derive(Default)]
 pub(super) struct Recorder {
     pub(super) messages: Mutex<Vec<raftpb::Message>>,
     pub(super) removed: Mutex<BTreeSet<u64>>,
     pub(super) unreachable: AtomicU64,
-    pub(super) told_removed: AtomicBool,
+    pub(super) was_removed: AtomicBool,
     /// Reports about snapshots sent.
     pub(super) sent_snapshots: Mutex<Vec<(MemberId, bool)>>,
-    /// Snapshots taken from peers.
+    /// Snapshots received from peers.
     pub(super) snapshots: Mutex<Vec<(raftpb::Message, PathBuf)>>,
     /// Whether snapshots from peers are refused.
     pub(super) refuse_snapshots: AtomicBool,
@@ -70,7 +70,7 @@ impl PeerEvents for Recorder {
     }
 
     fn removed_from_cluster(&self) {
-        self.told_removed.store(true, Ordering::Relaxed);
+        self.was_removed.store(true, Ordering::Relaxed);
     }
 
     fn snapshot_for(
@@ -103,7 +103,7 @@ pub(super) struct Node {
     pub(super) url: String,
     pub(super) transport: Transport,
     pub(super) events: Arc<Recorder>,
-    pub(super) folder: TempDir,
+    pub(super) directory: TempDir,
     serving: CancellationToken,
     server: JoinHandle<()>,
 }
@@ -125,7 +125,7 @@ impl Node {
         disk: Arc<dyn Disk>,
     ) -> Self {
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let events = Arc::new(Recorder::default());
         let config = TransportConfig {
             member: MemberId::new(id),
@@ -134,8 +134,8 @@ impl Node {
             server_version: semver::Version::new(3, 5, 21),
             connector: Connector::new(Duration::from_secs(2), None),
             timeouts: Timeouts::DEFAULT,
-            snapshots: SnapshotFolder {
-                path: folder.path().to_owned(),
+            snapshots: SnapshotDirectory {
+                path: directory.path().to_owned(),
                 disk,
                 clock: Arc::new(SystemClock),
                 times: Arc::default(),
@@ -155,7 +155,7 @@ impl Node {
             },
             serving.clone(),
         ));
-        Self { id: MemberId::new(id), url, transport, events, folder, serving, server }
+        Self { id: MemberId::new(id), url, transport, events, directory, serving, server }
     }
 
     pub(super) fn meet(&self, other: &Self) {
@@ -185,9 +185,9 @@ impl Node {
         self.events.unreachable.load(Ordering::Relaxed)
     }
 
-    /// Names of the files in the folder for snapshots.
+    /// Lists the files in the snapshot directory.
     pub(super) fn files(&self) -> Vec<String> {
-        let items = RealDisk.list(self.folder.path()).unwrap();
+        let items = RealDisk.list(self.directory.path()).unwrap();
         items.into_iter().map(|item| item.name).collect()
     }
 
@@ -212,7 +212,7 @@ pub(super) async fn pair() -> (Node, Node) {
     (a, b)
 }
 
-/// Waits until something holds, for a bounded time.
+/// Waits, for a bounded time, until the condition holds.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !holds() {
@@ -232,7 +232,7 @@ pub(super) fn message(kind: MessageType, from: MemberId, to: MemberId) -> raftpb
     }
 }
 
-/// The append of one entry behind `index`, all in term 1.
+/// Builds an append of one entry after `index`, all in term 1.
 pub(super) fn append(from: MemberId, to: MemberId, index: u64, payload: Bytes) -> raftpb::Message {
     let entry = raftpb::Entry { r#type: 0, term: 1, index: index + 1, data: Some(payload) };
     raftpb::Message {

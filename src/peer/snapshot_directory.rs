@@ -1,4 +1,4 @@
-//! Puts the bbolt file of a snapshot on the disk while it comes.
+//! Writes the bbolt file of a snapshot to disk as it arrives.
 
 use std::{
     io,
@@ -15,34 +15,33 @@ use tokio::{runtime::Handle, sync::mpsc};
 
 use crate::{body::next_chunk, codec::wide, metrics::ReceivedFiles};
 
-/// Chunks that wait for the disk.
+/// Maximum chunks queued for the disk.
 const CHUNKS_MAX: usize = 8;
-/// The file is synced whenever so much was written: one sync of it all would stall the log's.
+/// The file is synced after every this many bytes, because one large sync would stall the WAL's
+/// syncs.
 const SYNC_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Where received snapshots are written.
 #[derive(Debug, Clone)]
-pub struct SnapshotFolder {
+pub struct SnapshotDirectory {
     /// `DATA/member/snap`.
     pub path: PathBuf,
-    /// The disk it is on.
     pub disk: Arc<dyn Disk>,
-    /// For the times.
     pub clock: Arc<dyn Clock>,
-    /// Told how long each took.
+    /// Records how long each file took.
     pub times: Arc<ReceivedFiles>,
 }
 
-/// What the disk's task gets.
+/// A message to the writer task.
 enum Part {
     Chunk(Bytes),
     /// The body is complete: keep the file.
     End,
 }
 
-impl SnapshotFolder {
-    /// Streams a file to the disk, `start` first; it gets its name once it is durable. Its path and length. Between two
-    /// pieces of the body no more than `stall_limit` may pass.
+impl SnapshotDirectory {
+    /// Writes `start` and then `body` to a temporary file, and renames it once it is durable.
+    /// Returns its path and length. Fails if no chunk arrives for `stall_limit`.
     pub(crate) async fn save(
         &self,
         index: u64,
@@ -54,8 +53,8 @@ impl SnapshotFolder {
         let finished = self.path.join(format!("{index:016x}.snap.db"));
         let (parts, queue) = mpsc::channel(CHUNKS_MAX);
         let writer = {
-            let (folder, finished) = (self.clone(), finished.clone());
-            let write = move || folder.write_file(queue, &unfinished, &finished);
+            let (directory, finished) = (self.clone(), finished.clone());
+            let write = move || directory.write_file(queue, &unfinished, &finished);
             Handle::current().spawn_blocking(write)
         };
         let mut failure = None;
@@ -73,7 +72,7 @@ impl SnapshotFolder {
             };
         }
         if failure.is_none() {
-            // A writer that has failed does not listen; its result tells why.
+            // If the writer has failed, the send fails too and the writer's result has the cause.
             drop(parts.send(Part::End).await);
         }
         drop(parts);
@@ -85,7 +84,7 @@ impl SnapshotFolder {
         }
     }
 
-    /// Writes what comes until the end, then gives the file its name; else removes it.
+    /// Writes all parts and renames the file. Removes it on failure.
     fn write_file(
         &self,
         mut parts: mpsc::Receiver<Part>,
@@ -94,7 +93,7 @@ impl SnapshotFolder {
     ) -> io::Result<u64> {
         let started = self.clock.now();
         let result = self.write_parts(&mut parts, unfinished);
-        // Whoever sends must not wait for room any more.
+        // Unblocks the sender.
         drop(parts);
         let result =
             result.and_then(|bytes| self.disk.rename(unfinished, finished).map(|()| bytes));
