@@ -16,7 +16,7 @@ pub(crate) async fn next_chunk(body: &mut Body, limit: Duration) -> Result<Optio
     loop {
         let frame = tokio::time::timeout(limit, body.frame()).await;
         match frame {
-            Err(_elapsed) => return Err(format!("nothing came for {limit:?}")),
+            Err(_elapsed) => return Err(format!("no data received for {limit:?}")),
             Ok(None) => return Ok(None),
             Ok(Some(Err(error))) => return Err(error.to_string()),
             Ok(Some(Ok(frame))) => {

@@ -43,7 +43,7 @@ impl Default for State {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the peer's answer is not a chunked body")]
+#[error("invalid chunked encoding in the peer's response")]
 pub(crate) struct ChunkError;
 
 impl BodyFraming {

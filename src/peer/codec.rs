@@ -137,7 +137,7 @@ pub(crate) fn checked_length(bytes: u64) -> Result<usize, FrameError> {
 
 /// Converts a length or count to its 64-bit wire type.
 pub(crate) fn wide(length: usize) -> u64 {
-    u64::try_from(length).expect("no memory is larger than 64 bits tell")
+    u64::try_from(length).expect("a usize fits in 64 bits")
 }
 
 fn peek_u64(from: &[u8], at: usize) -> Option<u64> {

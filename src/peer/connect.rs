@@ -49,7 +49,7 @@ impl Connector {
         }
         let Some(tls) = &self.tls else {
             return Err(io::Error::other(
-                "the peer's URL is https and this member has no --peer-trusted-ca-file and no --peer-cert-file",
+                "the peer's URL uses https, but this member has no --peer-trusted-ca-file or --peer-cert-file",
             ));
         };
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);

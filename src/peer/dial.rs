@@ -38,13 +38,13 @@ pub(crate) enum StreamError {
     },
     #[error("read from the peer")]
     Read(#[source] io::Error),
-    #[error("nothing came for {0:?}")]
+    #[error("no data received for {0:?}")]
     Silent(Duration),
     #[error("the peer closed the stream")]
     Closed,
-    #[error("the peer's answer is no HTTP/1.1")]
+    #[error("the peer's response is not valid HTTP/1.1")]
     Http,
-    #[error("the peer says this member is removed from the cluster")]
+    #[error("the peer reports that this member was removed from the cluster")]
     Removed,
     #[error("the peer does not know this member yet")]
     Unknown,
@@ -52,7 +52,7 @@ pub(crate) enum StreamError {
     Refused { reason: String },
     #[error("the peer answered {status}")]
     Status { status: StatusCode },
-    #[error("the peer's version {version} has no such stream")]
+    #[error("the peer's version {version} does not support this stream")]
     Unsupported { version: String },
     #[error("read the body")]
     Chunk(#[from] ChunkError),

@@ -107,7 +107,7 @@ impl Peer {
         self.link.cancel.cancel();
         self.appends.close();
         self.messages.close();
-        self.link.status.deactivate("remove", &"no peer any more");
+        self.link.status.deactivate("remove", &"the peer was removed");
     }
 
     /// Sends a message on the best channel. A snapshot gets its own task, and an append uses
@@ -132,7 +132,7 @@ impl Peer {
     fn send_snapshot(&self, shared: &Arc<Shared>, request: raftpb::Message) {
         if self.snapshot.swap(true, Ordering::AcqRel) {
             // The running transfer will be reported, and raft asks again if it needs another.
-            tracing::debug!(peer = %self.link.id, "a snapshot is on its way already");
+            tracing::debug!(peer = %self.link.id, "a snapshot is already being sent to the peer");
             return;
         }
         let busy = Busy(self.snapshot.clone());

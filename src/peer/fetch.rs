@@ -40,10 +40,10 @@ pub struct Fetcher {
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// The URL cannot be dialled.
-    #[error("refuse the peer's URL")]
+    #[error("invalid peer URL")]
     Url(#[source] PeerUrlError),
     /// The connection could not be opened, or it broke.
-    #[error("reach {url}")]
+    #[error("cannot reach {url}")]
     Connect {
         url: String,
         #[source]
@@ -60,10 +60,10 @@ pub enum FetchError {
         text: String,
     },
     /// A snapshot arrived incomplete, or there is not enough disk space for it.
-    #[error("take a snapshot of {url}: {reason}")]
+    #[error("cannot download a snapshot from {url}: {reason}")]
     Snapshot { url: String, reason: String },
     /// The response is malformed or unusable.
-    #[error("{url} answered something else than expected: {reason}")]
+    #[error("unexpected response from {url}: {reason}")]
     Answer { url: String, reason: String },
 }
 
@@ -247,7 +247,7 @@ impl Fetcher {
         }
         let request = request
             .body(Full::new(question.body))
-            .map_err(|error| unexpected(url, &format!("no request to it: {error}")))?;
+            .map_err(|error| unexpected(url, &format!("cannot build the request: {error}")))?;
         let broken = |source| FetchError::Connect { url: url.to_owned(), source };
         let response =
             self.client.request(request).await.map_err(|error| broken(Box::new(error)))?;

@@ -22,7 +22,10 @@ pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, 
         return Err(Refusal::new(StatusCode::NOT_FOUND, "error sender not found"));
     }
     let Ok(permit) = Arc::clone(&shared.giving).try_acquire_owned() else {
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "others are being sent"));
+        return Err(Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many snapshots are being sent",
+        ));
     };
     let request = raftpb::Message {
         r#type: MessageType::MsgSnap.into(),
@@ -35,11 +38,11 @@ pub(crate) async fn run(inner: &Inner, headers: &HeaderMap) -> Result<Response, 
     })?;
     let index = snapshot.message.snapshot.metadata.index;
     let Transfer { body, bytes, feeding, guard, .. } = Transfer::begin(&shared.runtime, snapshot);
-    tracing::info!(peer = %from, index, bytes, "giving a snapshot to a member that has lost its key space");
+    tracing::info!(peer = %from, index, bytes, "sending a snapshot to a member that has lost its key space");
     let cancel = shared.cancel.clone();
     shared.tasks.spawn(async move {
         if let Some(Err(error)) = cancel.run_until_cancelled(feeding).await {
-            tracing::error!(%error, "making a snapshot's file failed");
+            tracing::error!(%error, "failed to generate the snapshot file");
         }
         drop((guard, permit));
     });

@@ -186,7 +186,7 @@ impl Transport {
         let tasks = &self.inner.shared.tasks;
         tasks.close();
         if tokio::time::timeout(STOP_TIMEOUT, tasks.wait()).await.is_err() {
-            tracing::warn!(left = tasks.len(), "tasks of the peer transport did not end in time");
+            tracing::warn!(left = tasks.len(), "timed out waiting for the peer transport to stop");
         }
     }
 }
@@ -210,7 +210,7 @@ impl Inner {
                 return;
             }
             if directory.remotes.len() >= REMOTES_MAX {
-                tracing::warn!(remote = %id, "too many unknown members call: this one gets no answer");
+                tracing::warn!(remote = %id, "too many unknown senders; not replying to this one");
                 return;
             }
             let urls = usable_urls(id, urls);
@@ -218,7 +218,7 @@ impl Inner {
                 return;
             }
             directory.remotes.push(Arc::new(Remote::start(&self.shared, id, urls)));
-            tracing::info!(remote = %id, "answering a member that is not known here yet");
+            tracing::info!(remote = %id, "added a remote that is not in the local membership yet");
         });
     }
 
@@ -244,7 +244,7 @@ fn usable_urls(id: MemberId, urls: &[String]) -> Vec<PeerUrl> {
     let parse = |url: &String| match PeerUrl::parse(url) {
         Ok(url) => Some(url),
         Err(error) => {
-            tracing::error!(peer = %id, %error, "a peer's URL cannot be used");
+            tracing::error!(peer = %id, %error, "ignoring an invalid peer URL");
             None
         }
     };

@@ -32,7 +32,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 pub(crate) enum PostError {
     #[error("the peer has no usable URL")]
     NoUrl,
-    #[error("no post can be made to {url}")]
+    #[error("cannot build a request to {url}")]
     Request {
         url: String,
         #[source]
@@ -44,7 +44,7 @@ pub(crate) enum PostError {
         #[source]
         source: hyper_util::client::legacy::Error,
     },
-    #[error("read the answer of {url}")]
+    #[error("read the response from {url}")]
     Answer {
         url: String,
         #[source]
@@ -52,7 +52,7 @@ pub(crate) enum PostError {
     },
     #[error("no progress for {limit:?}")]
     Timeout { limit: Duration },
-    #[error("the peer says this member is removed from the cluster")]
+    #[error("the peer reports that this member was removed from the cluster")]
     Removed,
     #[error("the peer answered {status}: {text}")]
     Status { status: StatusCode, text: String },

@@ -134,9 +134,9 @@ impl Sink for Gate<'_> {
 pub(crate) enum Inadmissible {
     #[error("it is for another member")]
     OtherReceiver,
-    #[error("its sender is removed from the cluster")]
+    #[error("its sender was removed from the cluster")]
     RemovedSender,
-    #[error("a snapshot comes with its database only")]
+    #[error("it is a snapshot without a database")]
     BareSnapshot,
 }
 

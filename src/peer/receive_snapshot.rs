@@ -70,7 +70,9 @@ async fn take(
     let internal = |text: String| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text);
     let _in_flight = counters.snapshot_receive.in_flight.hold();
     let Ok(_permit) = shared.receiving.try_acquire() else {
-        return Err(internal("failed to save KV snapshot (others are being received)".to_owned()));
+        return Err(internal(
+            "failed to save KV snapshot (too many snapshots are being received)".to_owned(),
+        ));
     };
     let index = message.snapshot.metadata.index;
     tracing::info!(from = message.from, index, "receiving a snapshot");

@@ -170,7 +170,7 @@ fn open_stream_checked(inner: &Inner, request: &Request) -> Result<Response, Ref
     let directory: &Directory = &inner.directory.load();
     let Some(peer) = directory.peer(from) else {
         inner.add_remote_urls(from, request.headers());
-        tracing::debug!(%from, "a member that is not known here asked for a stream");
+        tracing::debug!(%from, "an unknown member requested a stream");
         return Err(not_found("error sender not found"));
     };
     let to = text_of(request.headers(), &RAFT_TO);

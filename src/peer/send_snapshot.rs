@@ -68,7 +68,7 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, request: raftpb::M
                 true
             }
             Err(error) => {
-                tracing::warn!(peer = %link.id, error = %ErrorChain(&error), "snapshot did not reach the peer");
+                tracing::warn!(peer = %link.id, error = %ErrorChain(&error), "failed to send a snapshot to the peer");
                 counters.failures.add(1);
                 post_failed(&shared, &link, &error);
                 false
@@ -130,7 +130,7 @@ async fn send(shared: &Shared, link: &Link, snapshot: OutgoingSnapshot) -> Resul
     };
     // The request has been dropped, so the task stops at its next chunk.
     if let Err(error) = feeding.await {
-        tracing::error!(%error, "making a snapshot's file failed");
+        tracing::error!(%error, "failed to generate the snapshot file");
     }
     drop(guard);
     match &result {

@@ -127,6 +127,6 @@ impl SnapshotDirectory {
                 }
             }
         }
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer broke off"))
+        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer aborted the transfer"))
     }
 }

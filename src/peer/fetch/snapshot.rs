@@ -59,8 +59,10 @@ impl Fetcher {
         let snapshot = message.map_err(|reason| unexpected(&url, &reason))?.snapshot;
         let index = snapshot.metadata.index;
         if index == 0 || Index::new(index) < requester.log_start {
-            let reason =
-                format!("it has applied entry {index}, and {} is needed", requester.log_start);
+            let reason = format!(
+                "the snapshot is at index {index}, but at least {} is needed",
+                requester.log_start
+            );
             return Err(unexpected(&url, &reason));
         }
         directory.save(index, start.freeze(), body, STALL_LIMIT).await.map_err(failed)?;
@@ -79,7 +81,7 @@ impl Fetcher {
             .header(MIN_VERSION, MIN_CLUSTER_VERSION.to_string())
             .header(CLUSTER_ID, requester.cluster.to_string())
             .body(Full::new(Bytes::new()))
-            .map_err(|error| unexpected(url, &format!("no request to it: {error}")))?;
+            .map_err(|error| unexpected(url, &format!("cannot build the request: {error}")))?;
         let broken = |source| FetchError::Connect { url: url.to_owned(), source };
         let response =
             self.client.request(request).await.map_err(|error| broken(Box::new(error)))?;
@@ -91,7 +93,7 @@ impl Fetcher {
         }
         let length = parts.headers.get(header::CONTENT_LENGTH);
         let bytes = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        let bytes = bytes.ok_or_else(|| unexpected(url, "it does not say how much comes"))?;
+        let bytes = bytes.ok_or_else(|| unexpected(url, "no Content-Length header"))?;
         Ok((bytes, Body::new(body)))
     }
 }
@@ -104,7 +106,7 @@ fn check_space(directory: &SnapshotDirectory, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "no space left on device: it takes {needed} bytes in {}, and {free} are free",
+        "no space left on device: {needed} bytes are needed in {}, but only {free} are free",
         directory.path.display()
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, text))

@@ -351,7 +351,7 @@ async fn a_member_that_asks_gets_the_state_and_its_file() {
     // A snapshot from before the start of the log is useless.
     let late = Requester { log_start: Index::new(0x1235), ..requester };
     let refused = fetcher.snapshot(&a.url, late, &directory).await.unwrap_err();
-    assert!(refused.to_string().contains("it has applied entry 4660, and 4661 is needed"));
+    assert!(refused.to_string().contains("at index 4660, but at least 4661 is needed"));
     a.stop().await;
     b.stop().await;
 }
