@@ -1,5 +1,6 @@
-//! The system's allocator, which notes the largest request of each thread. It serves every test program that has a fuzz
-//! target. Memory that is never touched costs nothing, so only this shows a length that was trusted.
+//! A global allocator that records each thread's largest request. It is linked into every test
+//! binary that has a fuzz target. Untouched memory costs nothing, so this is the only way to catch
+//! a parser that trusts a length field.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -13,7 +14,7 @@ thread_local! {
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Bytes of this thread's largest request since the last call.
+/// Returns the size of this thread's largest allocation since the last call.
 pub(crate) fn take_largest() -> usize {
     LARGEST.take()
 }
@@ -25,7 +26,7 @@ fn note(bytes: usize) {
 struct Measured;
 
 #[expect(unsafe_code, reason = "an allocator cannot be written without")]
-// SAFETY: each call goes to `System` as it came, and `note` neither allocates nor panics.
+// SAFETY: every call is forwarded to `System` unchanged, and `note` neither allocates nor panics.
 unsafe impl GlobalAlloc for Measured {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
@@ -41,12 +42,12 @@ unsafe impl GlobalAlloc for Measured {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         note(bytes);
-        // SAFETY: the block is of `System`, and the caller keeps the same contract.
+        // SAFETY: the block came from `System`, and the caller keeps the same contract.
         unsafe { System.realloc(block, layout, bytes) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block is of `System`, and the caller keeps the same contract.
+        // SAFETY: the block came from `System`, and the caller keeps the same contract.
         unsafe { System.dealloc(block, layout) }
     }
 }

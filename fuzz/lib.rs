@@ -1,5 +1,6 @@
-//! Runs a fuzz target, which is a unit test beside its parser. In the suite the target gets its seeds and some mutations
-//! of them; built by `fuzz/run`, the same test hands it to libFuzzer. See docs/fuzzing.md.
+//! Runs fuzz targets. A target is a unit test next to its parser. In the test suite it gets its
+//! seeds and some mutations of them. When built by `fuzz/run`, the same test runs under libFuzzer.
+//! See docs/fuzzing.md.
 
 mod allocations;
 #[cfg(feature = "libfuzzer")]
@@ -13,22 +14,23 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-/// Mutated inputs that a target gets in the suite.
+/// The number of mutated inputs per target in the test suite.
 const MUTATIONS: usize = 2000;
-/// No input is longer; `fuzz/run` tells libFuzzer the same.
+/// Maximum input length. `fuzz/run` passes the same limit to libFuzzer.
 const INPUT_BYTES_MAX: usize = 16 * 1024;
-/// No single allocation of a target is larger. The buffers of fixed size have up to 8 MiB.
+/// The largest single allocation that a target may make. Fixed-size buffers take up to 8 MiB.
 const ALLOCATION_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Parses an input, and panics if a property does not hold.
 pub type Target = fn(&[u8]) -> Outcome;
 
-/// What the parser made of an input. A seed's name says which is expected, so no seed goes stale unnoticed.
+/// The parser's verdict on an input. Each seed's name states the expected verdict, so a stale seed
+/// fails the test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was read to its end.
+    /// The input was parsed completely.
     Accepted,
-    /// It ended in an error: expected of the seeds named `refused-*`.
+    /// Parsing failed. Expected for the seeds named `refused-*`.
     Refused,
 }
 
@@ -43,7 +45,7 @@ impl Outcome {
 /// Runs the target whose seeds are in `fuzz/seeds/NAME`.
 ///
 /// # Panics
-/// If the target does, saying which file holds the input.
+/// If the target panics. The message names a file that holds the input.
 pub fn run(name: &str, target: Target) {
     #[cfg(feature = "libfuzzer")]
     if let Some(arguments) = env::var_os("FUZZ_ARGUMENTS") {
@@ -60,7 +62,8 @@ pub fn run(name: &str, target: Target) {
     }
 }
 
-/// The bytes as reads might bring them: in pieces of 1 to 32 bytes, the same for each input of that length.
+/// Splits `bytes` into pieces of 1 to 32 bytes, as reads might. The split depends only on the
+/// length.
 pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut random = SmallRng::seed_from_u64(bytes.len() as u64);
     std::iter::from_fn(move || {
@@ -70,17 +73,17 @@ pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The first line, without its line feed, and the rest.
+/// Returns the first line, without its line feed, and the rest.
 #[must_use]
 pub fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-/// Gives each seed to the target; returns their contents in the order of their names.
+/// Runs the target on each seed, and returns the seeds sorted by name.
 fn replay_seeds(name: &str, target: Target) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(name);
-    let items = fs::read_dir(folder).expect("each target has a folder of seeds");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(name);
+    let items = fs::read_dir(directory).expect("each target has a directory of seeds");
     let mut paths: Vec<PathBuf> = items.map(|item| item.expect("a seed's name").path()).collect();
     paths.sort();
     let replay = |path: &PathBuf| {
@@ -94,7 +97,7 @@ fn replay_seeds(name: &str, target: Target) -> Vec<Vec<u8>> {
     paths.iter().map(replay).collect()
 }
 
-/// Calls the target, and checks that no length in the input became an allocation.
+/// Calls the target, and checks that it made no oversized allocation.
 fn call(target: Target, input: &[u8]) -> Outcome {
     allocations::take_largest();
     let outcome = target(input);

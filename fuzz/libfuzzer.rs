@@ -1,5 +1,5 @@
-//! Hands a target to libFuzzer from within its test, so that it can use what only tests have: private items, fixtures
-//! and second implementations.
+//! Runs libFuzzer from inside a unit test, so that a target can use private items, fixtures and
+//! dev-dependencies.
 #![expect(unsafe_code, reason = "libFuzzer's entry for a program with a main of its own is in C")]
 
 use std::{
@@ -31,7 +31,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     crate::call(*TARGET.get().expect("set before libFuzzer starts"), input);
 });
 
-/// Runs libFuzzer with these arguments, one a line. It ends the process.
+/// Runs libFuzzer with the given arguments, one per line. libFuzzer exits the process.
 pub(crate) fn run(target: Target, arguments: &OsStr) {
     TARGET.set(target).expect("one target a process");
     let lines = arguments.as_encoded_bytes().split(|byte| *byte == b'\n');
@@ -46,8 +46,8 @@ pub(crate) fn run(target: Target, arguments: &OsStr) {
     assert_eq!(status, 0, "libFuzzer failed");
 }
 
-/// libFuzzer finds a hang only if SIGALRM reaches the thread of the test. `fuzz/run` blocks the signal for all threads;
-/// by the first input the others have been started.
+/// Unblocks SIGALRM on this thread, which libFuzzer needs to detect hangs. `fuzz/run` blocks it for
+/// all threads, and the others have started by the first input.
 fn receive_alarms() {
     static UNBLOCKED: Once = Once::new();
     UNBLOCKED.call_once(|| {

@@ -1,13 +1,13 @@
-//! Makes an input of a seed by a few random changes, for the run in the suite. libFuzzer has its own mutator.
+//! A simple random mutator for runs in the test suite. libFuzzer uses its own.
 
 use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
 
 use crate::INPUT_BYTES_MAX;
 
-/// Bytes at which lengths and varints overflow or end.
+/// Boundary values for lengths and varints.
 const EDGES: [u8; 5] = [0, 1, 0x7f, 0x80, 0xff];
 
-/// One of the seeds, changed one to four times.
+/// Returns a random seed with one to four changes.
 pub(crate) fn mutated(seeds: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
     let mut input = seeds.choose(random).expect("each target has a seed").clone();
     for _ in 0..random.random_range(1..=4) {
@@ -18,7 +18,8 @@ pub(crate) fn mutated(seeds: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
     input
 }
 
-/// Most changes keep the length, for in binary formats all behind an insertion is out of place.
+/// Applies one change. Most keep the length, because an insertion misaligns the rest of a binary
+/// format.
 fn change(input: &mut Vec<u8>, other: &[u8], random: &mut SmallRng) {
     let Some(at) = position(input, random) else { return };
     let end = input.len().min(at + random.random_range(1..=8));
@@ -37,7 +38,7 @@ fn change(input: &mut Vec<u8>, other: &[u8], random: &mut SmallRng) {
     }
 }
 
-/// A position, mostly of a byte that is not zero: pages are mostly padding.
+/// Picks a position, usually of a non-zero byte, because pages are mostly padding.
 fn position(bytes: &[u8], random: &mut SmallRng) -> Option<usize> {
     let last = bytes.len().checked_sub(1)?;
     let at = random.random_range(0..=last);

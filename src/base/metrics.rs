@@ -9,17 +9,15 @@ use std::{
 
 pub use self::page::Page;
 
-/// A count that any thread may raise and read.
+/// A monotonic count that any thread may increase and read.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Raises it.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// Its value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -31,26 +29,24 @@ impl Counter {
 pub struct Gauge(AtomicI64);
 
 impl Gauge {
-    /// Raises it by one until the returned guard is dropped.
+    /// Increments the gauge until the returned guard is dropped.
     #[must_use]
     pub fn hold(&self) -> GaugeHold<'_> {
         self.0.fetch_add(1, Ordering::Relaxed);
         GaugeHold(self)
     }
 
-    /// Sets it.
     pub fn set(&self, value: i64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Its value.
     #[must_use]
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// One unit of a [`Gauge`].
+/// Decrements a [`Gauge`] when dropped.
 #[derive(Debug)]
 pub struct GaugeHold<'a>(&'a Gauge);
 
@@ -60,7 +56,8 @@ impl Drop for GaugeHold<'_> {
     }
 }
 
-/// A histogram of durations with `N` buckets, each bound twice the one before, and one above all.
+/// A histogram of durations. It has `N` buckets, each with twice the previous upper bound, and an
+/// overflow bucket.
 #[derive(Debug)]
 pub struct Histogram<const N: usize> {
     first_bound: Duration,
@@ -69,19 +66,19 @@ pub struct Histogram<const N: usize> {
     sum_micros: AtomicU64,
 }
 
-/// What a [`Histogram`] holds at one moment, as Prometheus wants it.
+/// A histogram's values at one moment, in Prometheus' cumulative form.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HistogramReading {
     /// Upper bounds in seconds with the count of observations at or below each.
     pub buckets: Vec<(f64, u64)>,
-    /// All observations.
+    /// The total number of observations.
     pub count: u64,
-    /// Their sum in seconds.
+    /// The sum of all observations.
     pub sum_seconds: f64,
 }
 
 impl<const N: usize> Histogram<N> {
-    /// An empty one whose lowest bucket ends at `first_bound`.
+    /// Creates an empty histogram whose lowest bucket ends at `first_bound`.
     #[must_use]
     pub fn new(first_bound: Duration) -> Self {
         Self {
@@ -92,7 +89,6 @@ impl<const N: usize> Histogram<N> {
         }
     }
 
-    /// Counts one duration.
     pub fn observe(&self, duration: Duration) {
         let mut bound = self.first_bound;
         let mut slot = &self.above;
@@ -108,7 +104,6 @@ impl<const N: usize> Histogram<N> {
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// Its content now.
     #[must_use]
     pub fn read(&self) -> HistogramReading {
         let mut bound = self.first_bound;
@@ -125,7 +120,7 @@ impl<const N: usize> Histogram<N> {
     }
 }
 
-/// A bound as it is written down: 1.6384 and not its neighbour 1.6383999999999999.
+/// Converts a bound to seconds so that it prints as 1.6384 rather than 1.6383999999999999.
 fn seconds(bound: Duration) -> f64 {
     let micros = u32::try_from(bound.as_micros());
     micros.map_or_else(|_| bound.as_secs_f64(), |micros| f64::from(micros) / 1e6)

@@ -1,4 +1,5 @@
-//! `etcd-manager`: the command line, the agent and the shim, in one program. All of it is in `cli`.
+//! `etcd-manager`: the command line, the agent and the shim in one program. The `cli` crate
+//! implements it.
 
 use std::{process::ExitCode, sync::Arc};
 
@@ -18,7 +19,8 @@ fn main() -> ExitCode {
     ExitCode::from(cli::run(std::env::args_os(), &environment))
 }
 
-/// Path of this program. Linux names a replaced file `PATH (deleted)`: an upgrade lies at PATH.
+/// Returns the path of this program. After an upgrade, Linux reports `PATH (deleted)` and the new
+/// program is at `PATH`.
 fn program() -> std::path::PathBuf {
     let path = std::env::current_exe().unwrap_or_else(|_| "etcd-manager".into());
     match path.to_str().and_then(|path| path.strip_suffix(" (deleted)")) {

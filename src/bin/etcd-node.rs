@@ -1,5 +1,6 @@
-//! `etcd-node`: an etcd member. Reads its settings, sets up the log, runs until its end, and ends as
-//! etcd does: by the signal it got, with 0 when it was removed, with 1 when it failed.
+//! `etcd-node`: an etcd member, and the offline commands `inspect`, `image` and `restore`. A member
+//! exits as etcd does: by the signal that it received, with status 0 if it was removed, and with
+//! status 1 if it failed.
 
 use std::{
     ffi::OsStr,
@@ -26,9 +27,9 @@ fn main() -> ExitCode {
         std::env::args_os().skip(1).map(|argument| text(&argument)).collect();
     if let Some((word, rest)) = arguments.split_first() {
         match word.as_str() {
-            "inspect" => return ended(&command::run(rest)),
-            "image" => return ended(&image::command::run(rest)),
-            "restore" => return ended(&restore::command::run(rest)),
+            "inspect" => return finish(&command::run(rest)),
+            "image" => return finish(&image::command::run(rest)),
+            "restore" => return finish(&restore::command::run(rest)),
             _ => {}
         }
     }
@@ -39,16 +40,16 @@ fn main() -> ExitCode {
         Ok(Command::Help) => print(&config::help()),
         Ok(Command::Version) => print(&config::version()),
         Err(refusal) => {
-            complain(&format!("{refusal}\nSee 'etcd-node --help'."));
+            print_error(&format!("{refusal}\nSee 'etcd-node --help'."));
             ExitCode::from(refusal.exit)
         }
     }
 }
 
-/// What a command that runs no member says and ends with.
-fn ended(outcome: &command::Outcome) -> ExitCode {
+/// Prints the output of an offline command and returns its exit status.
+fn finish(outcome: &command::Outcome) -> ExitCode {
     if !outcome.err.is_empty() {
-        complain(&outcome.err);
+        print_error(&outcome.err);
     }
     match print(&outcome.out) {
         ExitCode::SUCCESS => ExitCode::from(outcome.exit),
@@ -58,14 +59,14 @@ fn ended(outcome: &command::Outcome) -> ExitCode {
 
 fn run_member(config: &Config, notes: &[String]) -> ExitCode {
     if let Err(error) = logging::init(&config.log, Arc::new(SystemClock)) {
-        complain(&base::ErrorChain(&error).to_string());
+        print_error(&base::ErrorChain(&error).to_string());
         return ExitCode::FAILURE;
     }
-    end_on_panic(Layout::new(&config.data_dir, &config.wal_dir).reading_note());
+    abort_on_panic(Layout::new(&config.data_dir, &config.wal_dir).reading_note());
     let signals = match Signals::block() {
         Ok(signals) => signals,
         Err(error) => {
-            complain(&format!("cannot wait for signals: {error}"));
+            print_error(&format!("cannot wait for signals: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -76,19 +77,19 @@ fn run_member(config: &Config, notes: &[String]) -> ExitCode {
         }
         Ok(Ended::Removed) => ExitCode::SUCCESS,
         Ok(Ended::Failed(reason)) => {
-            complain(&reason);
+            print_error(&reason);
             ExitCode::FAILURE
         }
         Err(error) => {
-            complain(&run::describe(&error));
+            print_error(&run::describe(&error));
             ExitCode::from(error.exit())
         }
     }
 }
 
-/// A panic anywhere leaves a member that is not whole: the process ends (by SIGABRT), and the log
-/// gives back what it had acknowledged.
-fn end_on_panic(reading: PathBuf) {
+/// Makes any panic abort the process, because the member's state may be inconsistent. The next
+/// start recovers acknowledged writes from the WAL.
+fn abort_on_panic(reading: PathBuf) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if inspect::is_inspecting() {
@@ -96,7 +97,7 @@ fn end_on_panic(reading: PathBuf) {
         }
         print(panic);
         if reading.exists() {
-            complain(
+            print_error(
                 "the key space cannot be read; the next start checks it and, if it is damaged, takes another member's",
             );
         }
@@ -115,8 +116,8 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// The last words, also for people who read no JSON.
-fn complain(text: &str) {
-    // Without standard error there is nobody to tell.
+/// Prints a final error as plain text, for readers who do not parse the JSON log.
+fn print_error(text: &str) {
+    // If standard error is closed, there is nowhere to report that.
     drop(writeln!(io::stderr().lock(), "etcd-node: {text}"));
 }

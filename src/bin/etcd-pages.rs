@@ -1,5 +1,5 @@
-//! `etcd-pages DIR`: writes man pages and shell completions of both programs, from the definitions
-//! that their `--help` is made of. Part of making a package (`scripts/package/build`), in none.
+//! `etcd-pages DIR`: generates man pages and shell completions for both programs from their
+//! `--help` definitions. `scripts/package/build` runs it; it is not shipped.
 
 use std::{
     fmt::Write as _,
@@ -12,7 +12,7 @@ use clap_complete::{Shell, generate};
 use clap_mangen::Man;
 use disk::RealDisk;
 
-/// Names and sections of the two programs, and the end of their pages.
+/// A program to document. `ending` is appended to each of its man pages.
 struct Program {
     command: clap::Command,
     section: &'static str,
@@ -21,13 +21,13 @@ struct Program {
 
 fn main() -> ExitCode {
     let Some(dir) = std::env::args_os().nth(1) else {
-        complain("etcd-pages: into which folder?");
+        print_error("etcd-pages: into which directory?");
         return ExitCode::from(2);
     };
     match programs().into_iter().try_for_each(|program| write_all(program, &PathBuf::from(&dir))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("etcd-pages: {error}"));
+            print_error(&format!("etcd-pages: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -40,7 +40,7 @@ fn programs() -> [Program; 2] {
     ]
 }
 
-/// `man1/`, `man8/`, `bash/`, `zsh/`, `fish/` below the folder.
+/// Writes a program's files into `man1/` or `man8/`, `bash/`, `zsh/` and `fish/` under `dir`.
 fn write_all(mut program: Program, dir: &Path) -> io::Result<()> {
     program.command.build();
     let name = program.command.get_name().to_owned();
@@ -51,20 +51,21 @@ fn write_all(mut program: Program, dir: &Path) -> io::Result<()> {
     ] {
         let mut script = Vec::new();
         generate(shell, &mut program.command, &name, &mut script);
-        // clap_complete 4.6.11 takes the dash of a program's name for a subcommand in half the places.
+        // clap_complete 4.6.11 sometimes mistakes the dash in a program's name for a subcommand
+        // separator.
         let script = String::from_utf8_lossy(&script)
             .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"));
         store(&dir.join(file), script.as_bytes())?;
     }
-    let folder = dir.join(format!("man{}", program.section));
-    write_pages(&program, program.command.clone().disable_help_subcommand(true), &folder)
+    let directory = dir.join(format!("man{}", program.section));
+    write_pages(&program, program.command.clone().disable_help_subcommand(true), &directory)
 }
 
-/// The page of a command and those of its subcommands.
-fn write_pages(program: &Program, command: clap::Command, folder: &Path) -> io::Result<()> {
+/// Writes the pages of a command and its subcommands.
+fn write_pages(program: &Program, command: clap::Command, directory: &Path) -> io::Result<()> {
     let below = command.get_subcommands();
     for below in below.filter(|below| !below.is_hide_set() && below.get_name() != "help") {
-        write_pages(program, below.clone(), folder)?;
+        write_pages(program, below.clone(), directory)?;
     }
     let name = program.command.get_name();
     let version = env!("CARGO_PKG_VERSION");
@@ -75,10 +76,10 @@ fn write_pages(program: &Program, command: clap::Command, folder: &Path) -> io::
     let mut page = Vec::new();
     man.render(&mut page)?;
     page.extend_from_slice(program.ending.as_bytes());
-    store(&folder.join(man.get_filename()), &page)
+    store(&directory.join(man.get_filename()), &page)
 }
 
-/// clap_mangen leaves out what `--help` says of them.
+/// Appends an argument's aliases to its help text, because clap_mangen omits them.
 fn with_aliases(argument: clap::Arg) -> clap::Arg {
     let aliases = argument.get_visible_aliases().unwrap_or_default().join(", --");
     if aliases.is_empty() {
@@ -90,8 +91,8 @@ fn with_aliases(argument: clap::Arg) -> clap::Arg {
 }
 
 fn store(path: &Path, text: &[u8]) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        std::fs::DirBuilder::new().recursive(true).create(folder)?;
+    if let Some(directory) = path.parent() {
+        std::fs::DirBuilder::new().recursive(true).create(directory)?;
     }
     disk::replace(&RealDisk, path, text)
 }
@@ -141,7 +142,7 @@ also with 3 where a node runs on the dir, and 4 if the log ends elsewhere.
 .BR etcd\\-node (8)
 ";
 
-/// Without standard error there is nobody to tell.
-fn complain(text: &str) {
+/// Prints an error. If standard error is closed, there is nowhere to report that.
+fn print_error(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }

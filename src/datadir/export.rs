@@ -1,14 +1,15 @@
-//! A cut of the store as a bbolt file: on the disk, or as a stream for a follower or a client's backup.
+//! Writes a consistent view of the store in bbolt format: to a file, or as a stream for a follower
+//! or a backup.
 
 use std::{io, ops::Bound, ops::ControlFlow};
 
 use backend::{Bucket, View};
 use bolt::{BoltError, Layout, Sink, Writer};
 
-/// Gives all buckets of a cut to a writer.
+/// Copies all buckets of `view` to `writer`.
 ///
 /// # Errors
-/// The writer's; `Read` if the store cannot be read.
+/// The writer's errors, or `Read` if the store cannot be read.
 pub(crate) fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
     for bucket in Bucket::ALL {
         writer.bucket(bucket.name().as_bytes())?;
@@ -33,20 +34,21 @@ pub(crate) fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
     Ok(())
 }
 
-/// How the file of a cut will be laid out. Costs a walk over the cut, and no space on the disk.
+/// Computes the layout of the bbolt file for `view`. Scans the whole view but writes nothing.
 ///
 /// # Errors
-/// `Read`.
+/// `Read` if the store cannot be read.
 pub fn measure(view: &View) -> Result<Layout, BoltError> {
     let mut writer = Writer::measure();
     fill(&mut writer, view)?;
     writer.finish()
 }
 
-/// Gives the file of a cut that was measured to a sink.
+/// Streams the bbolt file for `view` to `sink`. `layout` must come from [`measure`] on the same
+/// view.
 ///
 /// # Errors
-/// `Write`: the sink's; `Read`.
+/// `Write` if the sink fails, or `Read` if the store cannot be read.
 pub fn stream(view: &View, layout: Layout, sink: Sink) -> Result<(), BoltError> {
     let mut writer = Writer::stream(layout, sink)?;
     fill(&mut writer, view)?;

@@ -1,7 +1,10 @@
-//! A stopped member's whole state, its log's uncommitted tail included: as one file in the format of `etcdctl snapshot save`
-//! (`etcd-node image`), or as a store (`etcd-node restore DIR`). The data dir, ours or a Go etcd's, stays as it is: everything
-//! is done on a copy of its store. Configuration changes behind the store are passed over; whoever restores names the members
-//! (docs/decisions/0024-a-recovery-builds-one-image.md).
+//! Builds a stopped member's complete state, including the uncommitted tail of its log. The result
+//! is either a file in the format of `etcdctl snapshot save` (`etcd-node image`) or a store
+//! (`etcd-node restore DIR`).
+//!
+//! All work happens on a copy of the store, so the data directory, ours or a Go etcd's, is not
+//! modified. Configuration changes that the store has not applied are skipped, because the restore
+//! defines the members. See docs/decisions/0024-a-recovery-builds-one-image.md.
 
 pub mod command;
 
@@ -32,45 +35,36 @@ use crate::{
 };
 
 const CHUNK_BYTES: usize = 1024 * 1024;
-/// Entries applied before the store is given what they changed.
+/// The number of entries applied per write batch.
 const BATCH_ENTRIES: usize = 1000;
 /// The default of `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
 
-/// Why there is no image. The data dir is as it was.
+/// Why an image could not be built. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// A node runs on it, or the dir cannot be looked at.
+    /// The directory is in use or cannot be read.
     #[error(transparent)]
     Dir(#[from] InspectError),
-    /// The log does not end where it was to end: the dir is not what was chosen, or has changed since.
+    /// The log does not end at the expected entry: this is the wrong directory, or it has changed
+    /// since it was chosen.
     #[error("the log ends at {}/{}, not at {}/{}", found.term, found.index, wanted.term, wanted.index)]
-    OtherEnd {
-        /// Where it ends.
-        found: EntryId,
-        /// Where it was to end.
-        wanted: EntryId,
-    },
-    /// The parts do not fit together, or something is missing.
+    OtherEnd { found: EntryId, wanted: EntryId },
+    /// The directory is incomplete or inconsistent, or the requested revision is unreachable.
     #[error("{0}")]
     Unfit(String),
-    /// The log cannot be read.
     #[error("read the log")]
     Log(#[from] WalError),
     /// The state cannot be read, or an entry cannot be applied.
     #[error("make the state")]
     State(#[from] StateError),
-    /// The file cannot be made.
     #[error("write the image")]
     File(#[from] BoltError),
-    /// The file system failed.
+    /// A file operation failed. `what` is its verb.
     #[error("{what} {}", path.display())]
     Disk {
-        /// What was tried.
         what: &'static str,
-        /// On what.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
@@ -86,29 +80,29 @@ fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Imag
     move |source| ImageError::Disk { what, path: path.to_owned(), source }
 }
 
-/// What was made.
+/// A description of a finished image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// SHA-256 of the whole file, hexadecimal.
     pub sha256: String,
-    /// Its length.
+    /// The length of the file.
     pub bytes: u64,
-    /// Revision of the key space in it.
+    /// The revision of the key space in the image.
     pub revision: i64,
     /// The committed state, and the state in the file.
     pub log: SeedState,
 }
 
-/// The part of a log that an image is made of.
+/// The part of the log to include in an image.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Extent {
     /// The entry at which the log must end.
     pub end: Option<EntryId>,
-    /// Leaves out the first uncommitted entry that leads beyond this revision, and all entries after it.
+    /// Omits the first uncommitted entry that would exceed this revision, and all entries after it.
     pub until_revision: Option<i64>,
 }
 
-/// Makes the image of a stopped member's dir at `out`, which is replaced if it is there. `layout` says where the dir is.
+/// Writes the image of the stopped member at `layout` to `out`, replacing any existing file.
 ///
 /// # Errors
 /// See [`ImageError`].
@@ -123,14 +117,14 @@ pub fn image(
     if let Some(wanted) = end.filter(|end| *end != source.end()) {
         return Err(ImageError::OtherEnd { found: source.end(), wanted });
     }
-    let copy = beside(out, ".store");
-    let draft = beside(out, ".unfinished");
+    let copy = with_suffix(out, ".store");
+    let draft = with_suffix(out, ".unfinished");
     let made = source.make(disk, &copy, &draft, until_revision);
     let removed = remove(&**disk, &copy);
     let image = match made {
         Ok(image) => image,
         Err(error) => {
-            // The first failure is what counts; the next try begins with the same names.
+            // Report the original error. A retry reuses the same file names.
             drop(remove(&**disk, &draft));
             return Err(error);
         }
@@ -140,7 +134,7 @@ pub fn image(
     Ok(image)
 }
 
-fn beside(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name: OsString = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
@@ -153,7 +147,7 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), ImageError> {
     }
 }
 
-/// A stopped member's dir. While this lives the member does not start.
+/// A stopped member's data directory. It holds locks that keep the member from starting.
 #[derive(Debug)]
 pub struct Source {
     layout: Layout,
@@ -163,7 +157,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Reads the log.
+    /// Locks the directory and reads its log.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -208,7 +202,7 @@ impl Source {
         EntryId { term: term.into(), index: index.into() }
     }
 
-    /// Makes a store that holds the whole state.
+    /// Builds a store at `store` that holds the complete state.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -230,11 +224,11 @@ impl Source {
         draft: &Path,
         until_revision: Option<i64>,
     ) -> Result<Image, ImageError> {
-        // The copy is thrown away: nothing of it has to last.
+        // The copy is temporary, so it needs no syncs.
         let options = Options { sync: false, ..Options::default() };
         let mut tail_max = usize::MAX;
         if let Some(revision) = until_revision {
-            // An entry cannot be undone, so a first copy finds the place.
+            // Applying an entry cannot be undone, so find the cut-off on a separate copy first.
             let backend = self.copy_store(disk, copy, options.clone())?;
             tail_max = self.tail_within(&backend, revision)?;
             backend.close()?;
@@ -249,7 +243,7 @@ impl Source {
         Ok(Image { sha256, bytes, revision: log.end.revision, log })
     }
 
-    /// The store as a start would find it, elsewhere.
+    /// Copies the store that a start would use to `copy`, and opens it.
     fn copy_store(
         &self,
         disk: &Arc<dyn Disk>,
@@ -277,7 +271,7 @@ impl Source {
             }
             backend.close()?;
         }
-        // A leader's snapshot was being taken.
+        // The member stopped while installing a leader's snapshot.
         if begins > 0 && exists(&received)? {
             import_snapshot_db(disk, &received, begins, copy, options.clone())?;
         } else if has_store || begins > 0 {
@@ -310,7 +304,7 @@ impl Source {
         Ok(SeedState { committed, end: point(&machine) })
     }
 
-    /// The number of uncommitted entries that do not lead beyond a revision.
+    /// Counts the uncommitted entries that can be applied without exceeding `revision`.
     fn tail_within(&self, backend: &Backend, revision: i64) -> Result<usize, ImageError> {
         let (mut machine, tail) = self.apply_committed(backend)?;
         let committed = machine.kv.revision();
@@ -329,7 +323,8 @@ impl Source {
         Ok(tail.len())
     }
 
-    /// Applies the entries that are known to be committed, and returns the others. The store has applied none of those.
+    /// Applies the entries known to be committed, and returns the uncommitted tail, which the store
+    /// has not applied.
     fn apply_committed(&self, backend: &Backend) -> Result<(Machine, &[Entry]), ImageError> {
         let mut machine = self.machine(backend)?;
         let consistent = machine.consistent_index().get();
@@ -367,13 +362,14 @@ fn apply_all(machine: &mut Machine, entries: &[Entry], consistent: u64) -> Resul
     Ok(())
 }
 
-/// An entry that the store has seen only rebuilds the membership, so that later ones find it.
+/// Applies one entry. An entry that the store has already applied only rebuilds the membership,
+/// which later entries need.
 fn apply(machine: &mut Machine, entry: &Entry, consistent: u64) -> Result<(), StateError> {
     let kind = entry.r#type();
     if kind == EntryType::EntryNormal {
         return match machine.apply(entry, &|_| false) {
             Ok(_) => Ok(()),
-            // What a member says of itself that was to join by a change that is passed over.
+            // The attributes of a member whose addition was skipped.
             Err(StateError::UnknownMember { .. }) => machine.pass_over(entry),
             Err(error) => Err(error),
         };
@@ -389,7 +385,8 @@ fn apply(machine: &mut Machine, entry: &Entry, consistent: u64) -> Result<(), St
     machine.apply_conf_change(entry, &change, &ConfState::default()).map(drop)
 }
 
-/// The newest snapshot that a start would take: it passes over damaged ones, and the log says whether it goes back so far.
+/// Returns the snapshot that a start would use: the newest one that is intact and marked in the
+/// log.
 fn newest(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
@@ -401,8 +398,8 @@ fn newest(
     Ok(marked.filter_map(|report| report.content.ok()).last())
 }
 
-/// Puts the hash of what was written behind it, as `etcdctl snapshot save` does, and makes the file durable. Returns the
-/// hash of the whole, and its length.
+/// Appends the SHA-256 of the content, as `etcdctl snapshot save` does, and syncs the file. Returns
+/// the hash and length of the complete file.
 fn seal(disk: &dyn Disk, path: &Path) -> Result<(String, u64), ImageError> {
     let file = disk.open(path, Open::Write).map_err(disk_error("open", path))?;
     let mut hash = digest::Context::new(&digest::SHA256);

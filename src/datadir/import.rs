@@ -8,17 +8,19 @@ use bytes::Bytes;
 use disk::Disk;
 use state::StateError;
 
-/// Meta row: index of the last entry whose effect is in the store.
+/// The key of the meta row that holds the index of the last applied entry.
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// Rows imported in one batch.
 const IMPORT_ROWS: usize = 10_000;
 
-/// Makes a store at `store` from the bbolt file a leader sent with its snapshot of that index. Whatever was half-made
-/// there before is begun anew. The store's consistent index is at least the snapshot's: a leader of 3.4 moves it with
-/// changes of the key space only, and behind the snapshot it would look as if entries were missing.
+/// Builds a store at `store` from a bbolt file that belongs to the snapshot at `index`. Replaces
+/// any partial store from an earlier attempt.
+///
+/// The store's consistent index is raised to at least `index`. An etcd 3.4 leader advances it only
+/// when the key space changes, and a lower value would look as if entries were missing.
 ///
 /// # Errors
-/// The file is damaged, or the disk fails.
+/// If the file is damaged or the disk fails.
 pub fn import_snapshot_db(
     disk: &Arc<dyn Disk>,
     bolt_file: &Path,
@@ -68,7 +70,7 @@ pub fn replace_failed(error: &io::Error) -> StateError {
     StateError::Damaged(format!("replace the store by the leader's snapshot: {error}"))
 }
 
-/// The index in the name of a database that came with a leader's snapshot.
+/// Parses the index from the file name of a received snapshot, `%016x.snap.db`.
 pub fn received_index(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(".snap.db")?, 16).ok()
 }

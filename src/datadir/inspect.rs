@@ -1,5 +1,6 @@
-//! `etcd-node inspect`: what a stopped member's data dir knows and how whole it is. Opens nothing for writing and repairs
-//! nothing; log, snapshots and backend are judged apart. Reads the dirs of a Go etcd, too.
+//! `etcd-node inspect`: reports the contents and integrity of a stopped member's data directory,
+//! ours or a Go etcd's. Checks the log, the snapshots and the backend separately. Writes and
+//! repairs nothing.
 
 pub mod command;
 mod hash;
@@ -31,34 +32,27 @@ pub use self::{
 };
 use crate::Layout;
 
-/// Why a dir is not inspected.
+/// Why a directory could not be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// A node runs on it. Stop it first.
+    /// A node is running on it and must be stopped first.
     #[error("the data dir is in use: a process holds the lock of {}", path.display())]
     InUse {
         /// The locked file.
         path: PathBuf,
     },
-    /// The disk does not let itself be read.
+    /// A file operation failed. `what` is its verb.
     #[error("cannot {what} {}", path.display())]
-    Unreadable {
-        /// What was tried.
-        what: &'static str,
-        /// On what.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    Unreadable { what: &'static str, path: PathBuf, source: io::Error },
     /// The segments of the log cannot be locked.
     #[error("lock the log")]
     Lock(#[source] WalError),
 }
 
-/// Looks into a data dir. `wal_dir` is `member/wal` in it unless the log is elsewhere.
+/// Inspects a data directory. `wal_dir` defaults to `member/wal` inside it.
 ///
 /// # Errors
-/// See [`InspectError`]; damage is none, but stands in the report.
+/// See [`InspectError`]. Damage is not an error; it appears in the report.
 pub fn inspect(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -68,12 +62,12 @@ pub fn inspect(
     let layout = Layout::new(data_dir, wal_dir.unwrap_or(&own_wal));
     let _locks = lock(&**disk, &layout)?;
     let kind = kind(&**disk, &layout)?;
-    let found = log::look(disk, &layout.wal, &layout.snap);
+    let found = log::examine(disk, &layout.wal, &layout.snap);
     let (backend, facts) = match kind {
-        Kind::GoEtcd => store::look_bolt(&**disk, &layout.guard),
-        _ => store::look_redb(&**disk, &layout.store),
+        Kind::GoEtcd => store::inspect_bolt(&**disk, &layout.guard),
+        _ => store::inspect_redb(&**disk, &layout.store),
     };
-    let mut report = put_together(&layout, kind, found, backend, facts);
+    let mut report = assemble(&layout, kind, found, backend, facts);
     match Marker::read(&**disk, data_dir) {
         Ok(marker) => report.managed = marker.map(managed),
         Err(error) => {
@@ -96,7 +90,8 @@ fn managed(marker: Marker) -> Managed {
     }
 }
 
-/// Keeps members from starting meanwhile. A Go etcd locks the segments of its log, ours `member/lock` as well.
+/// Takes shared locks that keep a member from starting. A Go etcd locks its WAL segments;
+/// `etcd-node` also locks `member/lock`.
 pub fn lock(disk: &dyn Disk, layout: &Layout) -> Result<Vec<Box<dyn DiskLock>>, InspectError> {
     let mut held = match disk.lock_shared(&layout.lock) {
         Ok(lock) => vec![lock],
@@ -138,7 +133,7 @@ fn kind(disk: &dyn Disk, layout: &Layout) -> Result<Kind, InspectError> {
     })
 }
 
-fn put_together(
+fn assemble(
     layout: &Layout,
     kind: Kind,
     found: Found,
@@ -179,7 +174,7 @@ fn put_together(
     report
 }
 
-/// Where the parts, each sound by itself, do not fit together.
+/// Lists inconsistencies between parts that may each be intact.
 fn contradictions(report: &Report) -> Vec<String> {
     let mut found = Vec::new();
     let formed = !report.wal.segments.is_empty();
@@ -220,7 +215,6 @@ fn contradictions(report: &Report) -> Vec<String> {
     found
 }
 
-/// A member as it is reported.
 fn member(member: state::Member) -> Member {
     Member {
         id: member.id.to_string(),

@@ -1,4 +1,4 @@
-//! The folders of a member: where things are, what was found there, and making them ours.
+//! The paths in a member's data directory.
 
 use std::{
     io,
@@ -7,15 +7,15 @@ use std::{
 
 use disk::Disk;
 
-/// What stands at `member/snap/db`, where a Go etcd has its database: that one refuses the file, and
-/// whoever opens it reads why.
+/// The content of `member/snap/db`, where a Go etcd keeps its database. A Go etcd rejects the file,
+/// and the text explains why. It is compared byte for byte, so it must never change.
 pub const GUARD: &str = "\
 This data dir belongs to etcd-node, of the etcd-manager project.
 Its key space is in member/kv/state.redb; this file only keeps a Go etcd from starting here, which
 would silently rebuild a second key space from the log. See docs/on-disk.md.
 ";
 
-/// Names of what `etcd-node restore` has not finished end with it.
+/// The suffix of directories that `etcd-node restore` has not finished.
 pub const UNFINISHED: &str = ".restoring";
 
 /// Paths in a data dir.
@@ -27,7 +27,7 @@ pub struct Layout {
     pub member: PathBuf,
     /// The log: `member/wal`, or `--wal-dir`.
     pub wal: PathBuf,
-    /// `member/snap`: `.snap` files, and snapshots on their way.
+    /// `member/snap`: `.snap` files and incoming snapshots.
     pub snap: PathBuf,
     /// `member/kv`.
     pub kv: PathBuf,
@@ -40,13 +40,12 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The paths of a member.
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: &Path) -> Self {
         Self::with_member(data_dir, data_dir.join("member"), wal_dir)
     }
 
-    /// The same with `member` under another name.
+    /// Like [`Layout::new`], with a different path for `member`.
     pub fn with_member(data_dir: &Path, member: PathBuf, wal_dir: &Path) -> Self {
         let (snap, kv) = (member.join("snap"), member.join("kv"));
         Self {
@@ -61,7 +60,7 @@ impl Layout {
         }
     }
 
-    /// There while a start reads the store: whoever finds it later knows that this start did not come to its end.
+    /// Exists while a start reads the store. If a later start finds it, the earlier one crashed.
     #[must_use]
     pub fn reading_note(&self) -> PathBuf {
         self.kv.join("reading")
@@ -79,7 +78,7 @@ impl Layout {
         self.kv.join("lost")
     }
 
-    /// Whether what stands in the guard's place is our guard; nothing if the place is empty.
+    /// Returns whether `member/snap/db` is the [`GUARD`] file, or `None` if it does not exist.
     pub fn guard(&self, disk: &dyn Disk) -> io::Result<Option<bool>> {
         match read_start(disk, &self.guard) {
             Ok(content) => Ok(Some(content == GUARD.as_bytes())),
@@ -89,7 +88,7 @@ impl Layout {
     }
 }
 
-/// The beginning of a file, somewhat more than the guard is long.
+/// Reads the start of a file, up to one byte more than the guard's length.
 fn read_start(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path, disk::Open::Read)?;
     let mut start = vec![0; GUARD.len() + 1];

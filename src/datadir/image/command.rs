@@ -1,4 +1,4 @@
-//! `etcd-node image` on the command line: what the manager runs at the seed of a recovery.
+//! The command line of `etcd-node image`, which the manager runs on the seed of a recovery.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -12,7 +12,6 @@ use crate::{
     inspect::{InspectError, command::Outcome},
 };
 
-/// How the command is called.
 pub const USAGE: &str = "\
 Usage:
 
@@ -38,7 +37,6 @@ Exit status: 0 the file is there, 1 it is not, 2 wrong command line, 3 a node ru
 4 the log ends elsewhere.
 ";
 
-/// The command line, read.
 #[derive(Debug)]
 struct Arguments {
     layout: Layout,
@@ -46,7 +44,7 @@ struct Arguments {
     out: PathBuf,
 }
 
-/// Runs the command with the arguments behind `image`.
+/// Runs the command with the arguments that follow `image`.
 #[must_use]
 pub fn run(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h" | "-help")) {
@@ -115,7 +113,7 @@ impl Arguments {
     }
 }
 
-/// `TERM/INDEX`.
+/// Parses `TERM/INDEX`.
 fn entry(text: &str) -> Result<EntryId, String> {
     let numbers = || {
         let (term, index) = text.split_once('/')?;

@@ -1,4 +1,4 @@
-//! `etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DIR` on the command line, and what it ends with.
+//! The command line and exit statuses of `etcd-node inspect`.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -7,7 +7,6 @@ use disk::{Disk, RealDisk};
 
 use super::{InspectError, Verdict, hash, inspect, table};
 
-/// How the command is called.
 pub const USAGE: &str = "\
 Usage:
 
@@ -22,14 +21,13 @@ Exit status: 0 sound (a torn last write counts as sound: a start repairs it), 1 
 2 wrong command line, 3 a node runs on it, 4 something is damaged (the report says what).
 ";
 
-/// What is to be printed, and the exit status.
+/// The output and exit status of an offline command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// For standard output.
     pub out: String,
     /// For standard error.
     pub err: String,
-    /// Exit status.
     pub exit: u8,
 }
 
@@ -47,7 +45,7 @@ impl Outcome {
     }
 }
 
-/// Runs the command with the arguments behind `inspect`.
+/// Runs the command with the arguments that follow `inspect`.
 #[must_use]
 pub fn run(arguments: &[String]) -> Outcome {
     let mut json = false;
@@ -61,7 +59,7 @@ pub fn run(arguments: &[String]) -> Outcome {
             "--help" | "-h" => return Outcome::done(USAGE.to_owned()),
             "--wal-dir" | "-wal-dir" => match rest.next() {
                 Some(dir) => wal_dir = Some(PathBuf::from(dir)),
-                None => return Outcome::wrong("--wal-dir needs a folder"),
+                None => return Outcome::wrong("--wal-dir needs a directory"),
             },
             "--hash-at" => match rest.next().and_then(|text| text.parse::<i64>().ok()) {
                 Some(revision @ 1..) => hash_at = Some(revision),

@@ -18,7 +18,8 @@ use super::report::Store;
 /// Length of the row key of a deletion.
 const TOMBSTONE_BYTES: usize = 18;
 
-/// The hash at `revision`, or none if the store is damaged or compacted beyond that revision.
+/// Returns the hash at `revision`, or `None` if the store is damaged or compacted beyond that
+/// revision.
 pub(super) fn hash_kv(disk: &dyn Disk, store: &Store, revision: i64) -> Option<u32> {
     let (path, compacted) = (Path::new(&store.path), store.compacted_revision.unwrap_or(0));
     if compacted > revision {
@@ -43,7 +44,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// docs/etcd-behaviour.md, "Hashes and snapshots".
+    /// Follows etcd's rules: see docs/etcd-behaviour.md, "Hashes and snapshots".
     fn hash(&self, scan: Scan<'_>) -> Option<u32> {
         let live = if self.compacted > 0 { self.live_rows(scan)? } else { BTreeSet::new() };
         let mut hash = crc32c::crc32c(Bucket::Key.name().as_bytes());
@@ -59,7 +60,7 @@ impl Bounds {
         Some(hash)
     }
 
-    /// The row of each key that exists at the revision.
+    /// Returns the newest row of each key that exists at the revision.
     fn live_rows(&self, scan: Scan<'_>) -> Option<BTreeSet<Vec<u8>>> {
         let mut newest: BTreeMap<Bytes, Vec<u8>> = BTreeMap::new();
         scan(&mut |row, value| {

@@ -1,4 +1,5 @@
-//! Every configuration that a log leads to from its snapshot on, and the changes that were not applied.
+//! Replays a log's configuration changes from its snapshot, to list each resulting configuration
+//! and the unapplied changes.
 
 use prost::Message as _;
 use state::membership::{Projection, describe};
@@ -7,24 +8,24 @@ use wire::raftpb::{ConfChange, EntryType};
 
 use super::report::{Configuration, Member, Membership, PendingChange};
 
-/// How far things went.
+/// How far the log is applied and committed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reach {
     pub(super) applied: Option<u64>,
     pub(super) commit: u64,
 }
 
-/// What a log says of the membership.
+/// The membership history found in a log.
 #[derive(Debug)]
 pub(super) struct History {
     pub(super) configurations: Vec<Configuration>,
     pub(super) pending: Vec<PendingChange>,
-    /// At the commit index.
+    /// The membership at the commit index.
     pub(super) membership: Option<Membership>,
     pub(super) findings: Vec<String>,
 }
 
-/// Follows the log from a snapshot, or from its beginning.
+/// Replays the log from the snapshot `start`, or from its beginning.
 pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: Reach) -> History {
     let mut history = History {
         configurations: Vec::new(),
@@ -78,7 +79,7 @@ pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: 
     history
 }
 
-/// The membership that the first change to follow is made to.
+/// Returns the membership before the first replayed change, or `None` if it is unknown.
 fn base(examined: &Examination, start: Option<&SnapReport>) -> Result<Option<Projection>, String> {
     match start {
         None if examined.first_index <= 1 && examined.metadata.is_some() => {

@@ -1,4 +1,4 @@
-//! Log and `.snap` files of a stopped member, judged.
+//! Checks the WAL and the `.snap` files of a stopped member.
 
 use std::{
     io::ErrorKind,
@@ -14,18 +14,18 @@ use wal::{
 
 use super::report::{HardState, Integrity, Log, OtherFile, Position, Segment, SnapFile, Snapshots};
 
-/// What was found.
+/// The results for the WAL and the snapshots.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) examined: Examination,
     pub(super) log: Log,
     pub(super) snapshots: Snapshots,
-    /// The newest `.snap` that a start would take.
+    /// The snapshot that a start would use.
     pub(super) start: Option<SnapReport>,
 }
 
-/// Looks at all files of the log and of the snapshots.
-pub(super) fn look(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> Found {
+/// Examines every WAL segment and snapshot file.
+pub(super) fn examine(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> Found {
     let examined = wal::examine(&**disk, wal_dir);
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);
     let is_marked = |term: u64, index: u64| {
@@ -66,12 +66,12 @@ pub(super) fn look(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> Fou
     Found { examined, log, snapshots, start }
 }
 
-/// Whether the log begins too late for the snapshot it is read from.
+/// Returns a finding if there is a gap between the snapshot and the start of the log.
 fn head_is_missing(examined: &Examination, start: Option<&SnapReport>) -> Option<String> {
     let from = start.map_or(0, |snapshot| snapshot.index);
     let begins = examined.segments.first().map_or(0, |segment| segment.first_index);
     let first = examined.first_index;
-    // Marks say that a snapshot was there, and may have been lost since.
+    // A mark shows that a snapshot existed, even if its file has since been lost.
     let marked = examined.marks.last().map_or(0, |mark| mark.index);
     if begins > from || (first > from + 1 && first > marked + 1) {
         let first = first.max(begins);
@@ -127,13 +127,13 @@ pub(super) fn hard_state(examined: &Examination) -> Option<HardState> {
     Some(HardState { term: state.term, vote, commit: state.commit })
 }
 
-/// Files that are neither segments nor snapshots, and what they are.
-fn others(disk: &dyn Disk, folder: &Path) -> Vec<OtherFile> {
-    let items = match disk.list(folder) {
+/// Lists and describes the files that are neither segments nor snapshots.
+fn others(disk: &dyn Disk, directory: &Path) -> Vec<OtherFile> {
+    let items = match disk.list(directory) {
         Ok(items) => items,
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         Err(error) => {
-            tracing::warn!(%error, folder = %folder.display(), "cannot list");
+            tracing::warn!(%error, directory = %directory.display(), "cannot list");
             Vec::new()
         }
     };

@@ -1,314 +1,265 @@
-//! The document that an inspection ends in; docs/inspect-json.md describes every field.
+//! The inspection report. docs/inspect-json.md describes every field.
 
 use serde::Serialize;
 use wal::Judgement;
 
-/// Version of the document.
+/// The schema version of the JSON report.
 pub const INSPECT_SCHEMA: u32 = 1;
 
-/// A stopped member's data dir.
+/// The contents and integrity of a stopped member's data directory.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Version of this document.
     pub schema: u32,
-    /// The data dir.
     pub data_dir: String,
-    /// Where its log is.
     pub wal_dir: String,
-    /// What the dir is.
     pub kind: Kind,
     /// The worst of `wal`, `snapshots`, `backend` and their contradictions.
     pub verdict: Verdict,
-    /// Who wrote the log.
+    /// From the WAL's metadata.
     pub member_id: Option<String>,
-    /// Of which cluster.
+    /// From the WAL's metadata.
     pub cluster_id: Option<String>,
-    /// Of a dir that a manager owns: what its marker says.
+    /// The marker, if a manager owns the directory.
     pub managed: Option<Managed>,
-    /// The last entry.
+    /// The last entry in the log.
     pub last: Option<Position>,
-    /// Term, vote and commit index as the log says.
     pub hard_state: Option<HardState>,
     /// Index up to which the backend has applied the log.
     pub applied: Option<u64>,
-    /// The snapshot that a start begins from.
+    /// The snapshot that a start would use.
     pub start: Option<Position>,
     /// Members at `applied`.
     pub membership: Option<Membership>,
-    /// Every configuration from the one of `start` on, uncommitted ones too.
+    /// Every configuration since `start`, including uncommitted ones.
     pub configurations: Vec<Configuration>,
     /// Configuration changes above `applied`.
     pub pending: Vec<PendingChange>,
-    /// The log.
     pub wal: Log,
-    /// The `.snap` files.
     pub snapshots: Snapshots,
-    /// The key space.
     pub backend: Store,
-    /// What does not fit together, and what else a human should know.
+    /// Inconsistencies and other notes for the operator.
     pub findings: Vec<String>,
 }
 
-/// What a dir is.
+/// The kind of directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// There is no such folder.
+    /// The directory does not exist.
     Absent,
     /// No member ever ran here.
     Empty,
-    /// Ours.
+    /// Created by `etcd-node`.
     EtcdNode,
-    /// Of a Go etcd.
+    /// Created by a Go etcd.
     GoEtcd,
-    /// Of a v2 proxy.
+    /// Created by a v2 proxy.
     Proxy,
-    /// Both `member/` and `proxy/`: every etcd refuses it.
+    /// Has both `member/` and `proxy/`, so no etcd starts in it.
     Tombstone,
-    /// Something else is in it.
+    /// Contains unrelated files.
     Unknown,
 }
 
-/// How whole the dir is.
+/// The overall integrity of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// Nothing to complain of.
     Intact,
-    /// The log's last write did not end: a start repairs that, and nothing acknowledged is lost.
+    /// The last write to the log is incomplete. A start repairs it, and nothing acknowledged is
+    /// lost.
     Torn,
-    /// Something that was acknowledged may be missing.
+    /// Acknowledged data may be missing.
     Damaged,
 }
 
-/// The marker of a dir that a manager owns.
+/// The marker of a directory that a manager owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Managed {
-    /// The record's folder.
+    /// The directory of the member record.
     pub record: String,
-    /// What ties dir and record together.
+    /// The ID that ties the data directory to its record.
     pub claim: String,
-    /// The cluster's UUID.
     pub cluster_uuid: String,
-    /// Epoch of the lineage.
+    /// The epoch of the cluster generation.
     pub epoch: u64,
-    /// Token of the lineage.
+    /// The initial cluster token of that generation.
     pub token: String,
 }
 
 /// A log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Position {
-    /// Term of the entry.
     pub term: u64,
-    /// Its index.
     pub index: u64,
 }
 
 /// raft's hard state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HardState {
-    /// Current term.
     pub term: u64,
-    /// Who got the vote in it.
+    /// The member that received the vote in this term.
     pub vote: Option<String>,
-    /// What was known to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
 }
 
-/// Members, as the backend has them.
+/// The cluster's members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Membership {
-    /// Where it was read: `backend`, or `log` if that cannot be read.
+    /// `backend`, or `log` if the backend cannot be read.
     pub source: &'static str,
-    /// The cluster version.
     pub cluster_version: Option<String>,
-    /// All members.
     pub members: Vec<Member>,
-    /// Ids that are never used again.
+    /// The IDs of removed members, which are never reused.
     pub removed: Vec<String>,
 }
 
-/// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Member {
-    /// Its id.
     pub id: String,
-    /// Empty until it has started.
+    /// Empty until the member has started.
     pub name: String,
-    /// Where its peers reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
     pub is_learner: bool,
 }
 
-/// Who votes from an entry on.
+/// The voters and learners from one log entry on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Configuration {
-    /// Term of the entry that makes it.
     pub term: u64,
-    /// Its index.
     pub index: u64,
     /// `applied`, `committed` or `uncommitted`.
     pub state: &'static str,
-    /// Members that vote.
     pub voters: Vec<String>,
-    /// Members that do not.
     pub learners: Vec<String>,
 }
 
 /// A configuration change that was not applied yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PendingChange {
-    /// Term of its entry.
     pub term: u64,
-    /// Its index.
     pub index: u64,
     /// Whether it is known to be committed.
     pub committed: bool,
     /// `add`, `add-learner`, `promote`, `remove`, `update` or `unknown`.
     pub change: &'static str,
-    /// Whom it changes.
     pub member_id: String,
-    /// The peer URLs it names.
     pub peer_urls: Vec<String>,
 }
 
-/// What a part is worth.
+/// The integrity of one part: the log, a snapshot or the backend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Integrity {
-    /// `intact`, `torn`, `corrupt`, `absent` or `unreadable`.
     pub state: &'static str,
     /// The damaged file.
     pub path: Option<String>,
-    /// Where in it, in bytes.
+    /// The byte offset of the damage.
     pub offset: Option<u64>,
-    /// Of a torn tail: what a start would cut off, in bytes.
+    /// For a torn tail, the bytes that a start would truncate.
     pub cut_bytes: Option<u64>,
-    /// What does not fit.
+    /// A description of the damage.
     pub what: Option<String>,
 }
 
-/// The log.
+/// The write-ahead log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Log {
-    /// Whether it is whole.
     pub integrity: Integrity,
-    /// Index of its first entry.
     pub first_index: Option<u64>,
-    /// Snapshot marks in it.
+    /// The snapshots recorded in the log.
     pub marks: Vec<Position>,
-    /// Its files, oldest first.
+    /// Oldest first.
     pub segments: Vec<Segment>,
-    /// What else is in the folder.
     pub other_files: Vec<OtherFile>,
 }
 
-/// A file of the log.
+/// A WAL segment file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Segment {
-    /// Its name.
     pub name: String,
-    /// Index that its name says.
+    /// The index in the file name.
     pub first_index: u64,
-    /// Its length.
     pub bytes: Option<u64>,
-    /// Where its last sound record ends; zeroes follow.
+    /// The end of the last valid record. Zeroes follow.
     pub used_bytes: u64,
-    /// Sound records in it.
+    /// The number of valid records.
     pub records: u64,
-    /// The CRC-32C chain behind the last of them, hexadecimal.
+    /// The rolling CRC-32C after the last valid record, in hexadecimal.
     pub crc: String,
 }
 
-/// A file that is no part of the state.
+/// A file that is not part of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OtherFile {
-    /// Its name.
     pub name: String,
-    /// Its length.
     pub bytes: u64,
-    /// What it is.
+    /// A description of the file.
     pub what: &'static str,
 }
 
 /// The `.snap` files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Snapshots {
-    /// The worst of those that a start might want.
+    /// The worst integrity among the snapshots that are marked in the log.
     pub integrity: Integrity,
-    /// All, oldest first.
+    /// Oldest first.
     pub files: Vec<SnapFile>,
-    /// What else is in the folder.
     pub other_files: Vec<OtherFile>,
 }
 
 /// A `.snap` file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SnapFile {
-    /// Its name.
     pub name: String,
-    /// Its term.
     pub term: u64,
-    /// Its index.
     pub index: u64,
-    /// Its length.
     pub bytes: u64,
-    /// Whether the log confirms it.
+    /// Whether the log has a committed mark for this snapshot.
     pub marked: bool,
-    /// Whether it is whole.
     pub integrity: Integrity,
 }
 
 /// The backend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Store {
-    /// Whether it is whole.
     pub integrity: Integrity,
-    /// `redb` or `bbolt`.
     pub engine: &'static str,
-    /// Its file.
     pub path: String,
     /// Length of the file.
     pub bytes: Option<u64>,
-    /// Of these, what the rows need.
+    /// The part of `bytes` that is in use.
     pub in_use_bytes: Option<u64>,
-    /// Whether the next start rebuilds its page accounts.
+    /// Whether the next start must rebuild the page allocation state.
     pub needs_repair: Option<bool>,
-    /// The entry applied last.
+    /// The index of the last applied entry.
     pub consistent_index: Option<u64>,
-    /// Its term.
+    /// The term of that entry.
     pub term: Option<u64>,
     /// Revision of the key space.
     pub revision: Option<i64>,
-    /// Up to where the history was compacted.
     pub compacted_revision: Option<i64>,
     /// HashKV at the revision of `--hash-at`, if it can be computed.
     pub hash: Option<u32>,
     /// Rows in the `key` bucket: versions of keys and deletions.
     pub key_rows: Option<u64>,
-    /// Leases.
     pub leases: Option<u64>,
-    /// Alarms that are raised.
     pub alarms: Vec<Alarm>,
 }
 
 /// A raised alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Alarm {
-    /// Who raised it.
+    /// The member that raised the alarm.
     pub member_id: String,
     /// `NOSPACE`, `CORRUPT`.
     pub kind: String,
 }
 
 impl Integrity {
-    /// All checks passed.
     pub(super) const INTACT: Self =
         Self { state: "intact", path: None, offset: None, cut_bytes: None, what: None };
-    /// Nothing is there.
     pub(super) const ABSENT: Self = Self { state: "absent", ..Self::INTACT };
 
     pub(super) fn corrupt(path: &std::path::Path, what: String) -> Self {

@@ -1,4 +1,4 @@
-//! The backend of a stopped member, ours or a Go etcd's, read without changing it.
+//! Reads a stopped member's backend, ours or a Go etcd's, without modifying it.
 
 use std::{ops::ControlFlow, path::Path};
 
@@ -11,7 +11,7 @@ use wire::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::report::{Alarm, Integrity, Member, Membership, Store};
 
-/// What the rows say.
+/// Values collected from the backend's rows.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     consistent_index: Option<u64>,
@@ -24,8 +24,8 @@ pub(super) struct Facts {
     members: Vec<Member>,
     removed: Vec<String>,
     version: Option<String>,
-    /// Rows that make no sense.
-    senseless: Vec<String>,
+    /// Descriptions of rows that cannot be decoded.
+    malformed: Vec<String>,
 }
 
 impl Facts {
@@ -41,11 +41,11 @@ impl Facts {
                         .map_or("unknown", |kind| kind.as_str_name())
                         .to_owned(),
                 }),
-                Err(error) => self.senseless.push(format!("an alarm: {error}")),
+                Err(error) => self.malformed.push(format!("an alarm: {error}")),
             },
             Bucket::Members => match state::Member::from_json(value) {
                 Ok(member) => self.members.push(super::member(member)),
-                Err(error) => self.senseless.push(format!("a member: {error}")),
+                Err(error) => self.malformed.push(format!("a member: {error}")),
             },
             Bucket::MembersRemoved => self.removed.push(String::from_utf8_lossy(key).into_owned()),
             Bucket::Cluster if key == b"clusterVersion" => {
@@ -71,11 +71,11 @@ impl Facts {
         self.key_rows += 1;
         match main_revision(key) {
             Some(revision) => self.revision = self.revision.max(Some(revision)),
-            None => self.senseless.push("a row key of the key space".to_owned()),
+            None => self.malformed.push("a row key of the key space".to_owned()),
         }
     }
 
-    /// The revision of an empty key space is 1; a compaction may have taken the newest rows.
+    /// An empty key space has revision 1. A compaction may have removed the newest rows.
     fn revision(&self) -> i64 {
         self.revision.max(self.compacted).unwrap_or_default().max(1)
     }
@@ -94,8 +94,8 @@ fn main_revision(key: &[u8]) -> Option<i64> {
     Revision::of_row(key).map(Revision::get)
 }
 
-/// Our redb file.
-pub(super) fn look_redb(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
+/// Inspects the redb file of `etcd-node`.
+pub(super) fn inspect_redb(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
     let mut store = blank("redb", path);
     match read_redb(disk, path, &mut store) {
         Ok(facts) => finish(store, facts),
@@ -132,8 +132,9 @@ fn read_redb(disk: &dyn Disk, path: &Path, store: &mut Store) -> Result<Facts, I
     Ok(facts)
 }
 
-/// A Go etcd's bbolt file. It has no checksums over its pages: only their structure can be judged.
-pub(super) fn look_bolt(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
+/// Inspects a Go etcd's bbolt file. Its pages have no checksums, so only their structure can be
+/// checked.
+pub(super) fn inspect_bolt(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
     let mut store = blank("bbolt", path);
     let mut facts = Facts::default();
     let mut in_use = 0_u64;
@@ -189,10 +190,10 @@ fn blank(engine: &'static str, path: &Path) -> Store {
 }
 
 fn finish(store: Store, mut facts: Facts) -> (Store, Option<Facts>) {
-    let integrity = match facts.senseless.first() {
+    let integrity = match facts.malformed.first() {
         None => Integrity::INTACT,
         Some(first) => {
-            Integrity::corrupt(Path::new(&store.path), format!("senseless row: {first}"))
+            Integrity::corrupt(Path::new(&store.path), format!("malformed row: {first}"))
         }
     };
     let store = Store {

@@ -1,10 +1,10 @@
-//! The report for people.
+//! Formats the inspection report as text.
 
 use std::fmt::Write as _;
 
 use super::report::{Integrity, Managed, Report};
 
-/// All of a report that a person wants to see, as lines of text.
+/// Formats the main fields of a report for a terminal.
 #[must_use]
 pub fn table(report: &Report) -> String {
     let mut text = String::new();
@@ -29,10 +29,10 @@ pub fn table(report: &Report) -> String {
     }
     line("applied", &report.applied.map_or_else(|| "-".to_owned(), |index| index.to_string()));
     line("starts from", &position(report.start));
-    line("log", &format!("{}; {}", judged(&report.wal.integrity), segments(report)));
+    line("log", &format!("{}; {}", describe(&report.wal.integrity), segments(report)));
     let snaps = &report.snapshots;
-    line("snapshots", &format!("{}; {} files", judged(&snaps.integrity), snaps.files.len()));
-    line("backend", &format!("{}; {}", judged(&report.backend.integrity), backend(report)));
+    line("snapshots", &format!("{}; {} files", describe(&snaps.integrity), snaps.files.len()));
+    line("backend", &format!("{}; {}", describe(&report.backend.integrity), backend(report)));
     rows(&mut text, report);
     for finding in &report.findings {
         writeln!(text, "! {finding}").expect("a string takes all");
@@ -94,7 +94,7 @@ fn backend(report: &Report) -> String {
     format!("{}, {bytes} bytes, revision {revision}{compacted}{alarms}", store.engine)
 }
 
-fn judged(integrity: &Integrity) -> String {
+fn describe(integrity: &Integrity) -> String {
     let mut text = integrity.state.to_owned();
     if let Some(bytes) = integrity.cut_bytes {
         write!(text, ", {bytes} bytes would be cut").expect("a string takes all");
@@ -111,7 +111,7 @@ fn judged(integrity: &Integrity) -> String {
     text
 }
 
-/// A word of the document, as it stands there.
+/// Returns an enum's name as it appears in the JSON report.
 fn word(value: &impl serde::Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(text)) => text,
