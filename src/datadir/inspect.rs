@@ -24,9 +24,9 @@ use wal::WalError;
 use self::{history::Reach, log::Found, store::Facts};
 pub use self::{
     report::{
-        Alarm, Configuration, HardState, INSPECT_SCHEMA, Integrity, Kind, Log, Managed, Member,
-        Membership, OtherFile, PendingChange, Position, Report, Segment, SnapFile, Snapshots,
-        Store, Verdict,
+        Alarm, Condition, Configuration, Engine, HardState, INSPECT_SCHEMA, Integrity, Kind, Log,
+        Managed, Member, Membership, OtherFile, PendingChange, Position, Report, Segment, SnapFile,
+        Snapshots, Store, Verdict,
     },
     table::table,
 };
@@ -196,7 +196,7 @@ fn contradictions(report: &Report) -> Vec<String> {
         );
     }
     let start = report.start.map_or(0, |start| start.index);
-    let is_read = report.backend.integrity.state == "intact";
+    let is_read = report.backend.integrity.state == Condition::Intact;
     let received = report.snapshots.other_files.iter().any(|file| file.name.ends_with(".snap.db"));
     if formed && is_read && report.applied.unwrap_or(0) < start && !received {
         let applied = report.applied.unwrap_or(0);
@@ -204,7 +204,7 @@ fn contradictions(report: &Report) -> Vec<String> {
             "the backend has applied entry {applied} only, but the newest snapshot is of {start}"
         ));
     }
-    if formed && report.backend.integrity.state == "absent" && start > 0 && !received {
+    if formed && report.backend.integrity.state == Condition::Absent && start > 0 && !received {
         found.push(format!("the backend is missing, and the log begins after entry {start}"));
     }
     if let (Some(member), Some(known)) = (&report.member_id, &report.membership)

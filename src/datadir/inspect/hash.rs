@@ -13,7 +13,7 @@ use disk::Disk;
 use prost::Message as _;
 use wire::mvccpb::KeyValue;
 
-use super::report::Store;
+use super::report::{Engine, Store};
 
 /// Length of the row key of a deletion.
 const TOMBSTONE_BYTES: usize = 18;
@@ -26,7 +26,7 @@ pub(super) fn hash_kv(disk: &dyn Disk, store: &Store, revision: i64) -> Option<u
         return None;
     }
     let bounds = Bounds { compacted, revision };
-    if store.engine == "redb" {
+    if store.engine == Engine::Redb {
         let file = Inspection::open(disk, path).ok()?;
         bounds.hash(&|visit| file.scan(Bucket::Key, visit).ok())
     } else {

@@ -152,7 +152,7 @@ pub struct PendingChange {
 /// The integrity of one part: the log, a snapshot or the backend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Integrity {
-    pub state: &'static str,
+    pub state: Condition,
     /// The damaged file.
     pub path: Option<String>,
     /// The byte offset of the damage.
@@ -161,6 +161,24 @@ pub struct Integrity {
     pub cut_bytes: Option<u64>,
     /// A description of the damage.
     pub what: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    Intact,
+    Torn,
+    Corrupt,
+    Absent,
+    Unreadable,
+}
+
+/// The storage engine of a backend: redb for `etcd-node`, bbolt for a Go etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Engine {
+    Redb,
+    Bbolt,
 }
 
 /// The write-ahead log.
@@ -225,7 +243,7 @@ pub struct SnapFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Store {
     pub integrity: Integrity,
-    pub engine: &'static str,
+    pub engine: Engine,
     pub path: String,
     /// Length of the file.
     pub bytes: Option<u64>,
@@ -259,16 +277,16 @@ pub struct Alarm {
 
 impl Integrity {
     pub(super) const INTACT: Self =
-        Self { state: "intact", path: None, offset: None, cut_bytes: None, what: None };
-    pub(super) const ABSENT: Self = Self { state: "absent", ..Self::INTACT };
+        Self { state: Condition::Intact, path: None, offset: None, cut_bytes: None, what: None };
+    pub(super) const ABSENT: Self = Self { state: Condition::Absent, ..Self::INTACT };
 
     pub(super) fn corrupt(path: &std::path::Path, what: String) -> Self {
         let path = Some(path.display().to_string());
-        Self { state: "corrupt", path, what: Some(what), ..Self::INTACT }
+        Self { state: Condition::Corrupt, path, what: Some(what), ..Self::INTACT }
     }
 
     pub(super) fn unreadable(what: String) -> Self {
-        Self { state: "unreadable", what: Some(what), ..Self::INTACT }
+        Self { state: Condition::Unreadable, what: Some(what), ..Self::INTACT }
     }
 
     pub(super) fn of(judgement: &Judgement) -> Self {
@@ -276,7 +294,7 @@ impl Integrity {
             Judgement::Intact => Self::INTACT,
             Judgement::Absent => Self::ABSENT,
             Judgement::Torn { path, offset, cut_bytes } => Self {
-                state: "torn",
+                state: Condition::Torn,
                 path: Some(path.display().to_string()),
                 offset: Some(*offset),
                 cut_bytes: Some(*cut_bytes),
@@ -291,9 +309,9 @@ impl Integrity {
 
     pub(super) fn verdict(&self) -> Verdict {
         match self.state {
-            "intact" | "absent" => Verdict::Intact,
-            "torn" => Verdict::Torn,
-            _ => Verdict::Damaged,
+            Condition::Intact | Condition::Absent => Verdict::Intact,
+            Condition::Torn => Verdict::Torn,
+            Condition::Corrupt | Condition::Unreadable => Verdict::Damaged,
         }
     }
 }

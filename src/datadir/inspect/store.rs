@@ -9,7 +9,7 @@ use disk::Disk;
 use prost::Message as _;
 use wire::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::report::{Alarm, Integrity, Member, Membership, Store};
+use super::report::{Alarm, Engine, Integrity, Member, Membership, Store};
 
 /// Values collected from the backend's rows.
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ fn main_revision(key: &[u8]) -> Option<i64> {
 
 /// Inspects the redb file of `etcd-node`.
 pub(super) fn inspect_redb(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
-    let mut store = blank("redb", path);
+    let mut store = blank(Engine::Redb, path);
     match read_redb(disk, path, &mut store) {
         Ok(facts) => finish(store, facts),
         Err(InspectError::Absent) => (store, None),
@@ -135,7 +135,7 @@ fn read_redb(disk: &dyn Disk, path: &Path, store: &mut Store) -> Result<Facts, I
 /// Inspects a Go etcd's bbolt file. Its pages have no checksums, so only their structure can be
 /// checked.
 pub(super) fn inspect_bolt(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts>) {
-    let mut store = blank("bbolt", path);
+    let mut store = blank(Engine::Bbolt, path);
     let mut facts = Facts::default();
     let mut in_use = 0_u64;
     let read = bolt::Reader::open(disk, path).and_then(|reader| {
@@ -170,7 +170,7 @@ pub(super) fn inspect_bolt(disk: &dyn Disk, path: &Path) -> (Store, Option<Facts
     }
 }
 
-fn blank(engine: &'static str, path: &Path) -> Store {
+fn blank(engine: Engine, path: &Path) -> Store {
     Store {
         integrity: Integrity::ABSENT,
         engine,

@@ -84,18 +84,18 @@ fn segments(report: &Report) -> String {
 
 fn backend(report: &Report) -> String {
     let store = &report.backend;
-    let Some(revision) = store.revision else { return store.engine.to_owned() };
+    let Some(revision) = store.revision else { return word(&store.engine) };
     let compacted = store
         .compacted_revision
         .map_or_else(String::new, |revision| format!(" (compacted up to {revision})"));
     let alarms: String =
         store.alarms.iter().map(|alarm| format!(", ALARM {}", alarm.kind)).collect();
     let bytes = store.bytes.unwrap_or_default();
-    format!("{}, {bytes} bytes, revision {revision}{compacted}{alarms}", store.engine)
+    format!("{}, {bytes} bytes, revision {revision}{compacted}{alarms}", word(&store.engine))
 }
 
 fn describe(integrity: &Integrity) -> String {
-    let mut text = integrity.state.to_owned();
+    let mut text = word(&integrity.state);
     if let Some(bytes) = integrity.cut_bytes {
         write!(text, ", {bytes} bytes would be cut").expect("a string takes all");
     }

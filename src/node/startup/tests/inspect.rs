@@ -12,7 +12,10 @@ use std::{
 use base::MemberId;
 use datadir::{
     Layout,
-    inspect::{InspectError, Kind, Position, Report, Verdict, command, inspect, lock, table},
+    inspect::{
+        Condition, Engine, InspectError, Kind, Position, Report, Verdict, command, inspect, lock,
+        table,
+    },
 };
 use disk::{Disk, sim::SimDisk};
 use prost::Message as _;
@@ -142,8 +145,8 @@ fn dirs_that_hold_no_member_are_named() {
     disk.create_dir_all(Path::new(DATA)).unwrap();
     let report = look(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::Empty, Verdict::Intact));
-    assert_eq!(report.wal.integrity.state, "absent");
-    assert_eq!(report.backend.integrity.state, "absent");
+    assert_eq!(report.wal.integrity.state, Condition::Absent);
+    assert_eq!(report.backend.integrity.state, Condition::Absent);
     disk.create_dir_all(Path::new("/data/proxy")).unwrap();
     assert_eq!(look(&disk).kind, Kind::Proxy);
     disk.create_dir_all(Path::new("/data/member")).unwrap();
@@ -183,7 +186,7 @@ async fn the_backend_of_a_go_etcd_is_read_too() {
     writer.finish().unwrap();
     let report = look(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, Verdict::Intact), "{report:?}");
-    assert_eq!(report.backend.engine, "bbolt");
+    assert_eq!(report.backend.engine, Engine::Bbolt);
     assert_eq!((report.applied, report.backend.revision), (Some(5), Some(9)));
     assert_eq!(report.backend.compacted_revision, Some(4));
     assert_eq!(report.backend.alarms[0].kind, "NOSPACE");

@@ -43,7 +43,7 @@ async fn a_torn_tail_is_told_with_what_would_be_cut() {
     });
     let report = look(&disk);
     assert_eq!(report.verdict, Verdict::Torn, "{:?}", report.wal.integrity);
-    assert_eq!((report.wal.integrity.state, report.last.unwrap().index), ("torn", 6));
+    assert_eq!((report.wal.integrity.state, report.last.unwrap().index), (Condition::Torn, 6));
     let used = report.wal.segments[0].used_bytes;
     assert_eq!(report.wal.integrity.offset, Some(used));
     let cut = report.wal.integrity.cut_bytes.unwrap();
@@ -59,11 +59,14 @@ async fn a_flipped_bit_within_the_log_is_damage_with_its_place() {
     let disk = stopped().await;
     change(&disk, FIRST_SEGMENT, |bytes| bytes[200] ^= 4);
     let report = look(&disk);
-    assert_eq!((report.wal.integrity.state, report.verdict), ("corrupt", Verdict::Damaged));
+    assert_eq!(
+        (report.wal.integrity.state, report.verdict),
+        (Condition::Corrupt, Verdict::Damaged)
+    );
     assert_eq!(report.wal.integrity.path.as_deref(), Some(FIRST_SEGMENT));
     assert!(report.wal.integrity.offset.is_some_and(|offset| offset <= 200), "{report:?}");
     assert!(report.member_id.is_some(), "whose log it is can still be read");
-    assert_eq!(report.backend.integrity.state, "intact", "judged apart");
+    assert_eq!(report.backend.integrity.state, Condition::Intact, "judged apart");
 }
 
 #[test]
@@ -83,17 +86,17 @@ fn a_missing_segment_is_damage() {
     }
     drop(wal);
     let whole = look(&disk).wal;
-    assert_eq!((whole.segments.len(), whole.integrity.state), (3, "intact"), "{whole:?}");
+    assert_eq!((whole.segments.len(), whole.integrity.state), (3, Condition::Intact), "{whole:?}");
     let path = |position: usize| format!("/data/member/wal/{}", whole.segments[position].name);
     let middle = disk::read(&disk, Path::new(&path(1))).unwrap();
     disk.remove_file(Path::new(&path(1))).unwrap();
     let report = look(&disk);
-    assert_eq!(report.wal.integrity.state, "corrupt");
+    assert_eq!(report.wal.integrity.state, Condition::Corrupt);
     assert!(report.wal.integrity.what.unwrap().contains("a segment is missing"));
     write(&disk, &path(1), &middle);
     disk.remove_file(Path::new(&path(0))).unwrap();
     let report = look(&disk);
-    assert_eq!(report.wal.integrity.state, "corrupt", "{:?}", report.wal);
+    assert_eq!(report.wal.integrity.state, Condition::Corrupt, "{:?}", report.wal);
     assert!(report.wal.integrity.what.unwrap().contains("a segment is missing"));
 }
 
@@ -102,22 +105,28 @@ async fn snapshots_and_backend_are_judged_apart() {
     let disk = stopped().await;
     change(&disk, SNAP, |bytes| bytes[30] ^= 1);
     let report = look(&disk);
-    assert_eq!(report.snapshots.integrity.state, "corrupt");
-    assert_eq!(report.snapshots.files[0].integrity.state, "corrupt");
-    assert_eq!((report.wal.integrity.state, report.start), ("intact", None));
+    assert_eq!(report.snapshots.integrity.state, Condition::Corrupt);
+    assert_eq!(report.snapshots.files[0].integrity.state, Condition::Corrupt);
+    assert_eq!((report.wal.integrity.state, report.start), (Condition::Intact, None));
     assert_eq!(report.verdict, Verdict::Damaged);
 
     let disk = stopped().await;
     // Every page but redb's head.
     change(&disk, STORE, |bytes| bytes[8192..].iter_mut().for_each(|byte| *byte ^= 0x55));
     let report = look(&disk);
-    assert_eq!((report.backend.integrity.state, report.wal.integrity.state), ("corrupt", "intact"));
+    assert_eq!(
+        (report.backend.integrity.state, report.wal.integrity.state),
+        (Condition::Corrupt, Condition::Intact)
+    );
     assert_eq!((report.applied, report.verdict), (None, Verdict::Damaged));
     assert_eq!(report.membership.unwrap().source, "log");
 
     disk.remove_file(Path::new(STORE)).unwrap();
     let report = look(&disk);
-    assert_eq!((report.backend.integrity.state, report.verdict), ("absent", Verdict::Damaged));
+    assert_eq!(
+        (report.backend.integrity.state, report.verdict),
+        (Condition::Absent, Verdict::Damaged)
+    );
     assert!(report.findings[0].contains("the backend is missing"), "{:?}", report.findings);
 }
 
@@ -156,11 +165,11 @@ proptest! {
         });
         let report = look(&disk);
         // What passes its check says what it said before.
-        if report.wal.integrity.state == "intact" {
+        if report.wal.integrity.state == Condition::Intact {
             prop_assert_eq!(&report.last, &sound.last);
             prop_assert_eq!(&report.hard_state, &sound.hard_state);
         }
-        if report.backend.integrity.state == "intact" {
+        if report.backend.integrity.state == Condition::Intact {
             prop_assert_eq!(&report.applied, &sound.applied);
             prop_assert_eq!(&report.backend.revision, &sound.backend.revision);
         }
