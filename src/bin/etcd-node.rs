@@ -98,7 +98,7 @@ fn abort_on_panic(reading: PathBuf) {
         print(panic);
         if reading.exists() {
             print_error(
-                "the key space cannot be read; the next start checks it and, if it is damaged, takes another member's",
+                "the key space cannot be read; the next start will check it and, if it is damaged, copy it from another member",
             );
         }
         std::process::abort();

@@ -21,7 +21,7 @@ struct Program {
 
 fn main() -> ExitCode {
     let Some(dir) = std::env::args_os().nth(1) else {
-        print_error("etcd-pages: into which directory?");
+        print_error("etcd-pages: missing output directory; usage: etcd-pages DIR");
         return ExitCode::from(2);
     };
     match programs().into_iter().try_for_each(|program| write_all(program, &PathBuf::from(&dir))) {
@@ -100,7 +100,7 @@ fn store(path: &Path, text: &[u8]) -> io::Result<()> {
 fn exit_status() -> String {
     let mut text = ".SH \"EXIT STATUS\"\n".to_owned();
     for (code, meaning) in cli::exit_codes() {
-        write!(text, ".TP\n{code}\n{meaning}\n").expect("a string takes all");
+        write!(text, ".TP\n{code}\n{meaning}\n").expect("writing to a String cannot fail");
     }
     text
 }
@@ -111,32 +111,33 @@ const MANAGER_ENDING: &str = ".SH FILES
 The spec: nodes, flags, limits.
 .TP
 \\fI/etc/etcd\\-manager/agent.toml\\fR
-Who this host's agent is, where nodes are on several hosts.
+The configuration of this host's agent in a multi-host cluster.
 .TP
 \\fI/etc/default/etcd\\fR, \\fI/etc/sysconfig/etcd\\fR
 Options of the agent that the init system starts.
 .TP
 \\fI/usr/share/doc/etcd\\-manager\\fR
-What stopping, restarting and removing the service do; examples of specs.
+Documentation and example specs.
 .SH \"SEE ALSO\"
 .BR etcd\\-manager (1),
 .BR etcd\\-node (8)
 ";
 
 const NODE_ENDING: &str = ".SH \"EXIT STATUS\"
-As etcd: 0 after its removal from the cluster, 1 when it failed or cannot start, 2 for a command line that cannot be
-read, and the signal that ended it. On a data dir that a manager owns also 8 (the dir is fenced, or of an older
-lineage), 9 (its record cannot be relied on) and 10 (the data disk does not hold what was acknowledged).
+As in etcd: 0 after removal from the cluster, 1 if the node failed or cannot start, and 2 for an invalid command line.
+A node that is stopped by a signal terminates with that signal.
+On a data directory that a manager owns, also 8 (the directory is fenced, or belongs to an older cluster generation),
+9 (its member record is unusable) and 10 (the data disk has lost acknowledged data).
 .PP
 .B inspect
-ends with 0 for a sound dir, 1 where it cannot be read, 2 for a wrong command line, 3 where a node runs on it,
-and 4 where something is damaged.
+exits with 0 if the directory is intact, 1 if it cannot be read, 2 for an invalid command line,
+3 if a node is running on it, and 4 if it is damaged.
 .B restore
 and
 .B image
-end with 0 if what they make is there, 1 if it is not, and 2 for a wrong command line;
+exit with 0 on success, 1 on failure, and 2 for an invalid command line.
 .B image
-also with 3 where a node runs on the dir, and 4 if the log ends elsewhere.
+also exits with 3 if a node is running on the directory, and with 4 if the log does not end at the expected entry.
 .SH \"SEE ALSO\"
 .BR etcd\\-manager (1),
 .BR etcd\\-node (8)

@@ -56,7 +56,7 @@ pub enum ImageError {
     #[error("read the log")]
     Log(#[from] WalError),
     /// The state cannot be read, or an entry cannot be applied.
-    #[error("make the state")]
+    #[error("rebuild the state")]
     State(#[from] StateError),
     #[error("write the image")]
     File(#[from] BoltError),
@@ -130,7 +130,7 @@ pub fn image(
         }
     };
     removed?;
-    disk.rename(&draft, out).map_err(disk_error("give its name to", out))?;
+    disk.rename(&draft, out).map_err(disk_error("rename the image to", out))?;
     Ok(image)
 }
 
@@ -166,7 +166,7 @@ impl Source {
         let guard = layout.guard(&**disk).map_err(disk_error("read", &layout.guard))?;
         if guard.is_none() {
             let text = format!(
-                "{} is no data dir of a member: there is no {}",
+                "{} is not a member's data directory: {} does not exist",
                 layout.data.display(),
                 layout.guard.display()
             );
@@ -417,6 +417,6 @@ fn seal(disk: &dyn Disk, path: &Path) -> Result<(String, u64), ImageError> {
     hash.update(inner.as_ref());
     file.write_at(inner.as_ref(), offset).map_err(disk_error("write", path))?;
     file.sync().map_err(disk_error("sync", path))?;
-    let bytes = file.len().map_err(disk_error("measure", path))?;
+    let bytes = file.len().map_err(disk_error("get the size of", path))?;
     Ok((base::hex(hash.finish().as_ref()), bytes))
 }

@@ -67,7 +67,7 @@ pub fn import_snapshot_db(
 
 /// The error for a file operation that failed while the store was being replaced.
 pub fn replace_failed(error: &io::Error) -> StateError {
-    StateError::Damaged(format!("replace the store by the leader's snapshot: {error}"))
+    StateError::Damaged(format!("cannot replace the store with the snapshot: {error}"))
 }
 
 /// Parses the index from the file name of a received snapshot, `%016x.snap.db`.

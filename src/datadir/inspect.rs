@@ -36,7 +36,7 @@ use crate::Layout;
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// A node is running on it and must be stopped first.
-    #[error("the data dir is in use: a process holds the lock of {}", path.display())]
+    #[error("the data directory is in use: another process holds the lock on {}", path.display())]
     InUse {
         /// The locked file.
         path: PathBuf,
@@ -73,7 +73,9 @@ pub fn inspect(
         Err(error) => {
             // R13
             let text = base::ErrorChain(&error).to_string();
-            report.findings.insert(0, format!("the marker of a managed dir is of no use: {text}"));
+            report
+                .findings
+                .insert(0, format!("the marker of the managed directory is unusable: {text}"));
             report.verdict = Verdict::Damaged;
         }
     }
@@ -201,7 +203,7 @@ fn contradictions(report: &Report) -> Vec<String> {
     if formed && is_read && report.applied.unwrap_or(0) < start && !received {
         let applied = report.applied.unwrap_or(0);
         found.push(format!(
-            "the backend has applied entry {applied} only, but the newest snapshot is of {start}"
+            "the backend has only applied entry {applied}, but the newest snapshot is at entry {start}"
         ));
     }
     if formed && report.backend.integrity.state == Condition::Absent && start > 0 && !received {
@@ -210,7 +212,9 @@ fn contradictions(report: &Report) -> Vec<String> {
     if let (Some(member), Some(known)) = (&report.member_id, &report.membership)
         && known.removed.contains(member)
     {
-        found.push(format!("member {member} was removed from the cluster: this dir is of no use"));
+        found.push(format!(
+            "member {member} was removed from the cluster: this directory can no longer be used"
+        ));
     }
     found
 }

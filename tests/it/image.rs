@@ -127,12 +127,12 @@ async fn come_up(file: &Path, revision: i64) -> Result<()> {
 fn a_command_line_that_makes_no_sense_says_so() -> Result<()> {
     let text = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
     for (arguments, code, word) in [
-        (text(&["--end=1/2", "--out=x"]), 2, "which --data-dir"),
-        (text(&["--data-dir=/nowhere", "--out=/nowhere/x"]), 1, "no data dir"),
+        (text(&["--end=1/2", "--out=x"]), 2, "--data-dir is required"),
+        (text(&["--data-dir=/nowhere", "--out=/nowhere/x"]), 1, "not a member's data directory"),
         (text(&["--data-dir=x", "--end=2", "--out=x"]), 2, "TERM/INDEX"),
         (text(&["--data-dir=x", "--end=1/2"]), 2, "--out"),
         (text(&["--nope"]), 2, "--nope"),
-        (text(&["--data-dir=/nowhere", "--end=1/2", "--out=/nowhere/x"]), 1, "no data dir"),
+        (text(&["--data-dir=/nowhere", "--end=1/2", "--out=/nowhere/x"]), 1, "not a member's data directory"),
         (text(&["--help"]), 0, ""),
     ] {
         let said = ours_image(&arguments)?;

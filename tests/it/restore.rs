@@ -252,7 +252,7 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
         (vec![dir("a"), path("bare")], 1, "snapshot missing hash"),
         (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "cut short"),
         (vec![dir("a"), path("absent")], 1, "open"),
-        (vec![dir("a"), path("full")], 1, "no data dir of a member"),
+        (vec![dir("a"), path("full")], 1, "is not a member's data directory"),
         (vec![dir("a"), "--source-wal-dir=x".to_owned(), backup.clone()], 1, "is no data dir"),
         (vec![dir("a"), "--name=x".to_owned(), backup.clone()], 1, "couldn't find local name"),
         (vec![dir("a"), "--mark-compacted".to_owned(), backup.clone()], 2, "--bump-revision"),

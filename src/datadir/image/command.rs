@@ -16,25 +16,26 @@ pub const USAGE: &str = "\
 Usage:
 
   etcd-node image --data-dir DIR --out FILE [--end TERM/INDEX] [--until-revision N] [--wal-dir DIR]
-    Write a stopped member's whole state to FILE, as `etcdctl snapshot save` would: its store and every entry of its
-    log, committed or not. The data dir stays as it is. Members that the log's tail would add or remove are not looked
-    at: `etcd-node restore` names the members.
+    Write a stopped member's complete state to FILE, in the format of `etcdctl snapshot save`. The image contains the
+    store and every log entry, committed or not. The data directory is not modified. Unapplied membership changes are
+    ignored, because `etcd-node restore` defines the members.
 
   --data-dir DIR
+    The member's data directory.
   --wal-dir DIR
-    Where the log is, if not in the data dir.
+    The WAL directory, if it is not inside the data directory.
   --end TERM/INDEX
-    The last entry of the log, as `etcd-node inspect` says it: a log that ends elsewhere is refused.
+    The expected last log entry, as reported by `etcd-node inspect`. Fail if the log ends elsewhere.
   --until-revision N
-    Leave out the first uncommitted entry that leads beyond revision N, and all entries after it.
+    Omit the first uncommitted entry that would exceed revision N, and all entries after it.
   --out FILE
-    Replaced if it is there. While it is made, FILE.store and FILE.unfinished lie beside it.
+    The file to create or replace. FILE.store and FILE.unfinished are used as temporary files.
 
-On success one JSON object: sha256 and bytes of FILE, the revision in it, and under `log` the revision and the
-access control of its committed part and of its end.
+On success, prints one JSON object with the sha256, bytes and revision of FILE. Its `log` field has the revision and
+authentication state at the commit index and at the end of the image.
 
-Exit status: 0 the file is there, 1 it is not, 2 wrong command line, 3 a node runs on the dir,
-4 the log ends elsewhere.
+Exit status: 0 success, 1 failure, 2 invalid command line, 3 a node is running on the directory,
+4 the log does not end at --end.
 ";
 
 #[derive(Debug)]
@@ -78,7 +79,7 @@ impl Arguments {
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
-            let flag = flag.ok_or_else(|| format!("what is {argument:?}?"))?;
+            let flag = flag.ok_or_else(|| format!("unexpected argument {argument:?}"))?;
             let (name, given) = match flag.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
                 None => (flag, None),
@@ -89,14 +90,14 @@ impl Arguments {
                 "out" => &mut out,
                 "end" => &mut end,
                 "until-revision" => &mut until,
-                _ => return Err(format!("there is no flag --{name}")),
+                _ => return Err(format!("unknown flag --{name}")),
             };
             let next = || rest.next().map(String::as_str);
             let value = given.or_else(next).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
             *place = Some(value.to_owned());
         }
-        let data_dir = PathBuf::from(data_dir.ok_or("which --data-dir?")?);
+        let data_dir = PathBuf::from(data_dir.ok_or("--data-dir is required")?);
         let wal = wal.map_or_else(|| data_dir.join("member").join("wal"), PathBuf::from);
         let revision = |text: String| {
             text.parse()
@@ -108,7 +109,7 @@ impl Arguments {
                 end: end.as_deref().map(entry).transpose()?,
                 until_revision: until.map(revision).transpose()?,
             },
-            out: PathBuf::from(out.ok_or("where to? (--out)")?),
+            out: PathBuf::from(out.ok_or("--out is required")?),
         })
     }
 }
@@ -119,6 +120,7 @@ fn entry(text: &str) -> Result<EntryId, String> {
         let (term, index) = text.split_once('/')?;
         Some((term.parse::<u64>().ok()?, index.parse::<u64>().ok()?))
     };
-    let (term, index) = numbers().ok_or_else(|| format!("--end {text:?} is no TERM/INDEX"))?;
+    let (term, index) =
+        numbers().ok_or_else(|| format!("--end {text:?} is not of the form TERM/INDEX"))?;
     Ok(EntryId { term: term.into(), index: index.into() })
 }

@@ -11,14 +11,14 @@ pub const USAGE: &str = "\
 Usage:
 
   etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR
-    Say what a stopped member's data dir knows and how whole it is. Changes nothing.
+    Report the contents and integrity of a stopped member's data directory, without modifying it.
 
-  --json     one JSON object (docs/inspect-json.md) instead of a table
-  --wal-dir  where the log is, if not in DATA-DIR/member/wal
+  --json     print one JSON object (docs/inspect-json.md) instead of a table
+  --wal-dir  the WAL directory (default: DATA-DIR/member/wal)
   --hash-at  also compute the hash of the keys at this revision, as HashKV does
 
-Exit status: 0 sound (a torn last write counts as sound: a start repairs it), 1 it cannot be read,
-2 wrong command line, 3 a node runs on it, 4 something is damaged (the report says what).
+Exit status: 0 intact (or only the last write is torn, which the next start repairs), 1 the directory cannot be read,
+2 invalid command line, 3 a node is running on the directory, 4 damaged (see the report).
 ";
 
 /// The output and exit status of an offline command.
@@ -68,14 +68,16 @@ pub fn run(arguments: &[String]) -> Outcome {
             other => match other.strip_prefix("--wal-dir=") {
                 Some(dir) => wal_dir = Some(PathBuf::from(dir)),
                 None if other.starts_with('-') => {
-                    return Outcome::wrong(&format!("there is no option {other}"));
+                    return Outcome::wrong(&format!("unknown flag {other}"));
                 }
-                None if data_dir.is_some() => return Outcome::wrong("one data dir at a time"),
+                None if data_dir.is_some() => {
+                    return Outcome::wrong("only one data directory may be given");
+                }
                 None => data_dir = Some(PathBuf::from(other)),
             },
         }
     }
-    let Some(data_dir) = data_dir else { return Outcome::wrong("which data dir?") };
+    let Some(data_dir) = data_dir else { return Outcome::wrong("a data directory is required") };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     match inspect(&disk, &data_dir, wal_dir.as_deref()) {
         Ok(mut report) => {

@@ -58,7 +58,7 @@ pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: 
         let change = decode(record);
         let outcome = match &change {
             Some(change) => projection.follow(change).map_err(|error| error.to_string()),
-            None => Err("it does not decode".to_owned()),
+            None => Err("it cannot be decoded".to_owned()),
         };
         match outcome {
             Ok(()) => {
@@ -67,7 +67,7 @@ pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: 
             }
             Err(why) => {
                 let finding =
-                    format!("the configuration change {} changes nothing: {why}", record.index);
+                    format!("the configuration change {} has no effect: {why}", record.index);
                 history.findings.push(finding);
             }
         }

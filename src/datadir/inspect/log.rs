@@ -76,7 +76,7 @@ fn head_is_missing(examined: &Examination, start: Option<&SnapReport>) -> Option
     if begins > from || (first > from + 1 && first > marked + 1) {
         let first = first.max(begins);
         return Some(format!(
-            "a segment is missing: the log begins at entry {first}, and the newest sound snapshot is of entry {from}"
+            "a segment is missing: the log begins at entry {first}, and the newest intact snapshot is at entry {from}"
         ));
     }
     None
@@ -133,7 +133,7 @@ fn others(disk: &dyn Disk, directory: &Path) -> Vec<OtherFile> {
         Ok(items) => items,
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         Err(error) => {
-            tracing::warn!(%error, directory = %directory.display(), "cannot list");
+            tracing::warn!(%error, directory = %directory.display(), "cannot list the directory");
             Vec::new()
         }
     };
@@ -147,17 +147,19 @@ fn others(disk: &dyn Disk, directory: &Path) -> Vec<OtherFile> {
 
 fn what_is(path: &Path, name: &str) -> Option<&'static str> {
     Some(match name {
-        "recycled.tmp" => "a released segment that waits to be zeroed",
+        "recycled.tmp" => "a released segment waiting to be zeroed",
         "filling.tmp" => "the next segment, being zeroed",
         "db" => return None,
-        _ if name.ends_with(".wal.broken") => "a segment from before its torn tail was cut off",
+        _ if name.ends_with(".wal.broken") => {
+            "a copy of a segment from before its torn tail was truncated"
+        }
         _ if name.ends_with(".snap.broken") => "a damaged snapshot that was set aside",
-        _ if name.ends_with(".snap.db") => "a leader's snapshot that is to be taken",
+        _ if name.ends_with(".snap.db") => "a received snapshot that is not installed yet",
         _ if name.ends_with(".snap.tmp") || name.starts_with("tmp") => "an unfinished snapshot",
         _ => match path.extension().and_then(std::ffi::OsStr::to_str) {
             Some("wal" | "snap") => return None,
             Some("tmp") => "the next segment, ready",
-            _ => "not of a member",
+            _ => "an unrelated file",
         },
     })
 }

@@ -298,7 +298,7 @@ impl Integrity {
                 path: Some(path.display().to_string()),
                 offset: Some(*offset),
                 cut_bytes: Some(*cut_bytes),
-                what: Some("the last write did not end; a start cuts it off".to_owned()),
+                what: Some("the last write is incomplete; the next start truncates it".to_owned()),
             },
             Judgement::Corrupt { path, offset, what } => {
                 Self { offset: *offset, ..Self::corrupt(path, what.clone()) }

@@ -9,7 +9,7 @@ use super::report::{Integrity, Managed, Report};
 pub fn table(report: &Report) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
-        writeln!(text, "{name:<14} {value}").expect("a string takes all");
+        writeln!(text, "{name:<14} {value}").expect("writing to a String cannot fail");
     };
     line("data dir", &format!("{} ({})", report.data_dir, word(&report.kind)));
     line("verdict", &word(&report.verdict));
@@ -17,14 +17,14 @@ pub fn table(report: &Report) -> String {
     line("cluster", report.cluster_id.as_deref().unwrap_or("-"));
     if let Some(managed) = &report.managed {
         let Managed { cluster_uuid, epoch, record, .. } = managed;
-        line("managed", &format!("lineage {epoch} of {cluster_uuid}; record {record}"));
+        line("managed", &format!("epoch {epoch} of cluster {cluster_uuid}; record {record}"));
     }
     let position = |at: Option<super::Position>| {
         at.map_or_else(|| "-".to_owned(), |at| format!("{} of term {}", at.index, at.term))
     };
     line("last entry", &position(report.last));
     if let Some(state) = &report.hard_state {
-        let vote = state.vote.as_deref().unwrap_or("nobody");
+        let vote = state.vote.as_deref().unwrap_or("none");
         line("hard state", &format!("term {}, vote {vote}, commit {}", state.term, state.commit));
     }
     line("applied", &report.applied.map_or_else(|| "-".to_owned(), |index| index.to_string()));
@@ -35,7 +35,7 @@ pub fn table(report: &Report) -> String {
     line("backend", &format!("{}; {}", describe(&report.backend.integrity), backend(report)));
     rows(&mut text, report);
     for finding in &report.findings {
-        writeln!(text, "! {finding}").expect("a string takes all");
+        writeln!(text, "! {finding}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -44,13 +44,13 @@ fn rows(text: &mut String, report: &Report) {
     if let Some(known) = &report.membership {
         let version = known.cluster_version.as_deref().unwrap_or("-");
         writeln!(text, "\nmembers (from the {}; cluster version {version})", known.source)
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
         for member in &known.members {
             let role = if member.is_learner { "learner" } else { "voter" };
             let name = if member.name.is_empty() { "(not started)" } else { &member.name };
             let urls = member.peer_urls.join(",");
             writeln!(text, "  {:<16} {role:<8} {name} {urls}", member.id)
-                .expect("a string takes all");
+                .expect("writing to a String cannot fail");
         }
     }
     if !report.configurations.is_empty() {
@@ -63,7 +63,7 @@ fn rows(text: &mut String, report: &Report) {
         };
         let (voters, index, term) = (one.voters.join(" "), one.index, one.term);
         writeln!(text, "  {:<11} {index} of term {term}: voters {voters}{learners}", one.state)
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
     }
     for change in &report.pending {
         let state = if change.committed { "committed" } else { "uncommitted" };
@@ -72,14 +72,14 @@ fn rows(text: &mut String, report: &Report) {
             "  pending     {} of term {}: {} {} ({state})",
             change.index, change.term, change.change, change.member_id
         )
-        .expect("a string takes all");
+        .expect("writing to a String cannot fail");
     }
 }
 
 fn segments(report: &Report) -> String {
     let bytes: u64 = report.wal.segments.iter().filter_map(|segment| segment.bytes).sum();
     let records: u64 = report.wal.segments.iter().map(|segment| segment.records).sum();
-    format!("{} segments, {bytes} bytes, {records} sound records", report.wal.segments.len())
+    format!("{} segments, {bytes} bytes, {records} valid records", report.wal.segments.len())
 }
 
 fn backend(report: &Report) -> String {
@@ -97,16 +97,17 @@ fn backend(report: &Report) -> String {
 fn describe(integrity: &Integrity) -> String {
     let mut text = word(&integrity.state);
     if let Some(bytes) = integrity.cut_bytes {
-        write!(text, ", {bytes} bytes would be cut").expect("a string takes all");
+        write!(text, ", {bytes} bytes would be truncated")
+            .expect("writing to a String cannot fail");
     }
     if let Some(path) = &integrity.path {
-        write!(text, ", {path}").expect("a string takes all");
+        write!(text, ", {path}").expect("writing to a String cannot fail");
     }
     if let Some(offset) = integrity.offset {
-        write!(text, " at {offset}").expect("a string takes all");
+        write!(text, " at {offset}").expect("writing to a String cannot fail");
     }
     if let Some(what) = &integrity.what {
-        write!(text, ": {what}").expect("a string takes all");
+        write!(text, ": {what}").expect("writing to a String cannot fail");
     }
     text
 }

@@ -48,7 +48,7 @@ async fn a_torn_tail_is_told_with_what_would_be_cut() {
     assert_eq!(report.wal.integrity.offset, Some(used));
     let cut = report.wal.integrity.cut_bytes.unwrap();
     assert!(cut > 500 && cut < whole - used, "{cut} of {}", whole - used);
-    assert!(table(&report).contains(&format!("{cut} bytes would be cut")), "{}", table(&report));
+    assert!(table(&report).contains(&format!("{cut} bytes would be truncated")), "{}", table(&report));
     // And that is what a start makes of it.
     end(start_on(&disk, &[]).await.unwrap());
     assert_eq!(look(&disk).verdict, Verdict::Intact);
