@@ -230,4 +230,4 @@ impl Start<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
