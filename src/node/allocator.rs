@@ -1,8 +1,10 @@
-//! The C library's allocator, set for a process of many short-lived threads' worth of small buffers.
+//! Configures the C library's allocator for low memory use.
 
-/// Makes all threads share one arena. glibc gives each thread its own (up to eight a core), and what one
-/// thread frees does not serve another: under a thousand clients that was a quarter of the member's memory
-/// (docs/performance.md). Must be called before other threads start. Elsewhere than on glibc it does nothing.
+/// Makes all threads share one malloc arena. By default glibc creates up to eight per core, and
+/// memory freed in one cannot serve another. With a thousand clients, that was a quarter of the
+/// member's memory (docs/performance.md).
+///
+/// Must be called before any other thread starts. Does nothing without glibc.
 pub fn share_one_arena() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     set_one_arena();

@@ -22,32 +22,30 @@ use crate::{
 /// The routes of a client port.
 pub(crate) type Routes = port::Routes<Services>;
 
-/// What a member says of itself until a backup is restored into its cluster.
+/// The error for clients until a backup has been restored into the cluster.
 const AWAITS_RESTORE: &str = "the cluster is waiting for a backup to be restored";
 
-/// What a client port serves.
+/// The protocols that a client port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Traffic {
-    /// gRPC, and HTTP beside it.
+    /// gRPC and HTTP.
     Both,
-    /// `--listen-client-urls` where HTTP has ports of its own.
+    /// gRPC only: `--listen-client-urls` when HTTP has its own ports.
     Grpc,
     /// `--listen-client-http-urls`: the JSON gateway and plain HTTP.
     Http,
 }
 
-/// What one port is to be.
+/// The settings of one client port.
 #[derive(Debug, Clone)]
 pub(crate) struct PortOptions {
-    /// The port has TLS.
     pub(crate) tls: bool,
-    /// What it serves.
     pub(crate) traffic: Traffic,
-    /// Follows calls, if they are to be traced.
+    /// Set if distributed tracing is enabled.
     pub(crate) tracer: Option<Tracer>,
 }
 
-/// All that a client port answers, for gRPC (by content type), the JSON gateway and plain HTTP.
+/// Builds the routes of a client port: gRPC, the JSON gateway and plain HTTP, as `options` selects.
 pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, options: PortOptions) -> Routes {
     let PortOptions { tls, traffic, tracer } = options;
     let largest = server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
@@ -73,7 +71,7 @@ pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, options: PortO
     Routes::new(direct, all.fallback_service(fallback))
 }
 
-/// What `--listen-metrics-urls` answers: /metrics and /health.
+/// Builds the routes of `--listen-metrics-urls`: metrics and health checks.
 pub(crate) fn metrics_routes(server: &Arc<Server>) -> Routes {
     Routes::new(None, http::metrics_router(server))
 }

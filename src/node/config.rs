@@ -1,5 +1,6 @@
-//! The settings of a member: flags, else environment, else defaults; or a file instead of all three.
-//! What cannot be served is refused here, before anything is touched.
+//! Loads a member's settings from flags, environment variables and defaults, in that order of
+//! precedence, or else from a file. Unsupported settings are rejected here, before anything is
+//! modified.
 
 mod client_port;
 mod cluster;
@@ -35,36 +36,30 @@ use crate::{
     server::{AutoCompaction, Housekeeping, LeaseCheckpoints, Settings},
 };
 
-/// A member's settings, checked.
+/// A member's validated settings.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// What the running server works with.
+    /// The settings that the running server needs.
     pub settings: Settings,
     /// `--data-dir`.
     pub data_dir: PathBuf,
     /// `--wal-dir`, or `member/wal` in the data dir.
     pub wal_dir: PathBuf,
-    /// Who forms the cluster.
+    /// The members to bootstrap with or to join.
     pub cluster: InitialCluster,
-    /// Where to listen.
     pub listen: Listen,
-    /// How clients are served.
     pub client_port: ClientPort,
-    /// Certificates, and who is let in.
     pub tls: TlsConfig,
     /// `--max-wals`: log files kept; 0 keeps all.
     pub max_wals: usize,
-    /// How leaders are elected.
     pub election: Election,
-    /// What is done before anything is served.
     pub before: BeforeServing,
-    /// `--unsafe-no-fsync` turned round.
+    /// False with `--unsafe-no-fsync`.
     pub sync: bool,
-    /// Where and what to log.
     pub log: LogConfig,
 }
 
-/// What is done before anything is served.
+/// Optional steps during startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BeforeServing {
     /// `--experimental-initial-corrupt-check`.
@@ -75,7 +70,7 @@ pub struct BeforeServing {
     pub lock_memory: bool,
 }
 
-/// How leaders are elected.
+/// Leader election settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Election {
     /// `--pre-vote`.
@@ -84,14 +79,14 @@ pub struct Election {
     pub fast_first: bool,
 }
 
-/// The listeners, as URLs.
+/// The URLs to listen on.
 #[derive(Debug, Clone)]
 pub struct Listen {
     /// `--listen-peer-urls`.
     pub peer: Vec<String>,
     /// `--listen-client-urls`.
     pub client: Vec<String>,
-    /// `--listen-client-http-urls`; if there are any, those of `client` serve gRPC alone.
+    /// `--listen-client-http-urls`. If any are set, the `client` URLs serve only gRPC.
     pub client_http: Vec<String>,
     /// `--listen-metrics-urls`.
     pub metrics: Vec<String>,
@@ -104,9 +99,8 @@ pub struct Listen {
 pub enum Command {
     /// Run a member.
     Run {
-        /// With these settings.
         config: Box<Config>,
-        /// What is to be logged about how they came together.
+        /// Warnings about the settings, to be logged.
         notes: Vec<String>,
     },
     /// Print [`help`].
@@ -115,7 +109,7 @@ pub enum Command {
     Version,
 }
 
-/// Reads command line (without the program's name), environment and, if one is named, the file.
+/// Reads the command line (without the program name), the environment and any configuration file.
 ///
 /// # Errors
 /// See [`Refusal`].
@@ -164,16 +158,16 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
     }
     config.client_port.memory_bytes = client_port::memory_bytes(environment)?;
     refuse_to_force_a_managed_dir(&config)?;
-    notes.extend(disposition::judge(&given)?);
+    notes.extend(disposition::check(&given)?);
     notes.extend(config.tls.notes(&config.listen));
     urls::refuse_unserved(&given, &config)?;
     Ok(Command::Run { config: Box::new(config), notes })
 }
 
-/// A forced new cluster beside a quorum that comes back would be two clusters (R1): where a manager owns the dir, its own
-/// recovery asks for the evidence first.
+/// Forcing a new cluster while the old quorum could return would create two clusters (R1). A
+/// managed directory must use the manager's recovery, which gathers evidence first.
 fn refuse_to_force_a_managed_dir(config: &Config) -> Result<(), Refusal> {
-    // Where it cannot be told, the dir counts as managed.
+    // If the check fails, assume that the directory is managed.
     let is_managed = records::Marker::path(&config.data_dir).try_exists().unwrap_or(true);
     if config.cluster.is_forced && is_managed {
         return Err(config.refuse_to_force());
@@ -186,7 +180,8 @@ fn read_file(path: &Path) -> Result<String, Refusal> {
         .map_err(|error| Refusal::invalid(format!("open {}: {error}", path.display())))
 }
 
-/// On the command line the advertised URLs have no default once listeners are named.
+/// On the command line, `--advertise-client-urls` has no default once `--listen-client-urls` is
+/// set.
 fn require_advertised_clients(given: &Given) -> Result<(), Refusal> {
     if given.has("listen-client-urls") && !given.has("advertise-client-urls") {
         return Err(Refusal::invalid(
@@ -198,7 +193,7 @@ fn require_advertised_clients(given: &Given) -> Result<(), Refusal> {
 }
 
 impl Config {
-    /// What is said of `--force-new-cluster` on a dir that a manager owns (R1).
+    /// The error for `--force-new-cluster` on a managed directory (R1).
     pub(crate) fn refuse_to_force(&self) -> Refusal {
         Refusal::invalid(format!(
             "E-NODE-01: --force-new-cluster is refused on {}: a manager owns it. Recover it with `etcd-manager recover`, which makes sure that the old cluster cannot come back",
@@ -320,7 +315,7 @@ fn housekeeping(given: &Given) -> Housekeeping {
     }
 }
 
-/// Less than the defaults breaks idle streams, so etcd raises it.
+/// Raises timeouts to at least the defaults, as etcd does, because shorter ones break idle streams.
 fn peer_timeouts(given: &Given, notes: &mut Vec<String>) -> Timeouts {
     let mut at_least = |name: &str, least: Duration| {
         let given = given.duration(name);
@@ -347,7 +342,7 @@ fn auth(given: &Given, notes: &mut Vec<String>) -> Result<AuthSettings, Refusal>
     .map_err(Refusal::invalid)
 }
 
-/// Zero is upstream's default, and shorter ones are raised, as upstream.
+/// As in etcd, zero selects the default and very short intervals are raised.
 fn watch_progress_interval(given: &Given) -> Duration {
     let given = given.duration("experimental-watch-progress-notify-interval");
     if given.is_zero() { Duration::from_secs(10 * 60) } else { given.max(PROGRESS_INTERVAL_MIN) }

@@ -1,5 +1,6 @@
-//! Who forms a new cluster where `--initial-cluster` does not say it: a discovery service (`--discovery`) or SRV records
-//! (`--discovery-srv`). Asked by a member without a log only. Facts: etcd 3.5.1, v2discovery and srv.
+//! Finds the members of a new cluster through a discovery service (`--discovery`) or SRV records
+//! (`--discovery-srv`). Only a member without a log uses it. Follows the v2discovery and srv
+//! packages of etcd 3.5.1.
 
 mod ask;
 mod service;
@@ -16,22 +17,22 @@ use crate::config::{InitialCluster, Source};
 /// Peer URLs by member name.
 type Members = BTreeMap<String, Vec<String>>;
 
-/// Why the members are not known. Nothing was touched.
+/// Why discovery failed. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The service has no place for this member, or cannot be used. In etcd's words.
+    /// The service is full or unusable. The text is etcd's.
     #[error("failed to join discovery cluster ({0})")]
     Service(#[from] service::ServiceError),
-    /// The domain's records do not name members, or not this one.
+    /// The SRV records list no members, or do not list this one.
     #[error(transparent)]
     Srv(#[from] srv::SrvError),
 }
 
-/// The initial cluster with the members that the source tells; `member` is this one's id, by which it registers itself
-/// unless it `has_registered` before.
+/// Returns the initial cluster with the members from its source. With a discovery service, this
+/// member registers under the ID `member`, unless it `has_registered` already.
 ///
 /// # Errors
-/// See [`DiscoveryError`]. A service that does not answer is asked again for ever, as etcd does.
+/// See [`DiscoveryError`]. An unreachable service is retried indefinitely, as in etcd.
 pub(crate) async fn resolve(
     cluster: &InitialCluster,
     name: &str,
@@ -50,7 +51,7 @@ pub(crate) async fn resolve(
     Ok(InitialCluster { members, ..cluster.clone() })
 }
 
-/// `name=url` pairs, as `--initial-cluster` has them.
+/// Parses `name=url` pairs in the syntax of `--initial-cluster`.
 fn parse(text: &str) -> Option<Members> {
     let mut members = Members::new();
     for (name, url) in flags::parse_members(text).ok()? {

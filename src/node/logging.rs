@@ -1,5 +1,5 @@
-//! The log: one JSON object a line, with the keys that etcd's zap logger uses, so that what reads
-//! etcd's log reads this one.
+//! Logs one JSON object per line with the keys of etcd's zap logger, so that tools for etcd's log
+//! work unchanged.
 
 mod journal;
 mod line;
@@ -22,27 +22,25 @@ use tracing_subscriber::{
 use self::{journal::Journal, line::Line, rotation::RotatedFile};
 use crate::config::LogConfig;
 
-/// Why there is no log.
+/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// A file of `--log-outputs` cannot be opened.
     #[error("open the log file {}", path.display())]
     Open {
-        /// Which.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
-    /// `systemd/journal`, and no journald listens on this machine.
+    /// The output is `systemd/journal`, but journald is not listening.
     #[error("reach journald at {}", journal::SOCKET)]
     Journal(#[source] io::Error),
-    /// Somebody else set up a log in this process.
+    /// The process already has a global subscriber.
     #[error("set up the log")]
     Taken(#[source] tracing_subscriber::util::TryInitError),
 }
 
-/// Sets up the process's log.
+/// Installs the global logger.
 ///
 /// # Errors
 /// See [`LoggingError`].
@@ -50,7 +48,7 @@ pub fn init(config: &LogConfig, clock: Arc<dyn Clock>) -> Result<(), LoggingErro
     let outputs = config.outputs.iter().map(|output| Output::open(output, config, &clock));
     let outputs: Vec<Output> = outputs.collect::<Result<_, _>>()?;
     let level = level(&config.level);
-    // What libraries say below a warning is of no use to an operator.
+    // Messages from dependencies below the warning level are of no use to an operator.
     let libraries = level.min(LevelFilter::WARN);
     let ours = [
         "node",
@@ -84,7 +82,7 @@ fn level(name: &str) -> LevelFilter {
     }
 }
 
-/// Where lines go.
+/// A destination for log lines.
 #[derive(Debug)]
 enum Output {
     Stderr,
@@ -144,7 +142,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         let line = line.finish();
         let source = metadata.file().unwrap_or_default();
         for output in self.outputs.lock().iter_mut() {
-            // A log that cannot be written must not stop the member, and there is nobody to tell.
+            // A failed write must not stop the member, and there is nowhere to report it.
             drop(output.write(*metadata.level(), source, line.as_bytes()));
         }
     }

@@ -1,5 +1,6 @@
-//! A data dir that a manager owns: may it be run, and what is noted in its record before anything is acknowledged. An
-//! unmanaged dir has none of this, and pays nothing.
+//! Safety checks for a data directory that a manager owns: whether the member may run, and what it
+//! must write to its member record before acknowledging anything. An unmanaged directory skips all
+//! of this.
 
 use std::{path::Path, sync::Arc};
 
@@ -9,35 +10,35 @@ use disk::Disk;
 use lineage::{Configuration, Fence, HighWater, LogPosition, Refusal, Stale, staleness};
 use records::{BootstrapPhase, Charter, Marker, Record, RecordError, Reserver};
 
-/// Why a managed dir is not run. It was not touched.
+/// Why a managed directory must not be run.
 #[derive(Debug, thiserror::Error)]
 pub enum Forbidden {
-    /// A promise forbids it (R3). Only the manager can lift that.
+    /// The directory is fenced (R3). Only the manager can lift the fence.
     #[error(
         "this data dir must not be run: {0}; nothing was touched. The manager decides what becomes of it"
     )]
     Fenced(#[source] Refusal),
-    /// The record of the fence is not there: what was promised is unknown.
+    /// The record has no fence file, so the fence state is unknown.
     #[error(
         "this data dir is managed, but its record {0} holds no fence: what was promised is unknown; nothing was touched"
     )]
     NoFence(String),
-    /// What was promised, or whether anything was, is unknown (R13).
+    /// The marker or the record is unusable, so the fence state is unknown (R13).
     #[error("this data dir is managed, and its record cannot be relied on; nothing was touched")]
     Record(#[from] RecordError),
-    /// The record knows of a log that is not here (R2, R17).
+    /// The record shows that the member had a log, but there is none (R2, R17).
     #[error(
         "its record says that this member had a log in {0}, and there is none: the disk was lost, emptied, or is not mounted. It must be removed and added anew"
     )]
     LostLog(String),
-    /// The log is another cluster's.
+    /// The log belongs to another cluster.
     #[error(
         "the log is of cluster {found}, and its record is of cluster {own}: the disk was exchanged"
     )]
     Foreign {
-        /// In the log.
+        /// The cluster ID in the log.
         found: ClusterId,
-        /// In the record.
+        /// The cluster ID in the record.
         own: ClusterId,
     },
     /// The log is older than what the member acknowledged (R17).
@@ -48,7 +49,7 @@ pub enum Forbidden {
 }
 
 impl Forbidden {
-    /// Its page in docs/errors.
+    /// Returns the error code, which has a page in docs/errors.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -69,7 +70,7 @@ impl Forbidden {
     }
 }
 
-/// A managed dir that may be run; holds its record.
+/// A managed directory that may be run. Holds the lock on its record.
 #[derive(Debug)]
 pub struct Managed {
     record: Arc<Record>,
@@ -77,7 +78,7 @@ pub struct Managed {
 }
 
 impl Managed {
-    /// Looks for the marker and asks the record (R3); nothing for an unmanaged dir.
+    /// Reads the marker and checks the fence (R3). Returns `None` for an unmanaged directory.
     ///
     /// # Errors
     /// See [`Forbidden`].
@@ -90,10 +91,10 @@ impl Managed {
         Ok(Some(Self { record: Arc::new(record), charter }))
     }
 
-    /// Whether the member may begin with an empty log.
+    /// Checks that the member may start with an empty log.
     ///
     /// # Errors
-    /// It had one already.
+    /// If it has had a log before.
     pub(crate) fn may_begin(&self, wal_dir: &Path) -> Result<(), Forbidden> {
         match self.charter.bootstrap {
             BootstrapPhase::Prepared => Ok(()),
@@ -101,10 +102,10 @@ impl Managed {
         }
     }
 
-    /// Compares a log with the member's mark (R17).
+    /// Compares a log with the member's high-water mark (R17).
     ///
     /// # Errors
-    /// It is older, or another cluster's.
+    /// If the log is older or belongs to another cluster.
     pub(crate) fn compare(&self, log: &LogPosition, cluster: ClusterId) -> Result<(), Forbidden> {
         if let Some(own) = self.charter.identity.cluster_id.filter(|own| *own != cluster) {
             return Err(Forbidden::Foreign { found: cluster, own });
@@ -113,10 +114,10 @@ impl Managed {
         staleness(log, mark.as_ref()).map_or(Ok(()), |stale| Err(Forbidden::Stale(stale)))
     }
 
-    /// There is a log now: from here on an empty dir is a lost one.
+    /// Records that the member has a log. From now on, an empty directory means data loss.
     ///
     /// # Errors
-    /// The record cannot be written.
+    /// If the record cannot be written.
     pub(crate) fn formed(&mut self) -> Result<(), Forbidden> {
         if self.charter.bootstrap != BootstrapPhase::Formed {
             self.charter.bootstrap = BootstrapPhase::Formed;
@@ -125,23 +126,23 @@ impl Managed {
         Ok(())
     }
 
-    /// What raft asks before it acknowledges anything.
+    /// Returns the writer that raft must call before it acknowledges anything.
     ///
     /// # Errors
-    /// The record cannot be read.
+    /// If the record cannot be read.
     pub(crate) fn record_writer(&self) -> Result<RecordWriter, Forbidden> {
         let record = Arc::clone(&self.record);
         let reserver = Reserver::start(Arc::clone(&record), base::limits::RESERVED_ENTRIES, true)?;
         Ok(RecordWriter { record, reserver })
     }
 
-    /// The record, for the marks.
+    /// Returns the record, for writing high-water marks.
     pub(crate) fn record(&self) -> Arc<Record> {
         Arc::clone(&self.record)
     }
 }
 
-/// Notes configurations and reservations in the record.
+/// Writes configurations and reservations to the member record.
 #[derive(Debug)]
 pub struct RecordWriter {
     record: Arc<Record>,

@@ -1,10 +1,11 @@
-//! `etcd-node restore`: a data dir for one member of a new cluster, made of a backup (`etcdctl snapshot save`) or of a stopped
-//! member's data dir, of a real etcd or ours. Keys, leases, users and alarms stay; members, cluster and log are new.
-//! Facts: docs/etcd-behaviour.md, "Hashes and snapshots".
+//! `etcd-node restore`: builds the data directory for one member of a new cluster. The source is a
+//! backup (`etcdctl snapshot save`) or a stopped member's data directory, ours or a Go etcd's.
+//! Keys, leases, users and alarms are kept; the members, cluster ID and log are new. See
+//! docs/etcd-behaviour.md, "Hashes and snapshots".
 //!
-//! All is made under other names, made durable, and renamed at the end: first the log if it lies elsewhere, then `member`.
-//! Cut off before the last rename it leaves nothing that starts, a start reports that, and the next restore removes it
-//! (docs/on-disk.md).
+//! Everything is built under temporary names, synced, and then renamed: first the log if it is in a
+//! separate directory, then `member`. If the restore is interrupted before the last rename, a node
+//! refuses to start and the next restore removes the remains (docs/on-disk.md).
 
 pub mod command;
 mod file;
@@ -40,35 +41,31 @@ use crate::{
     startup::{NewCluster, StartupError},
 };
 
-/// Why there is no data dir. Nothing that starts was left.
+/// Why a restore failed. It leaves nothing that a node would start from.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The settings do not make a cluster. Correct them.
+    /// The settings do not describe a valid cluster.
     #[error(transparent)]
     Settings(#[from] StartupError),
-    /// Something is where the data would go. Name another place; it was not touched.
+    /// The destination is not empty, or another restore is using it. It was not modified.
     #[error("{0}")]
     Occupied(String),
-    /// The backup is not what was saved. Take another one.
+    /// The backup is damaged or unusable.
     #[error("{0}")]
     Backup(String),
-    /// The stopped member's state cannot be had. Its dir is as it was.
+    /// The stopped member's state cannot be read. Its directory is unchanged.
     #[error("read the stopped member")]
     Member(#[from] ImageError),
-    /// Its state cannot be read, or the store cannot be made.
+    /// The state cannot be read, or the store cannot be written.
     #[error("restore the state")]
     State(#[from] StateError),
-    /// The log cannot be made.
     #[error("make the log")]
     Log(#[from] WalError),
-    /// The file system failed.
+    /// A file operation failed. `what` is its verb.
     #[error("{what} {}", path.display())]
     Disk {
-        /// What was tried.
         what: &'static str,
-        /// On what.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: std::io::Error,
     },
@@ -78,27 +75,25 @@ fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) ->
     move |source| RestoreError::Disk { what, path: path.to_owned(), source }
 }
 
-/// How it is taken.
+/// Options of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
-    /// `--skip-hash-check`: the checksum behind it is not asked for, nor looked at.
+pub struct RestoreOptions {
+    /// `--skip-hash-check`: neither requires nor verifies the trailing checksum.
     pub skip_hash_check: bool,
     /// `--bump-revision` with `--mark-compacted`.
     pub bump: Option<u64>,
 }
 
-/// What was made.
+/// The result of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// The member that the dir is of.
     pub member: MemberId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// The revision that it begins with.
+    /// The revision of the restored key space.
     pub revision: i64,
 }
 
-/// Makes the data dir that the settings name.
+/// Restores `source` into the data directory named in `config`.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -106,7 +101,7 @@ pub fn restore(
     disk: &Arc<dyn Disk>,
     source: &Source,
     config: &Config,
-    terms: Terms,
+    options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
     let new = NewCluster::checked(config)?;
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
@@ -121,15 +116,15 @@ pub fn restore(
     give(&[])?;
     let unpacked = Unpacked::of(&**disk, source, &layout.data)?;
     let source = unpacked.as_ref().map_or(source, Unpacked::source);
-    let source = source.check(disk, terms.skip_hash_check)?;
+    let source = source.check(disk, options.skip_hash_check)?;
 
-    for folder in [&unfinished.snap, &unfinished.kv] {
-        disk.create_dir_all(folder).map_err(disk_error("make the folder", folder))?;
+    for directory in [&unfinished.snap, &unfinished.kv] {
+        disk.create_dir_all(directory).map_err(disk_error("make the directory", directory))?;
     }
     disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
         .map_err(disk_error("write", &unfinished.guard))?;
     let work = Work { disk, new: &new, at: unfinished, config };
-    let (snapshot, revision) = work.fill_store(&source, terms.bump)?;
+    let (snapshot, revision) = work.fill_store(&source, options.bump)?;
     work.make_log(&snapshot)?;
     drop(source);
     drop(unpacked);
@@ -140,13 +135,13 @@ pub fn restore(
     Ok(Restored { member: new.member, cluster: new.cluster, revision })
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn unfinished_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(UNFINISHED);
     path.with_file_name(name)
 }
 
-/// The making.
+/// The inputs for building the store and the log in the staging directory.
 struct Work<'a> {
     disk: &'a Arc<dyn Disk>,
     new: &'a NewCluster,
@@ -155,8 +150,8 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Imports the keys, has the store forget its old cluster, and applies to it what the new log begins with. Returns the
-    /// snapshot of that moment and the revision.
+    /// Imports the keys, removes the old cluster's membership, and applies the new log's first
+    /// entries. Returns the resulting snapshot and the revision.
     fn fill_store(
         &self,
         source: &Checked<'_>,
@@ -195,7 +190,8 @@ impl Work<'_> {
         Ok((Snapshot { data: Some(v2.into()), metadata }, revision))
     }
 
-    /// A log that begins behind the first entries, so that whoever joins later is sent the state.
+    /// Creates a log with a snapshot after its first entries, so that members who join later
+    /// receive the state.
     fn make_log(&self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         let SnapshotMetadata { conf_state, index, term } = &snapshot.metadata;
         let ids =
@@ -213,7 +209,7 @@ impl Work<'_> {
     }
 }
 
-/// As with etcd all members have voted for the first of them in the term of the first entries.
+/// As in etcd, every member has voted for the first one in the term of the first entries.
 fn voted(conf_state: &ConfState) -> u64 {
     conf_state.voters.first().copied().unwrap_or_default()
 }

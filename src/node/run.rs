@@ -1,5 +1,5 @@
-//! The life of a member's process: bind the ports, start, open the client port once published, wait
-//! for an end, stop in order.
+//! The lifecycle of a member's process: bind the ports, start, open the client port once the member
+//! is published, wait, and shut down.
 
 mod listeners;
 mod ports;
@@ -34,21 +34,20 @@ use crate::{
     startup::{self, Started, StartupError, Surroundings},
 };
 
-/// How a member's process ends.
+/// Why a member's process exits.
 #[derive(Debug)]
 pub enum Ended {
-    /// By a signal, in order.
+    /// It shut down cleanly after a signal.
     Signal(Signal),
-    /// It is no member any more. Status 0, as in etcd.
+    /// It was removed from the cluster. Exit status 0, as in etcd.
     Removed,
-    /// Going on could have lost data. Status 1.
+    /// Continuing could have lost data. Exit status 1.
     Failed(String),
 }
 
-/// Why a member's process did not come to run. Status 1.
+/// Why a member failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// No runtime.
     #[error("start the runtime")]
     Runtime(#[source] std::io::Error),
     /// A certificate, key or bundle cannot be used.
@@ -57,25 +56,21 @@ pub enum RunError {
     /// `--experimental-memory-mlock` asks for more than the system allows.
     #[error("lock the memory (--experimental-memory-mlock; is `ulimit -l` high enough?)")]
     LockMemory(#[source] nix::Error),
-    /// A port cannot be had.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// No client could connect.
     #[error(transparent)]
     Descriptors(#[from] TooFewDescriptors),
-    /// Data dir, settings or cluster do not allow it.
     #[error(transparent)]
     Startup(#[from] StartupError),
-    /// The initial corruption check did not pass.
     #[error("checkInitialHashKV failed")]
     Corrupt(#[from] InitialCheckError),
-    /// The server's parts did not start.
     #[error(transparent)]
     Server(#[from] StartError),
 }
 
 impl RunError {
-    /// Status of the process: etcd's 1, save where a record forbids to run the dir.
+    /// Returns the exit status: 1 as in etcd, unless the member record forbids running the
+    /// directory.
     #[must_use]
     pub const fn exit(&self) -> u8 {
         match self.forbidden() {
@@ -93,15 +88,14 @@ impl RunError {
     }
 }
 
-/// Runs a member until its end, on a runtime of its own. `notes` are remarks on how the settings came
-/// together.
+/// Runs a member on its own runtimes until it stops. `notes` are warnings about the settings.
 ///
 /// # Errors
 /// See [`RunError`].
 pub fn run(config: &Config, notes: &[String], signals: &Signals) -> Result<Ended, RunError> {
     announce(config, notes);
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    // What clients ask for may keep all of their workers busy: raft's messages have one of their own.
+    // Client requests may occupy all client workers, so raft's messages get their own runtime.
     let clients = runtime("clients", cores.min(CLIENT_WORKERS_MAX))?;
     let member = runtime("member", 1)?;
     let ended = member.block_on(async {
@@ -142,7 +136,7 @@ fn announce(config: &Config, notes: &[String]) {
     warn_of_open_dir(&config.data_dir);
 }
 
-/// etcd wants its data dir for itself; others' permissions are not changed here.
+/// Warns if the data directory's mode is not 700, which etcd expects. The mode is not changed.
 fn warn_of_open_dir(dir: &std::path::Path) {
     use std::os::unix::fs::PermissionsExt;
     let Ok(found) = std::fs::metadata(dir) else { return };
@@ -153,9 +147,10 @@ fn warn_of_open_dir(dir: &std::path::Path) {
     }
 }
 
-/// Raft, apply and large reads have threads of their own; more workers only cost switches.
+/// Raft, apply and large reads have their own threads, so more workers would only add context
+/// switches.
 const CLIENT_WORKERS_MAX: usize = 2;
-/// Hashes, snapshots, defragmenting, large reads: few at a time. Names of peers are looked up there too.
+/// Maximum blocking threads, for hashes, snapshots, defragmentation, large reads and DNS lookups.
 const BLOCKING_MAX: usize = 32;
 
 fn runtime(name: &str, workers: usize) -> Result<Runtime, RunError> {
@@ -170,7 +165,7 @@ fn runtime(name: &str, workers: usize) -> Result<Runtime, RunError> {
 
 async fn live(config: &Config, signals: &Signals, clients: &Handle) -> Result<Ended, RunError> {
     if config.before.lock_memory {
-        // What is touched stays; what is merely reserved (stacks of threads) is not made to take room.
+        // Lock pages only once they are touched, so that reserved thread stacks use no memory.
         let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
         let flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault;
         mlockall(flags).map_err(RunError::LockMemory)?;
@@ -201,7 +196,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
         check_initial_hash(&started.parts, &around.fetcher).await?;
     }
     let Started { parts, lock } = started;
-    // A store that comes with a leader's snapshot gets the same hooks as the first one.
+    // A store installed from a leader's snapshot gets the same hooks as the first one.
     let backend = startup::store_options(config, &around);
     let server = Server::start(Settings { backend, ..config.settings.clone() }, parts)?;
     signals.handle_from_now_on();
@@ -221,7 +216,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
     if reason == StopReason::Asked {
         server.hand_over().await;
         server.end_streams();
-        // What clients have asked for is answered while it still can be.
+        // Finish pending client requests while a quorum is still connected.
         tokio::select! {
             () = ports.close_to_clients() => {}
             () = server.quorum_lost() => tracing::info!("no quorum is connected: not waiting for requests under way"),
@@ -249,7 +244,7 @@ fn surroundings(config: &Config, store_failed: watch::Sender<Option<String>>) ->
     }
 }
 
-/// Waits for whichever end comes first, opening the client port as soon as it may.
+/// Opens the client port once the member is ready, and waits for a reason to stop.
 async fn wait(
     server: &Arc<Server>,
     ports: &Ports,
@@ -295,7 +290,7 @@ fn removed() -> Ended {
     Ended::Removed
 }
 
-/// A failure of [`run`] as it is logged and printed.
+/// Formats an error of [`run`] for the log and the terminal.
 #[must_use]
 pub fn describe(error: &RunError) -> String {
     match error.forbidden() {

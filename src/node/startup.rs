@@ -1,12 +1,12 @@
-//! From settings to a member ready to run: looks at the data dir, then forms a cluster, joins one, or
-//! goes on from the log. Nothing is touched before all that can be checked was checked.
+//! Prepares a member to run: examines the data directory, then bootstraps a cluster, joins one or
+//! restarts from the log. Every possible check is done before anything is modified.
 //!
 //! | log | `--initial-cluster-state` | what happens |
 //! |---|---|---|
-//! | there | (not looked at) | `restart`: ids and members come from the log |
-//! | there, `--force-new-cluster` | (not looked at) | `restart`, and `force` cuts the log and removes all others |
+//! | present | (ignored) | `restart`: ids and members come from the log |
+//! | present, `--force-new-cluster` | (ignored) | `restart`, and `force` truncates the log and removes all other members |
 //! | none | `new` | `bootstrap`: the log begins with all members of `--initial-cluster` |
-//! | none | `existing` | `join`: ids come from the members that run, the log from the leader |
+//! | none | `existing` | `join`: ids come from the running members, the log from the leader |
 
 mod bootstrap;
 mod damage;
@@ -40,18 +40,16 @@ use crate::{
     server::{Metrics, Parts},
 };
 
-/// What a start needs of the world.
+/// The external dependencies of a start.
 #[derive(Clone)]
 pub struct Surroundings {
-    /// Where the data dir is.
     pub disk: Arc<dyn Disk>,
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// Asks the other members.
+    /// Sends requests to the other members.
     pub fetcher: Fetcher,
-    /// Fed by log and store.
+    /// Updated by the log and the store.
     pub metrics: Metrics,
-    /// Told when the store has failed for good.
+    /// Called when the store has failed permanently.
     pub on_store_failure: backend::FailureHook,
 }
 
@@ -61,16 +59,15 @@ impl std::fmt::Debug for Surroundings {
     }
 }
 
-/// A member that can be run.
+/// A member that is ready to run.
 #[derive(Debug)]
 pub struct Started {
-    /// For the server.
     pub parts: Parts,
-    /// Held as long as the process may touch the data dir.
+    /// Must be held while the process may access the data directory.
     pub lock: Box<dyn DiskLock>,
 }
 
-/// Log, ids and what else the three ways of starting find out.
+/// The result of a bootstrap, join or restart.
 struct Begun {
     member: MemberId,
     cluster: ClusterId,
@@ -80,14 +77,13 @@ struct Begun {
 }
 
 impl Begun {
-    /// How far the log goes.
     fn position(&self) -> LogPosition {
         let Durable { snapshot, hard_state, entries, .. } = &self.durable;
         position((snapshot.term, snapshot.index), entries, hard_state)
     }
 }
 
-/// How far a log goes that begins behind a snapshot (its term and index).
+/// Returns the position of a log that starts after `snapshot`, given as term and index.
 fn position(
     snapshot: (u64, u64),
     entries: &[raftpb::Entry],
@@ -102,17 +98,17 @@ fn position(
     }
 }
 
-/// What all three ways of starting work with.
+/// The context shared by bootstrap, join and restart.
 struct Start<'a> {
     config: &'a Config,
     layout: &'a Layout,
     around: &'a Surroundings,
 }
 
-/// Makes a member ready to run.
+/// Prepares a member to run.
 ///
 /// # Errors
-/// See [`StartupError`]; unless it says so the data dir is as it was.
+/// See [`StartupError`].
 pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, StartupError> {
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
     let found = data_dir::examine(&layout, &*around.disk)?;
@@ -166,7 +162,7 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
     Ok(Started { parts, lock })
 }
 
-/// The settings with the members that a service or records tell, where a new log is to begin with them.
+/// Returns the settings with the members found by discovery, if a new log needs them.
 async fn discovered<'a>(
     config: &'a Config,
     found: Found,
@@ -175,7 +171,7 @@ async fn discovered<'a>(
 ) -> Result<Cow<'a, Config>, StartupError> {
     let cluster = &config.cluster;
     let is_new = cluster.state == InitialState::New;
-    // A first start that was cut short has registered itself.
+    // An interrupted first start has already registered with the discovery service.
     let is_cut_short = found == Found::Formed && is_new && {
         let scanned = wal::scan(&**disk, &layout.wal);
         scanned.map_err(StartupError::log("read"))?.last_index == 0

@@ -1,5 +1,6 @@
-//! Distributed tracing (`--experimental-enable-distributed-tracing`): a span for each gRPC call of a client, as etcd's
-//! interceptor makes it, sent in batches to an OpenTelemetry collector ([`export`]). [`follow`] lies round the services.
+//! Distributed tracing (`--experimental-enable-distributed-tracing`). The [`follow`] middleware
+//! creates a span for each gRPC call, like etcd's interceptor, and [`export`] sends the spans in
+//! batches to an OpenTelemetry collector.
 
 mod context;
 mod export;
@@ -28,10 +29,10 @@ use wire::otlp::{AnyValue, KeyValue, Span, SpanStatus, any_value::Value, span::K
 use self::context::Parent;
 pub(crate) use self::export::run;
 
-/// Spans that may wait for the exporter; more are dropped, as by OpenTelemetry's own batches.
+/// Maximum spans queued for the exporter. More are dropped, as in OpenTelemetry's batch processor.
 pub(crate) const SPANS_MAX: usize = 2048;
 
-/// Where traces go, and which.
+/// The collector and the sampling rate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TracesConfig {
     /// `--experimental-distributed-tracing-address`: `host:port` of the collector.
@@ -40,11 +41,12 @@ pub struct TracesConfig {
     pub service_name: String,
     /// `--experimental-distributed-tracing-instance-id`; empty if there is none.
     pub instance_id: String,
-    /// `--experimental-distributed-tracing-sampling-rate`: of a million calls without a caller's decision.
+    /// `--experimental-distributed-tracing-sampling-rate`: sampled calls per million, among those
+    /// without a parent span.
     pub per_million: u32,
 }
 
-/// Begins spans. Cheap to clone.
+/// Creates spans. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Tracer {
     per_million: u32,
@@ -53,7 +55,7 @@ pub(crate) struct Tracer {
 }
 
 impl Tracer {
-    /// `finished` is what [`run`] reads.
+    /// Finished spans are sent to `finished`, which [`run`] reads.
     pub(crate) fn new(
         per_million: u32,
         clock: Arc<dyn Clock>,
@@ -62,7 +64,7 @@ impl Tracer {
         Self { per_million, clock, finished }
     }
 
-    /// The caller's decision counts, if it has made one.
+    /// Starts a span if the call is sampled. A parent span's decision takes precedence.
     fn begin(&self, headers: &HeaderMap, path: &str) -> Option<OpenSpan> {
         let parent = Parent::of(headers);
         let trace_id = parent.as_ref().map_or_else(rand::random, |parent| parent.trace_id);
@@ -97,13 +99,13 @@ fn nanoseconds(time: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// An attribute.
+/// Builds a string attribute.
 fn text(key: &str, value: &str) -> KeyValue {
     let value = AnyValue { value: Some(Value::StringValue(value.to_owned())) };
     KeyValue { key: key.to_owned(), value: Some(value) }
 }
 
-/// A call under way.
+/// The span of an active call.
 #[derive(Debug)]
 struct OpenSpan {
     tracer: Tracer,
@@ -124,7 +126,7 @@ impl OpenSpan {
             let code = span_status::Code::Error.into();
             self.span.status = Some(SpanStatus { message: status.message().to_owned(), code });
         }
-        // Without room it is dropped: a collector must not slow the member down.
+        // Drop the span if the queue is full. A collector must not slow the member down.
         drop(self.tracer.finished.try_send(self.span));
     }
 }
@@ -135,23 +137,23 @@ fn is_server_error(code: Code) -> bool {
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
 
-/// Makes a span of a call, until its trailers.
+/// Middleware that traces a call until its trailers are sent.
 pub(crate) async fn follow(State(tracer): State<Tracer>, request: Request, next: Next) -> Response {
     let Some(span) = tracer.begin(request.headers(), request.uri().path()) else {
         return next.run(request).await;
     };
-    // A client that goes away before there is an answer drops it.
+    // If the client disconnects before the response, dropping this ends the span.
     let mut followed = Followed { body: Body::empty(), span: Some(span) };
     let response = next.run(request).await;
-    // An answer without a body tells its end in its head.
-    followed.look_at(response.headers());
+    // A response without a body has its status in the headers.
+    followed.observe(response.headers());
     response.map(|body| {
         followed.body = body;
         Body::new(followed)
     })
 }
 
-/// An answer whose end ends the span.
+/// A response body that ends its span when it finishes.
 #[derive(Debug)]
 struct Followed {
     body: Body,
@@ -159,7 +161,7 @@ struct Followed {
 }
 
 impl Followed {
-    fn look_at(&mut self, headers: &HeaderMap) {
+    fn observe(&mut self, headers: &HeaderMap) {
         if let Some(status) = Status::from_header_map(headers)
             && let Some(span) = self.span.take()
         {
@@ -189,7 +191,7 @@ impl http_body::Body for Followed {
         if let Poll::Ready(Some(Ok(frame))) = &polled
             && let Some(trailers) = frame.trailers_ref()
         {
-            this.look_at(trailers);
+            this.observe(trailers);
         }
         polled
     }

@@ -132,7 +132,11 @@ fn a_command_line_that_makes_no_sense_says_so() -> Result<()> {
         (text(&["--data-dir=x", "--end=2", "--out=x"]), 2, "TERM/INDEX"),
         (text(&["--data-dir=x", "--end=1/2"]), 2, "--out"),
         (text(&["--nope"]), 2, "--nope"),
-        (text(&["--data-dir=/nowhere", "--end=1/2", "--out=/nowhere/x"]), 1, "not a member's data directory"),
+        (
+            text(&["--data-dir=/nowhere", "--end=1/2", "--out=/nowhere/x"]),
+            1,
+            "not a member's data directory",
+        ),
         (text(&["--help"]), 0, ""),
     ] {
         let said = ours_image(&arguments)?;

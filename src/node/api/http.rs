@@ -1,4 +1,5 @@
-//! Plain HTTP on the client port: /version, /health, /metrics, /v2/members, with etcd's bodies.
+//! Plain HTTP on the client port, with etcd's response bodies: /version, /health, /livez, /readyz,
+//! /metrics, /debug/vars and /v2/members.
 
 pub(super) mod access;
 mod health;
@@ -34,7 +35,7 @@ pub(super) fn router(server: &Arc<Server>) -> Router {
         .with_state(Arc::clone(server))
 }
 
-/// Longer than any change of the membership; a body that does not come by then is not waited for.
+/// Time limit for a request, including its body. Longer than any membership change takes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn in_time(request: Request, next: Next) -> Response {

@@ -1,4 +1,5 @@
-//! Settings of the client port: the gateway, whom plain HTTP answers, and what a connection may ask of the server.
+//! Settings of the client port: the gateway, HTTP access control, keepalives, tracing and the
+//! memory limit.
 
 use std::collections::BTreeSet;
 
@@ -8,27 +9,24 @@ use port::KeepAlive;
 use super::{Refusal, traces};
 use crate::traces::TracesConfig;
 
-/// How clients are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientPort {
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
-    /// Whom plain HTTP answers.
     pub access: Access,
-    /// Pings of HTTP/2 connections, and calls on them.
     pub keep_alive: KeepAlive,
     /// `--experimental-enable-distributed-tracing`.
     pub traces: Option<TracesConfig>,
-    /// [`flags::CLIENT_MEMORY`]; without it, a share of the machine's.
+    /// [`flags::CLIENT_MEMORY`]. By default, a share of the machine's memory.
     pub memory_bytes: Option<usize>,
 }
 
-/// Two lists; `*` in one lets all in, and so does an empty one.
+/// Allow lists for plain HTTP. An empty list, or one with `*`, allows everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// `--cors`: origins whose pages may read answers.
+    /// `--cors`: the origins that may read responses.
     pub origins: BTreeSet<String>,
-    /// `--host-whitelist`: names under which this member may be asked without TLS.
+    /// `--host-whitelist`: the host names that are accepted without TLS.
     pub hosts: BTreeSet<String>,
 }
 

@@ -1,5 +1,5 @@
-//! `--initial-cluster` and its companions: the members a new cluster is formed of, or that a joining
-//! member expects to find.
+//! `--initial-cluster` and related flags: the members of a new cluster, or those that a joining
+//! member expects.
 
 use std::collections::BTreeMap;
 
@@ -7,52 +7,50 @@ use base::flags::{self, Given};
 
 use super::Refusal;
 
-/// Whether this member forms a cluster or joins one. Only looked at while there is no log.
+/// Whether this member forms a cluster or joins one. Ignored once it has a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitialState {
-    /// Form one with the members of `--initial-cluster`.
+    /// Form a cluster from the members of `--initial-cluster`.
     New,
-    /// Join the one that they are.
+    /// Join their running cluster.
     Existing,
 }
 
-/// Who names the members while there is no log.
+/// Where the initial members come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// `--initial-cluster`.
     Named,
-    /// `--discovery`: a discovery service, under one token.
+    /// `--discovery`: a discovery service.
     Service {
-        /// The token's folder.
+        /// The URL of the discovery token.
         url: String,
         /// `--discovery-proxy`, or empty.
         proxy: String,
     },
     /// `--discovery-srv`: SRV records.
     Srv {
-        /// Their domain.
         domain: String,
         /// `--discovery-srv-name`, or empty.
         service: String,
     },
 }
 
-/// The initial cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// Who names them. Else than by name, `members` is this one alone until they are asked for.
+    /// With discovery, `members` holds only this member until the source has been queried.
     pub source: Source,
-    /// Peer URLs by member name; sorted, each once.
+    /// Sorted peer URLs by member name.
     pub members: BTreeMap<String, Vec<String>>,
     /// `--initial-cluster-token`.
     pub token: String,
     /// `--initial-cluster-state`.
     pub state: InitialState,
-    /// `--force-new-cluster`: what this member has becomes a cluster of one.
+    /// `--force-new-cluster`: turn this member's data into a single-member cluster.
     pub is_forced: bool,
 }
 
-/// Only one source may name the members.
+/// Checks that at most one source of members is set.
 pub(super) fn check_one_source(given: &Given) -> Result<(), Refusal> {
     let sources = ["initial-cluster", "discovery", "discovery-srv"];
     let set = sources.iter().filter(|name| !given.text(name).is_empty()).count();
@@ -77,7 +75,7 @@ fn source(given: &Given) -> Source {
 }
 
 impl InitialCluster {
-    /// Where none is given, this member alone is the cluster.
+    /// Without `--initial-cluster`, this member is the only one.
     pub(super) fn build(given: &Given, name: &str, peer_urls: &[String]) -> Result<Self, Refusal> {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let pairs = flags::parse_members(given.text("initial-cluster")).map_err(|error| {
@@ -99,17 +97,19 @@ impl InitialCluster {
         };
         let source = source(given);
         let token = match &source {
-            // As etcd has it: clusters of one domain name, or of two services, are not one.
+            // As in etcd, the discovery URL is the token, so different URLs give different
+            // clusters.
             Source::Service { url, .. } => url.clone(),
             Source::Named | Source::Srv { .. } => given.text("initial-cluster-token").to_owned(),
         };
         Ok(Self { source, members, token, state, is_forced: given.switch("force-new-cluster") })
     }
 
-    /// What etcd checks before a member without a log starts: it is listed, and no URL stands twice.
+    /// Checks, as etcd does before a first start, that this member is listed and that no URL
+    /// appears twice.
     ///
     /// # Errors
-    /// In etcd's words.
+    /// With etcd's texts.
     pub fn verify_listed(&self, name: &str) -> Result<(), Refusal> {
         if !self.members.contains_key(name) {
             return Err(Refusal::invalid(format!(
@@ -124,10 +124,10 @@ impl InitialCluster {
         Ok(())
     }
 
-    /// A member of a new cluster must be listed under the URLs that it advertises.
+    /// Checks that this member is listed with exactly the URLs that it advertises.
     ///
     /// # Errors
-    /// In etcd's words.
+    /// With etcd's texts.
     pub fn verify_advertised(&self, name: &str, advertised: &[String]) -> Result<(), Refusal> {
         let listed = self.members.get(name).map(Vec::as_slice).unwrap_or_default();
         let missing = |urls: &[String], from: &[String]| -> Vec<String> {
@@ -153,7 +153,7 @@ impl InitialCluster {
     }
 }
 
-/// As `--initial-cluster` writes it.
+/// Formats the members in the syntax of `--initial-cluster`.
 impl std::fmt::Display for InitialCluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let pairs = self

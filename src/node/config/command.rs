@@ -1,5 +1,5 @@
-//! The command line as clap would describe it, for man page and completions only: the real one is
-//! read as Go reads it (`arguments.rs`). Made of the flag table, as `--help` is.
+//! A clap description of the command line, generated from the flag table. It serves only the man
+//! page and completions; `base::flags` does the real parsing, by Go's rules.
 
 use base::flags::{self, Flag, Kind};
 use clap::{Arg, ArgAction, ValueHint, builder::PossibleValuesParser};
@@ -11,7 +11,7 @@ const RESTORE: &str =
     "Make the data dir of one member of a new cluster from a backup or a stopped member's data dir";
 const IMAGE: &str = "Write a stopped member's whole log and state to a backup file";
 
-/// All flags by section, and the commands on stopped dirs.
+/// Describes all flags by section, and the offline subcommands.
 #[must_use]
 pub fn command() -> clap::Command {
     clap::Command::new("etcd-node")
@@ -68,8 +68,8 @@ fn restore() -> clap::Command {
              --initial-cluster-token."
         ))
         .arg(value("name", "NAME", "Name of the member").default_value("default"))
-        .arg(folder("data-dir", "Must be empty or not exist; NAME.etcd if not given"))
-        .arg(folder("wal-dir", "Where the log goes, if not into the data dir; must not exist"))
+        .arg(directory("data-dir", "Must be empty or not exist; NAME.etcd if not given"))
+        .arg(directory("wal-dir", "Where the log goes, if not into the data dir; must not exist"))
         .arg(
             value("initial-cluster", "NAME=URL,...", "All members of the new cluster")
                 .default_value("default=http://localhost:2380"),
@@ -82,7 +82,7 @@ fn restore() -> clap::Command {
             value("initial-advertise-peer-urls", "URLS", "Where the others reach this member")
                 .default_value("http://localhost:2380"),
         )
-        .arg(folder("source-wal-dir", "Where the log of the stopped member is, if not in its data dir"))
+        .arg(directory("source-wal-dir", "Where the log of the stopped member is, if not in its data dir"))
         .arg(switch("skip-hash-check", "For a file without a checksum behind it"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "All before counts as compacted; needs --bump-revision"))
@@ -102,8 +102,8 @@ fn image() -> clap::Command {
             "{IMAGE}, every entry of the log included, committed or not. The data dir stays as it is. Prints the \
              file's sha256 and bytes and the revision in it as JSON."
         ))
-        .arg(folder("data-dir", "Data dir of a stopped member").required(true))
-        .arg(folder("wal-dir", "Where the log is, if not in the data dir"))
+        .arg(directory("data-dir", "Data dir of a stopped member").required(true))
+        .arg(directory("wal-dir", "Where the log is, if not in the data dir"))
         .arg(value("end", "TERM/INDEX", "The last entry of the log; one that ends elsewhere is refused"))
         .arg(value("until-revision", "N", "Leave out the uncommitted entries that lead beyond this revision"))
         .arg(
@@ -113,7 +113,7 @@ fn image() -> clap::Command {
         )
 }
 
-fn folder(name: &'static str, help: &'static str) -> Arg {
+fn directory(name: &'static str, help: &'static str) -> Arg {
     value(name, "DIR", help).value_hint(ValueHint::DirPath)
 }
 

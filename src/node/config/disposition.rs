@@ -1,18 +1,17 @@
-//! What this node does with each of etcd's flags. One row a flag; a test compares the table with
-//! the one of all flags.
+//! How this node treats each of etcd's flags. A test checks that the table has one row per flag.
 
 use base::flags::Given;
 
 use super::Refusal;
 
-/// What becomes of a flag that is given another value than its default.
+/// The effect of setting a flag to a value other than its default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposition {
-    /// It does what it does in etcd.
+    /// The flag works as in etcd.
     Served,
-    /// It is accepted, and the reason why it changes nothing is logged.
+    /// The flag is accepted and ignored, and this reason is logged.
     NoEffect(&'static str),
-    /// The node does not start: going on would not be what was asked for.
+    /// The node refuses to start, for this reason.
     Refused(&'static str),
 }
 
@@ -143,18 +142,18 @@ const TABLE: &[(&str, Disposition)] = &[
     ("version", Served),
 ];
 
-/// What this node does with a flag; a flag that is not etcd's is refused.
+/// Returns a flag's disposition. Unknown flags are refused.
 #[must_use]
 pub fn of(flag: &str) -> Disposition {
     let row = TABLE.iter().find(|(name, _)| *name == flag);
     row.map_or(Refused("no flag of etcd 3.5"), |(_, disposition)| *disposition)
 }
 
-/// Applies [`of`] to whatever differs from its default.
+/// Applies [`of`] to every flag that differs from its default, and returns the warnings.
 ///
 /// # Errors
-/// All refused flags, in one text.
-pub(super) fn judge(given: &Given) -> Result<Vec<String>, Refusal> {
+/// One error that lists all refused flags.
+pub(super) fn check(given: &Given) -> Result<Vec<String>, Refusal> {
     let mut notes = Vec::new();
     let mut refused = Vec::new();
     for (flag, value) in given.iter().filter(|(flag, value)| !flag.is_same(value, flag.default)) {

@@ -1,5 +1,5 @@
-//! The fuzz target `config`: what an operator writes. An input that begins with `---` is a configuration file; in any
-//! other, each line is a variable (`ETCD_…=`) or an argument.
+//! The fuzz target `config`. An input that starts with `---` is a configuration file. Otherwise
+//! each line is an environment variable (`ETCD_…=`) or an argument.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn target(input: &[u8]) -> Outcome {
         expected.iter().map(|(name, value)| format!("--{name}={value}")).collect();
     assert_eq!(values(&flags::read_arguments(&arguments).unwrap().given), expected);
 
-    // In a file an empty value is none, and JSON is YAML only as far as it is printable.
+    // In a file, an empty value means unset. JSON is valid YAML only if it is printable.
     let is_printable = |value: &str| value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     expected.retain(|_, value| !value.is_empty() && is_printable(value));
     let (from_file, _) = flags::read_file(&serde_json::to_string(&expected).unwrap()).unwrap();
@@ -50,10 +50,11 @@ fn values(given: &Given) -> BTreeMap<&'static str, String> {
     given.iter().map(|(flag, value)| (flag.name, value.to_owned())).collect()
 }
 
-/// The steps of [`super::load`] that look at no file, and what a start computes of the settings.
+/// Runs the steps of [`super::load`] that read no files, and the computations that a start performs
+/// on the settings.
 fn build(given: &Given) -> Result<(), Refusal> {
     let config = Config::build(given, &mut Vec::new())?;
-    disposition::judge(given)?;
+    disposition::check(given)?;
     config.tls.notes(&config.listen);
     urls::refuse_unserved(given, &config)?;
     assert!(config.settings.request_timeout() > config.settings.election);

@@ -1,4 +1,4 @@
-//! The texts of `--help` and `--version`, made of the flag table.
+//! Generates the output of `--help` from the flag table, and that of `--version`.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use base::flags::{self, Section};
 
 use super::disposition::{self, Disposition};
 
-/// What `--help` prints: every flag that may be given, and why some are not served.
+/// Returns the output of `--help`: every flag, with the reason if it is ignored or refused.
 #[must_use]
 pub fn help() -> String {
     let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Say what a stopped member's data dir knows and how whole it is; changes nothing.\n\n  etcd-node restore [flags] SOURCE\n    Make a data dir from a backup or a stopped member's data dir; etcd-node restore --help says how.\n\n  etcd-node image [flags]\n    Write a stopped member's whole log and state to a backup file; etcd-node image --help says how.\n\n  etcd-node --config-file FILE\n    Take all settings from a YAML file, and no other flags nor environment.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory that is held for all clients; by default to half of the machine's.\n".to_owned();
@@ -27,7 +27,7 @@ pub fn help() -> String {
     text
 }
 
-/// The page docs/flags.md.
+/// Generates docs/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
     let mut text = "# Flags of etcd-node\n\nMade of the table of flags (`UPDATE_EXPECT=1 cargo nextest run -p node flags_page` writes it anew); `etcd-node --help` says the same.\nEvery flag of etcd 3.5.21 is here. *Served*: it does what it does in etcd. *No effect*: it is accepted, and the log says why it changes nothing. *Refused*: the node does not start\nif the flag has another value than its default. The environment has `ETCD_` and the name in capitals with `_` for `-`; a file named by `--config-file` has the names as they are.\n".to_owned();
@@ -52,7 +52,7 @@ fn flags_page() -> String {
     text
 }
 
-/// What `--version` prints: etcd's first line, then what this program really is.
+/// Returns the output of `--version`: etcd's first line, then this program's own version.
 #[must_use]
 pub fn version() -> String {
     format!(

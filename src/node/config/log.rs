@@ -1,4 +1,4 @@
-//! Settings of the log: level, outputs, and how a file is rotated.
+//! Logging settings: level, outputs and file rotation.
 
 use serde::Deserialize;
 
@@ -6,7 +6,7 @@ use base::flags::Given;
 
 use super::Refusal;
 
-/// The output that is journald.
+/// The name of the journald output.
 const JOURNAL: &str = "systemd/journal";
 
 /// `--log-level`, `--log-outputs` and rotation.
@@ -16,7 +16,7 @@ pub struct LogConfig {
     pub level: String,
     /// `stderr`, `stdout`, `systemd/journal` or paths.
     pub outputs: Vec<String>,
-    /// `--enable-log-rotation`: of the one output that is a path.
+    /// Set with `--enable-log-rotation`. Applies to the single output that is a file.
     pub rotation: Option<Rotation>,
 }
 
@@ -24,16 +24,16 @@ pub struct LogConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// A file may have so many MiB; 0 stands for 100.
+    /// Maximum size of a file in MiB. 0 means 100.
     #[serde(rename = "maxsize")]
     pub size_max_mib: u32,
-    /// Older rotated files go after so many days; 0 keeps them.
+    /// Rotated files older than this many days are removed. 0 disables the limit.
     #[serde(rename = "maxage")]
     pub age_max_days: u32,
-    /// So many rotated files are kept; 0 keeps all.
+    /// The number of rotated files to keep. 0 keeps all.
     #[serde(rename = "maxbackups")]
     pub backups_max: u32,
-    /// Names in local time; ours are always in UTC.
+    /// Accepted but ignored: file names always use UTC.
     pub(crate) localtime: bool,
     /// Whether rotated files are compressed with gzip.
     pub compress: bool,

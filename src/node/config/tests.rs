@@ -1,4 +1,4 @@
-//! What becomes of command lines: settings, or refusals in etcd's words.
+//! Tests that command lines yield the right settings, or etcd's error texts.
 
 use std::{fs::File, io::Write};
 
@@ -81,7 +81,7 @@ fn timeouts_of_peers_below_etcd_s_are_raised_as_etcd_does() {
     assert_eq!(notes, ["raft-read-timeout increased to minimum value: 5s"]);
 }
 
-/// A legal value of a flag that is not its default.
+/// Returns a valid value for a flag that differs from its default.
 fn another_value(flag: &flags::Flag) -> String {
     match (flag.name, flag.kind) {
         ("initial-cluster", _) => "default=http://localhost:2380".to_owned(),
@@ -108,8 +108,8 @@ fn another_value(flag: &flags::Flag) -> String {
 
 #[test]
 fn every_flag_means_the_same_on_the_command_line_in_the_environment_and_in_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("settings.yaml").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("settings.yaml").display().to_string();
     let nothing =
         format!("{:?}", run(&["--advertise-client-urls=http://127.0.0.1:7"]).map(|it| it.0));
     let nested = |name: &str| {
@@ -185,7 +185,7 @@ fn settings_that_contradict_each_other_are_refused_in_etcd_s_words() {
         ),
     ] {
         let refusal = run(arguments).unwrap_err();
-        // What Go's parser of flags refuses itself ends with 2.
+        // Errors from Go's flag parser exit with status 2.
         let exit = if text.contains(" for flag -") { 2 } else { 1 };
         assert_eq!((refusal.exit, refusal.text.as_str()), (exit, text), "{arguments:?}");
     }
@@ -258,8 +258,8 @@ fn the_initial_cluster_must_list_this_member_under_its_urls() {
 
 #[test]
 fn a_file_replaces_flags_and_environment() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("etcd.yml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("etcd.yml");
     let file = File::create(&path).unwrap();
     Write::write_all(&mut &file, b"name: from-file\nlisten-client-urls: http://127.0.0.1:7\n")
         .unwrap();
@@ -288,14 +288,14 @@ fn help_and_version_win_over_settings() {
 
 #[test]
 fn forcing_a_managed_dir_is_refused_and_names_the_way_out() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = format!("--data-dir={}", folder.path().display());
+    let directory = tempfile::tempdir().unwrap();
+    let dir = format!("--data-dir={}", directory.path().display());
     let arguments = ["--force-new-cluster".to_owned(), dir];
     // R1
     assert!(
         matches!(load(&arguments, &[]), Ok(Command::Run { config, .. }) if config.cluster.is_forced)
     );
-    let marker = records::Marker::path(folder.path());
+    let marker = records::Marker::path(directory.path());
     disk::Disk::create_dir_all(&disk::RealDisk, marker.parent().unwrap()).unwrap();
     disk::replace(&disk::RealDisk, &marker, b"even if it cannot be read").unwrap();
     let managed = load(&arguments, &[]).unwrap_err();

@@ -1,4 +1,4 @@
-//! The TLS flags of clients and peers, read together: what belongs to what, and what must be refused before anything starts.
+//! Reads the client and peer TLS flags, and rejects invalid combinations before anything starts.
 
 use std::path::PathBuf;
 
@@ -10,31 +10,31 @@ use tls::{
 
 use super::{Listen, Refusal};
 
-/// TLS towards clients and among peers.
+/// TLS settings for clients and for peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// `--cert-file` and its companions; also for `https` URLs of `--listen-metrics-urls`.
+    /// `--cert-file` and related flags. Also applies to `https` URLs in `--listen-metrics-urls`.
     pub client: Side,
-    /// `--peer-cert-file` and its companions.
+    /// `--peer-cert-file` and related flags.
     pub peer: Side,
 }
 
-/// One side's flags.
+/// The TLS flags for either clients or peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Side {
-    /// What its listeners show; none with `auto` or without TLS.
+    /// The listeners' certificate. `None` with `auto` or without TLS.
     pub identity: Option<CertificateFiles>,
-    /// What is shown where this member dials, if not the same.
+    /// The certificate for outgoing connections, if it is a different one.
     pub dialer_identity: Option<CertificateFiles>,
-    /// `--trusted-ca-file`: listeners demand a certificate of it, dialers trust it.
+    /// `--trusted-ca-file`. Listeners require a certificate from these CAs, and dialers trust them.
     pub authorities: Option<PathBuf>,
-    /// Which certificates.
+    /// Restricts the names in accepted certificates.
     pub allowed: Allowed,
     /// `--client-crl-file`.
     pub revoked: Option<PathBuf>,
-    /// `--auto-tls`: years that a generated certificate is valid.
+    /// Set with `--auto-tls`: the validity of a generated certificate, in years.
     pub auto: Option<u32>,
-    /// Whether a certificate must be of the host that it comes from.
+    /// Whether a client's certificate must match the address that it connects from.
     pub from_its_host: bool,
     /// `--cipher-suites`
     pub suites: Suites,
@@ -90,7 +90,7 @@ impl TlsConfig {
         Ok(Self { client, peer })
     }
 
-    /// `https` listeners need a certificate; in etcd's words.
+    /// Checks that `https` listeners have a certificate. The errors have etcd's texts.
     pub(super) fn check(&self, listen: &Listen) -> Result<(), Refusal> {
         let secure = |urls: &[String]| urls.iter().find(|url| is_https(url)).cloned();
         let address = |url: &str| flags::parse_url(url).map_or("", |(_, at)| at).to_owned();
@@ -111,7 +111,7 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// What is odd and goes on all the same, as in etcd.
+    /// Returns warnings about settings that are suspicious but accepted, as in etcd.
     pub(super) fn notes(&self, listen: &Listen) -> Vec<String> {
         let mut notes = Vec::new();
         for (side, urls, name) in
@@ -155,7 +155,7 @@ impl Side {
         let authorities = path(names.authorities);
         let auto = given.switch(names.auto) && identity.is_none();
         let demanded = given.switch(names.demanded);
-        // etcd forgets all about clients' certificates when it generates its own.
+        // etcd ignores the client certificate settings when it generates its own certificate.
         if auto && (demanded || authorities.is_some()) {
             return Err(Refusal::invalid(format!(
                 "not supported by etcd-node: --{} with --{} or --{}: etcd would let clients in without a certificate; give --{} and --{} instead",
@@ -188,13 +188,13 @@ impl Side {
         })
     }
 
-    /// Whether its listeners have something to show.
+    /// Whether the listeners have a certificate.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.identity.is_some() || self.auto.is_some()
     }
 
-    /// A listener that shows `identity`.
+    /// Builds the settings for a listener that presents `identity`.
     #[must_use]
     pub fn server(&self, identity: CertificateFiles, from_its_host: bool) -> ServerSettings {
         let clients = self.authorities.as_ref().map_or(Clients::Anonymous, |authorities| {
@@ -215,7 +215,7 @@ impl Side {
         }
     }
 
-    /// A dialer that shows `identity`.
+    /// Builds the settings for a dialer that presents `identity`.
     #[must_use]
     pub fn dialer(&self, identity: Option<CertificateFiles>) -> ClientSettings {
         let roots = match (&self.authorities, self.auto) {
@@ -243,7 +243,8 @@ pub fn is_https(url: &str) -> bool {
     url.starts_with("https://")
 }
 
-/// Two files or none; else both as they were given.
+/// Reads a certificate and key flag, which must both be set or both be empty. The error holds the
+/// two values.
 fn pair<'a>(given: &'a Given, names: [&str; 2]) -> Result<Option<CertificateFiles>, [&'a str; 2]> {
     let [certificate, key] = names.map(|name| given.text(name));
     match (certificate, key) {

@@ -7,10 +7,10 @@ use base::flags::Given;
 use super::Refusal;
 use crate::traces::TracesConfig;
 
-/// Samples of so many.
+/// The sampling rate is given per million calls.
 const MILLION: u32 = 1_000_000;
 
-/// None where tracing is off.
+/// Returns `None` if tracing is disabled.
 pub(super) fn build(given: &Given) -> Result<Option<TracesConfig>, Refusal> {
     let rate = given.integer("experimental-distributed-tracing-sampling-rate");
     if rate < 0 {
@@ -35,7 +35,7 @@ pub(super) fn build(given: &Given) -> Result<Option<TracesConfig>, Refusal> {
     Ok(Some(config))
 }
 
-/// Where the collector is.
+/// Returns the collector's endpoint.
 pub(crate) fn endpoint(config: &TracesConfig) -> Result<Endpoint, Refusal> {
     let address = &config.address;
     Endpoint::from_shared(format!("http://{address}")).map_err(|error| {

@@ -1,4 +1,4 @@
-//! Rules for URLs: where a member may listen and what it may advertise.
+//! Validates the URLs that a member listens on and advertises.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,7 @@ use base::flags::{self, Given};
 
 use super::{Config, Listen, Refusal};
 
-/// Checks listeners and advertised URLs in etcd's order and words.
+/// Checks listen and advertise URLs in etcd's order, with etcd's error texts.
 pub(super) fn check(given: &Given, listen: &Listen) -> Result<(), Refusal> {
     for url in
         [&listen.peer, &listen.client, &listen.client_http, &listen.metrics].into_iter().flatten()
@@ -42,13 +42,13 @@ fn check_bind(url: &str) -> Result<(), Refusal> {
     Err(Refusal::invalid(format!("expected IP in URL for binding ({url})")))
 }
 
-/// The host of a checked URL, with brackets round an IPv6 address.
+/// Returns the host of a validated URL. An IPv6 address keeps its brackets.
 fn host_of(url: &str) -> &str {
     let address = flags::parse_url(url).map_or("", |(_, address)| address);
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Sockets of the file system are for clients, and without TLS.
+/// Rejects Unix sockets for peers and with TLS.
 pub(super) fn refuse_unserved(given: &Given, config: &Config) -> Result<(), Refusal> {
     let flags = [
         ("listen-client-urls", true),

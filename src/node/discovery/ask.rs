@@ -1,4 +1,5 @@
-//! One HTTP request a connection, straight to the discovery service or by way of an HTTP proxy.
+//! A minimal HTTP client for the discovery service: one request per connection, directly or through
+//! an HTTP proxy.
 
 use std::{io, time::Duration};
 
@@ -13,15 +14,15 @@ use tokio::{
     time::timeout,
 };
 
-/// Most bytes of an answer.
+/// Maximum size of a response body.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// Most bytes of what a proxy says before it lets a connection through.
+/// Maximum size of a proxy's response to CONNECT.
 const GREETING_BYTES_MAX: usize = 16 * 1024;
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
-/// Most answers that only name another place.
+/// Maximum number of redirects.
 const REDIRECTS_MAX: usize = 10;
 
-/// No answer: asked again, there may be one.
+/// A request got no usable response. A retry may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Unanswered(String);
@@ -43,7 +44,7 @@ pub(super) struct Answer {
     pub(super) body: Bytes,
 }
 
-/// Asks by one way.
+/// Sends requests, through a proxy if one is set.
 #[derive(Debug)]
 pub(super) struct Asker {
     /// `host:port` of the proxy.
@@ -51,7 +52,8 @@ pub(super) struct Asker {
 }
 
 impl Asker {
-    /// `proxy` may lack its scheme; empty is none.
+    /// The scheme of `proxy` is optional, and an empty string means no proxy. Returns `None` if it
+    /// is invalid.
     pub(super) fn new(proxy: &str) -> Option<Self> {
         let bare = proxy.strip_prefix("http://").unwrap_or(proxy).trim_end_matches('/');
         if bare.is_empty() {
@@ -63,7 +65,7 @@ impl Asker {
         Some(Self { proxy: Some(authority) })
     }
 
-    /// `form` is sent as a web form's content.
+    /// Sends a request and follows redirects. `form` is sent as a URL-encoded body.
     pub(super) async fn ask(
         &self,
         method: &Method,
@@ -104,7 +106,7 @@ impl Asker {
         let io = self.dial(&authority, secure).await?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(unanswered)?;
-        // A proxy of plain requests wants the whole URL.
+        // Plain requests through a proxy need the absolute URL.
         let target = if self.proxy.is_some() && !secure {
             uri.to_string()
         } else {
@@ -151,7 +153,7 @@ impl Asker {
     }
 }
 
-/// Has the proxy let a connection through.
+/// Opens a tunnel through the proxy with CONNECT.
 async fn pass(io: &mut TcpStream, authority: &str) -> Result<(), Unanswered> {
     let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n");
     io.write_all(request.as_bytes()).await?;

@@ -1,5 +1,5 @@
-//! A discovery service: a folder of etcd's API v2 under a token, where each member registers itself by its id until there
-//! are as many as `_config/size` says. Those that came first are the cluster.
+//! The discovery service protocol. A token is a directory in etcd's API v2, in which each member
+//! registers under its ID. The first `_config/size` members to register form the cluster.
 
 use std::time::Duration;
 
@@ -13,60 +13,58 @@ use super::{
     parse,
 };
 
-/// As etcd's client of API v2 waits.
+/// The request timeout of etcd's v2 client.
 const LIMIT: Duration = Duration::from_secs(5);
-/// How long one wait for the next member may take before the list is read again.
+/// How long to wait for the next member before reading the list again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Pauses grow up to two to this power, in seconds.
+/// The retry delay doubles up to 2 to this power, in seconds.
 const DOUBLINGS_MAX: u32 = 8;
 
-/// What the service said that ends the attempt; in etcd's words.
+/// A permanent discovery failure, with etcd's text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
-    /// It is no URL, or what members registered are none.
+    /// The discovery URL, or a URL that a member registered, is invalid.
     #[error("discovery: invalid URL")]
     InvalidUrl,
-    /// `--discovery-proxy` is no place.
     #[error("invalid proxy address {0:?}")]
     InvalidProxy(String),
-    /// `_config/size` is no number.
+    /// `_config/size` is not a number.
     #[error("discovery: size key is bad")]
     BadSize,
-    /// What answers is no discovery service.
+    /// The server is not a discovery service.
     #[error("discovery: bad discovery endpoint")]
     NoService,
-    /// This member registered itself before, and has no data: take another token.
+    /// This member registered earlier but has no data. Use a new token.
     #[error("discovery: found duplicate id")]
     DuplicateId,
-    /// Two members have one name.
     #[error("discovery: found duplicate name")]
     DuplicateName,
-    /// Enough others came first.
+    /// Enough other members registered first.
     #[error("discovery: cluster is full")]
     Full,
-    /// It refuses, for another reason: there is no such token, say.
+    /// Any other error, such as an unknown token.
     #[error("{0}")]
     Refused(String),
 }
 
-/// The service, under one token.
+/// A client for one discovery token.
 #[derive(Debug)]
 pub(super) struct Service {
     asker: Asker,
-    /// URL of the token's folder, without a slash at its end.
-    folder: String,
+    /// The URL of the token's directory, without a trailing slash.
+    directory: String,
     /// This member's key in it.
     key: String,
 }
 
-/// What stands in the folder.
+/// The registrations under a token.
 #[derive(Debug)]
 struct Registered {
-    /// Most that are members.
+    /// The size of the cluster.
     size: usize,
-    /// Key and content, in the order of their making.
+    /// The first `size` registrations, oldest first.
     nodes: Vec<Node>,
-    /// Of the last change seen.
+    /// The v2 index at which they were read.
     index: u64,
 }
 
@@ -93,10 +91,10 @@ struct Fault {
     index: u64,
 }
 
-/// API v2: the key is there already.
+/// The API v2 error code for a key that already exists.
 const EXISTS: u64 = 105;
 
-/// Why there is no result yet, or none at all.
+/// A failure that is either retried or permanent.
 #[derive(Debug)]
 enum Trouble {
     Again(Unanswered),
@@ -124,14 +122,14 @@ impl Service {
         let Some(asker) = Asker::new(proxy) else {
             return Err(ServiceError::InvalidProxy(proxy.to_owned()));
         };
-        let folder = parsed.as_str().trim_end_matches('/').to_owned();
-        Ok(Self { asker, folder, key: format!("{:x}", member.get()) })
+        let directory = parsed.as_str().trim_end_matches('/').to_owned();
+        Ok(Self { asker, directory, key: format!("{:x}", member.get()) })
     }
 
-    /// Registers this member as `own` (`name=url` pairs), if it is not yet, and waits for the others.
+    /// Registers this member as `own` (`name=url` pairs), if given, and waits for the others.
     pub(super) async fn join(&self, own: Option<&str>) -> Result<Members, ServiceError> {
         let mut tries = 0;
-        // A cluster that is full needs no registration.
+        // Fail before registering if the cluster is already full.
         self.patiently(&mut tries, async || self.registered().await).await?;
         if let Some(own) = own {
             self.register(own).await?;
@@ -143,7 +141,7 @@ impl Service {
                 break seen;
             }
             tracing::info!(
-                discovery_url = self.folder,
+                discovery_url = self.directory,
                 found_peers = count,
                 needed_peers = seen.size - count,
                 "found peers from discovery server; waiting for more"
@@ -151,14 +149,14 @@ impl Service {
             self.wait_for_more(&mut tries, seen.index).await;
         };
         tracing::info!(
-            discovery_url = self.folder,
+            discovery_url = self.directory,
             found_peers = all.size,
             "found all needed peers from discovery server"
         );
         members_of(&all)
     }
 
-    /// Asks again while nobody answers, with growing pauses.
+    /// Retries with exponential backoff while the service is unreachable.
     async fn patiently<T>(
         &self,
         tries: &mut u32,
@@ -169,7 +167,7 @@ impl Service {
                 Ok(answer) => return Ok(answer),
                 Err(Trouble::End(error)) => return Err(error),
                 Err(Trouble::Again(error)) => {
-                    tracing::warn!(discovery_url = self.folder, %error, "failed to get from discovery server");
+                    tracing::warn!(discovery_url = self.directory, %error, "failed to get from discovery server");
                     self.pause(tries).await;
                 }
             }
@@ -179,7 +177,7 @@ impl Service {
     async fn pause(&self, tries: &mut u32) {
         *tries = (*tries + 1).min(DOUBLINGS_MAX);
         let pause = Duration::from_secs(1 << *tries);
-        tracing::info!(url = self.folder, backoff = ?pause, "retry connecting to discovery service");
+        tracing::info!(url = self.directory, backoff = ?pause, "retry connecting to discovery service");
         tokio::time::sleep(pause).await;
     }
 
@@ -191,10 +189,10 @@ impl Service {
             Err(None) => return Err(ServiceError::NoService.into()),
         };
         let size: usize = size.parse().map_err(|_parse| ServiceError::BadSize)?;
-        let folder = self.get("", "", LIMIT).await?;
-        let index = folder.headers.get("X-Etcd-Index");
+        let directory = self.get("", "", LIMIT).await?;
+        let index = directory.headers.get("X-Etcd-Index");
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or(0);
-        let mut nodes = match event(&folder) {
+        let mut nodes = match event(&directory) {
             Ok(event) => event.node.nodes,
             Err(fault) => return Err(refused(&fault.unwrap_or_default()).into()),
         };
@@ -208,9 +206,10 @@ impl Service {
         Ok(Registered { size, nodes, index })
     }
 
-    /// Once: whether a registration that was not answered stands cannot be told, and a second one would be refused.
+    /// Is not retried: an unanswered registration may have succeeded, and a second one would be
+    /// rejected.
     async fn register(&self, own: &str) -> Result<(), ServiceError> {
-        let uri = format!("{}/{}?prevExist=false", self.folder, self.key);
+        let uri = format!("{}/{}?prevExist=false", self.directory, self.key);
         let form =
             url::form_urlencoded::Serializer::new(String::new()).append_pair("value", own).finish();
         let answer = self.asker.ask(&Method::PUT, &uri, Some(&form), LIMIT).await;
@@ -222,7 +221,8 @@ impl Service {
         }
     }
 
-    /// Until something changes in the folder, or for a while: the list is read again in any case.
+    /// Waits for a change under the token, or for a timeout. The caller reads the list again either
+    /// way.
     async fn wait_for_more(&self, tries: &mut u32, index: u64) {
         let query = format!("?wait=true&recursive=true&waitIndex={}", index.saturating_add(1));
         let begun = tokio::time::Instant::now();
@@ -231,14 +231,14 @@ impl Service {
             Ok(_) => self.pause(tries).await,
             Err(_) if begun.elapsed() >= WAIT_MAX => {}
             Err(error) => {
-                tracing::warn!(discovery_url = self.folder, %error, "error while waiting for peers");
+                tracing::warn!(discovery_url = self.directory, %error, "error while waiting for peers");
                 self.pause(tries).await;
             }
         }
     }
 
     async fn get(&self, path: &str, query: &str, limit: Duration) -> Result<Answer, Unanswered> {
-        let uri = format!("{}{path}{query}", self.folder);
+        let uri = format!("{}{path}{query}", self.directory);
         let answer = self.asker.ask(&Method::GET, &uri, None, limit).await?;
         if answer.status.is_server_error() {
             let status = answer.status;
@@ -248,7 +248,7 @@ impl Service {
     }
 }
 
-/// An event, or what the service says against it; nothing if it is no answer of API v2.
+/// Parses an API v2 response. The error is `None` if the body is not an API v2 error either.
 fn event(answer: &Answer) -> Result<Event, Option<Fault>> {
     if answer.status == StatusCode::OK || answer.status == StatusCode::CREATED {
         return serde_json::from_slice(&answer.body).map_err(|_no_event| None);

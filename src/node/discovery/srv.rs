@@ -1,5 +1,5 @@
-//! SRV records of a domain: `_etcd-server-ssl._tcp` for `https` and `_etcd-server._tcp` for `http` peer URLs, each with the
-//! suffix of `--discovery-srv-name` if there is one.
+//! Discovery through DNS SRV records: `_etcd-server-ssl._tcp` for `https` peer URLs and
+//! `_etcd-server._tcp` for `http`. `--discovery-srv-name` adds a suffix to both service names.
 
 use std::{collections::BTreeMap, io, net::SocketAddr};
 
@@ -11,31 +11,32 @@ use hickory_resolver::{
 
 use super::{Members, parse};
 
-/// Why the records do not tell the members; in etcd's words.
+/// Why SRV discovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SrvError {
-    /// How this machine asks for names cannot be told.
+    /// The system's resolver configuration cannot be read.
     #[error("read how this machine resolves names: {0}")]
     Resolver(String),
-    /// No member in the records.
+    /// The records list no usable member.
     #[error("{0}")]
     None(String),
-    /// Other members only.
+    /// The records list only other members.
     #[error("cannot find local etcd member {0:?} in SRV records")]
     NotListed(String),
 }
 
-/// A record's place.
+/// The target of an SRV record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Target {
-    /// Without the dot at its end.
+    /// Without the trailing dot.
     pub(super) host: String,
     pub(super) port: u16,
-    /// What the host is now; none if it cannot be resolved.
+    /// The host's current address, or `None` if it cannot be resolved.
     pub(super) address: Option<SocketAddr>,
 }
 
-/// Members by the records; this one is who advertises what a record resolves to.
+/// Returns the members in the SRV records. This member is the record that resolves to one of its
+/// advertised addresses.
 pub(super) async fn members(
     domain: &str,
     service: &str,
@@ -69,7 +70,7 @@ pub(super) async fn members(
     if members.contains_key(name) { Ok(members) } else { Err(SrvError::NotListed(name.to_owned())) }
 }
 
-/// `name=url` pairs so far.
+/// The `name=url` pairs collected so far.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) pairs: Vec<String>,
@@ -78,7 +79,8 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Names other than this member's own are only numbers: ids are made of URLs.
+    /// Adds records. Other members get numbers as names, which suffices because member IDs derive
+    /// from URLs.
     pub(super) fn take(
         &mut self,
         scheme: &str,
@@ -120,7 +122,7 @@ async fn own_addresses(peer_urls: &[String]) -> io::Result<BTreeMap<SocketAddr, 
     Ok(own)
 }
 
-/// As Go takes a name: the first IPv4 address, else the first one.
+/// Resolves a name as Go does: the first IPv4 address, or else the first address.
 async fn address_of(authority: &str) -> io::Result<Option<SocketAddr>> {
     let mut all: Vec<SocketAddr> = tokio::net::lookup_host(authority).await?.collect();
     all.sort_by_key(SocketAddr::is_ipv6);

@@ -1,4 +1,4 @@
-//! What SRV records make. With servers that answer: tests/it/discovery.rs.
+//! Tests the conversion of SRV records to members. tests/it/discovery.rs covers real servers.
 
 use std::collections::BTreeMap;
 

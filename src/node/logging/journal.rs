@@ -1,5 +1,5 @@
-//! `systemd/journal`: each line goes to journald as a message with its priority. Format: systemd's native journal protocol
-//! (systemd.io/JOURNAL_NATIVE_PROTOCOL); fields as etcd sends them.
+//! The `systemd/journal` output. Sends each line to journald in its native protocol
+//! (systemd.io/JOURNAL_NATIVE_PROTOCOL), with the same fields as etcd.
 
 use std::{
     io::{self, Write},
@@ -9,10 +9,9 @@ use std::{
 
 use tracing::Level;
 
-/// Where journald listens.
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// A way to journald.
+/// A connection to journald.
 #[derive(Debug)]
 pub(super) struct Journal {
     socket: UnixDatagram,
@@ -21,7 +20,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Fails where no journald listens.
+    /// Fails if journald is not listening.
     pub(super) fn open(place: &Path) -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(place)?;
@@ -30,10 +29,11 @@ impl Journal {
         Ok(Self { socket, place: place.to_owned(), identifier: name })
     }
 
-    /// What journald does not take goes to stderr, as with etcd. A journald that was restarted is found again.
+    /// Sends a line, reconnecting once in case journald restarted. Falls back to stderr, as etcd
+    /// does.
     pub(super) fn write(&mut self, level: Level, file: &str, line: &[u8]) -> io::Result<()> {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
-        let package = file.rsplit_once('/').map_or(".", |(folder, _)| folder);
+        let package = file.rsplit_once('/').map_or(".", |(directory, _)| directory);
         let message = self.message(priority(level), package, line);
         if self.socket.send(&message).is_ok() {
             return Ok(());
@@ -53,7 +53,7 @@ impl Journal {
             self.identifier
         )
         .into_bytes();
-        // A value of any bytes: a line's end, its length, the value, a line's end.
+        // The binary field format: newline, length, value, newline.
         message.push(b'\n');
         message.extend(u64::try_from(line.len()).unwrap_or(u64::MAX).to_le_bytes());
         message.extend(line);
@@ -62,7 +62,7 @@ impl Journal {
     }
 }
 
-/// Of syslog.
+/// Returns the syslog priority of a level.
 const fn priority(level: Level) -> u8 {
     match level {
         Level::ERROR => 3,
@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn a_line_is_a_message_with_its_priority_and_a_new_journald_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("socket");
+        let directory = tempfile::tempdir().unwrap();
+        let place = directory.path().join("socket");
         assert!(Journal::open(&place).is_err(), "nobody listens");
         let journald = UnixDatagram::bind(&place).unwrap();
         let mut journal = Journal::open(&place).unwrap();

@@ -1,11 +1,11 @@
-//! One line of the log as zap writes it: level, ts, caller, msg, then the event's fields.
+//! Formats a log line as zap does: level, ts, caller, msg, then the event's fields.
 
 use std::{fmt, fmt::Write as _, time::SystemTime};
 
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 
-/// A line in the making.
+/// A log line under construction.
 #[derive(Debug)]
 pub(super) struct Line {
     head: String,
@@ -20,7 +20,7 @@ impl Line {
         Self { head, message: String::new(), fields: String::new() }
     }
 
-    /// The last folder and the name of the source file, as zap shortens it.
+    /// Adds the source location, shortened to the last directory and the file name as in zap.
     pub(super) fn caller(&mut self, file: &str, line: u32) {
         let short = file.rmatch_indices('/').nth(1).and_then(|(at, _)| file.get(at + 1..));
         let place = Value::from(format!("{}:{line}", short.unwrap_or(file)));

@@ -1,5 +1,5 @@
-//! A log file that is put aside once it is full. Rules and names are those of lumberjack, by which etcd rotates:
-//! `NAME-2026-01-31T23-59-59.999.EXT` (UTC), then `.gz` if they are to be compressed.
+//! A log file that is rotated when it is full. The rules and names are those of lumberjack, which
+//! etcd uses: `NAME-2026-01-31T23-59-59.999.EXT` in UTC, plus `.gz` if compressed.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,11 +18,11 @@ use flate2::{Compression, write::GzEncoder};
 use crate::config::Rotation;
 
 const MIB: u64 = 1024 * 1024;
-/// What a size of 0 stands for.
+/// The size limit if `maxsize` is 0.
 const SIZE_DEFAULT_MIB: u32 = 100;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The file written now, and the rules for those put aside.
+/// The current log file and its rotation rules.
 #[derive(Debug)]
 pub(super) struct RotatedFile {
     names: Names,
@@ -31,7 +31,7 @@ pub(super) struct RotatedFile {
     file: File,
     bytes: u64,
     bytes_max: u64,
-    /// Tidies up the files put aside; one at a time.
+    /// The thread that removes and compresses rotated files. At most one runs.
     tidying: Option<JoinHandle<()>>,
 }
 
@@ -56,7 +56,8 @@ impl RotatedFile {
         Ok(Self { names, rules: rules.clone(), clock, file, bytes, bytes_max, tidying: None })
     }
 
-    /// Writes a line. What does not fit any more begins another file; if there cannot be one, the log goes on in this.
+    /// Writes a line, rotating first if it would not fit. If rotation fails, writes to the current
+    /// file.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let length = u64::try_from(line.len()).unwrap_or(u64::MAX);
         if self.bytes > 0 && self.bytes.saturating_add(length) > self.bytes_max {
@@ -71,11 +72,11 @@ impl RotatedFile {
         let current = &self.names.current;
         let now = self.clock.wall();
         RealDisk.rename(current, &self.names.aside(now))?;
-        // Without a new one the renamed file is written on.
+        // If this fails, logging continues in the renamed file.
         self.file = open(current)?;
         self.bytes = 0;
         if self.tidying.as_ref().is_some_and(|tidying| !tidying.is_finished()) {
-            // The next rotation looks at all files again.
+            // The next rotation checks all files again.
             return Ok(());
         }
         let (names, rules) = (self.names.clone(), self.rules.clone());
@@ -89,12 +90,12 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// How a log file and those put aside are named.
+/// The naming scheme of a log file and its rotated files.
 #[derive(Debug, Clone)]
 struct Names {
     current: PathBuf,
-    folder: PathBuf,
-    /// Before and behind the time.
+    directory: PathBuf,
+    /// The parts of a name before and after the timestamp.
     prefix: String,
     suffix: String,
 }
@@ -107,22 +108,22 @@ impl Names {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
         let at = name.rfind('.').unwrap_or(name.len());
         let (stem, suffix) = name.split_at(at);
-        let folder = match path.parent() {
-            Some(folder) if folder != Path::new("") => folder.to_owned(),
+        let directory = match path.parent() {
+            Some(directory) if directory != Path::new("") => directory.to_owned(),
             _ => PathBuf::from("."),
         };
         let (prefix, suffix) = (format!("{stem}-"), suffix.to_owned());
-        Ok(Self { current: path.to_owned(), folder, prefix, suffix })
+        Ok(Self { current: path.to_owned(), directory, prefix, suffix })
     }
 
-    /// The name under which a file is put aside.
+    /// Returns the path for a file rotated at `now`.
     fn aside(&self, now: SystemTime) -> PathBuf {
         let text = humantime::format_rfc3339_millis(now).to_string();
         let time = text.trim_end_matches('Z').replace(':', "-");
-        self.folder.join(format!("{}{time}{}", self.prefix, self.suffix))
+        self.directory.join(format!("{}{time}{}", self.prefix, self.suffix))
     }
 
-    /// When a file was put aside, and whether it is compressed; none if it is another file.
+    /// Returns a rotated file's time and whether it is compressed, or `None` for any other file.
     fn time_of(&self, name: &str) -> Option<(SystemTime, bool)> {
         let (plain, compressed) =
             name.strip_suffix(".gz").map_or((name, false), |plain| (plain, true));
@@ -132,9 +133,9 @@ impl Names {
         Some((humantime::parse_rfc3339(&text).ok()?, compressed))
     }
 
-    /// The files put aside, newest first.
+    /// Lists the rotated files, newest first.
     fn all(&self) -> Vec<(SystemTime, PathBuf, bool)> {
-        let Ok(items) = fs::read_dir(&self.folder) else { return Vec::new() };
+        let Ok(items) = fs::read_dir(&self.directory) else { return Vec::new() };
         let aside = |item: io::Result<fs::DirEntry>| {
             let item = item.ok()?;
             let (time, compressed) = self.time_of(item.file_name().to_str()?)?;
@@ -145,7 +146,8 @@ impl Names {
         all
     }
 
-    /// Removes what is too old or too much, compresses the rest. What fails is tried again at the next rotation.
+    /// Removes files beyond the age or count limit and compresses the rest. Failures are retried at
+    /// the next rotation.
     fn tidy(&self, rules: &Rotation, now: SystemTime) {
         let kept = match rules.backups_max {
             0 => usize::MAX,
@@ -170,7 +172,7 @@ impl Names {
     }
 }
 
-/// Puts `PATH.gz` in a file's place.
+/// Replaces a file with `PATH.gz`.
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(".gz");
@@ -196,8 +198,8 @@ mod tests {
 
     use super::*;
 
-    fn names(folder: &Path) -> Vec<String> {
-        let mut names: Vec<String> = fs::read_dir(folder)
+    fn names(directory: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(directory)
             .unwrap()
             .map(|item| item.unwrap().file_name().to_str().unwrap().to_owned())
             .collect();
@@ -205,8 +207,8 @@ mod tests {
         names
     }
 
-    fn file(folder: &Path, rules: &Rotation) -> RotatedFile {
-        let path = folder.join("etcd.log");
+    fn file(directory: &Path, rules: &Rotation) -> RotatedFile {
+        let path = directory.join("etcd.log");
         RotatedFile::open_with_limit(&path, rules, Arc::new(SystemClock), 100).unwrap()
     }
 
@@ -217,33 +219,33 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_no_line_is_lost_or_cut() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = file(folder.path(), &Rotation::default());
+    fn a_full_file_is_rotated_and_no_line_is_lost_or_split() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = file(directory.path(), &Rotation::default());
         log.write(&[b'a'; 60]).unwrap();
         log.write(&[b'b'; 40]).unwrap();
-        assert_eq!(names(folder.path()), ["etcd.log"]);
+        assert_eq!(names(directory.path()), ["etcd.log"]);
         log.write(&[b'c'; 1]).unwrap();
         finish(&mut log);
-        let found = names(folder.path());
+        let found = names(directory.path());
         assert_eq!(found.len(), 2, "{found:?}");
         let (time, compressed) = log.names.time_of(&found[0]).unwrap();
         assert!(!compressed && SystemClock.wall().duration_since(time).unwrap().as_secs() < 60);
-        let aside = fs::read_to_string(folder.path().join(&found[0])).unwrap();
+        let aside = fs::read_to_string(directory.path().join(&found[0])).unwrap();
         assert_eq!(aside, "a".repeat(60) + &"b".repeat(40));
-        // What was begun goes on after a restart, and a line longer than a file is written all the same.
+        // A restart appends to the existing file, and a line above the size limit is still written.
         drop(log);
-        let mut log = file(folder.path(), &Rotation::default());
+        let mut log = file(directory.path(), &Rotation::default());
         assert_eq!(log.bytes, 1);
         log.write(&[b'd'; 300]).unwrap();
         finish(&mut log);
-        assert_eq!(fs::read(folder.path().join("etcd.log")).unwrap(), [b'd'; 300]);
+        assert_eq!(fs::read(directory.path().join("etcd.log")).unwrap(), [b'd'; 300]);
     }
 
     #[test]
     fn too_many_and_too_old_files_go_and_others_are_compressed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         for name in [
             "etcd-2026-01-01T00-00-00.000.log",
             "etcd-2026-01-08T00-00-00.000.log.gz",
@@ -259,7 +261,7 @@ mod tests {
         let now = humantime::parse_rfc3339("2026-01-11T00:00:00Z").unwrap();
         Names::of(&path("etcd.log")).unwrap().tidy(&rules, now);
         assert_eq!(
-            names(folder.path()),
+            names(directory.path()),
             [
                 "etcd-2026-01-09T00-00-00.000.log.gz",
                 "etcd-2026-01-10T00-00-00.000.log.gz",

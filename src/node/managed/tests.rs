@@ -1,4 +1,5 @@
-//! What a record forbids, and what stands in it at each moment that power may go.
+//! Tests which starts a member record forbids, and that the record survives a power loss at any
+//! point.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,7 @@ fn identity() -> Identity {
     Identity { cluster: Uuid::from_u128(5), epoch: Epoch::new(1), token, cluster_id: None }
 }
 
-/// Makes the dir managed; the record is on a disk of its own in effect, but not in the simulation.
+/// Makes the directory managed. In production the record is on a separate disk.
 fn manage(disk: &SimDisk) -> Record {
     let new =
         NewCharter { identity: identity(), node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
@@ -54,17 +55,17 @@ async fn a_fenced_dir_is_not_run_r3() {
     let forbidden = refused(&disk).await;
     assert!(matches!(forbidden, Forbidden::Fenced(Refusal::Fenced { .. })), "{forbidden}");
     assert_eq!((forbidden.exit(), forbidden.code()), (8, "E-NODE-02"));
-    // A newer lineage was opened: the old dir never runs again.
+    // A newer cluster generation exists, so the old directory never runs again.
     record.write(&Fence { lineage: Epoch::new(2), hold: Hold::Free, ..promised.clone() }).unwrap();
     let forbidden = refused(&disk).await;
     assert!(matches!(forbidden, Forbidden::Fenced(Refusal::OtherLineage { .. })), "{forbidden}");
-    // Given up: it may run as before.
+    // After the recovery is aborted, the directory may run again.
     record.write(&promised.abort(attempt)).unwrap();
     end(start_on(&disk, &[]).await.unwrap());
 }
 
 #[tokio::test]
-async fn what_the_record_does_not_say_is_unknown_r13() {
+async fn an_unreadable_record_prevents_the_start_r13() {
     let disk = SimDisk::new();
     let record = manage(&disk);
     end(start_on(&disk, &[]).await.unwrap());
@@ -117,7 +118,7 @@ async fn a_log_older_than_its_marks_is_not_run_r17() {
     assert!(matches!(refused(&disk).await, Forbidden::Foreign { .. }));
 }
 
-/// Another member's state, which comes in place of a lost one, must not pass for what this log has lost.
+/// A snapshot from another member must not hide that this log has lost entries.
 #[tokio::test]
 async fn an_old_log_does_not_take_a_key_space_from_others_r17() {
     let disk = SimDisk::new();
@@ -134,7 +135,7 @@ async fn an_old_log_does_not_take_a_key_space_from_others_r17() {
     };
     record.write(&mark(6)).unwrap();
     assert!(matches!(refused(&disk).await, Forbidden::Stale(_)));
-    // With a whole log it asks, and there is nobody.
+    // With a complete log it tries to fetch a snapshot, but there is no other member.
     record.write(&mark(5)).unwrap();
     let lost = start_on(&disk, &[]).await.unwrap_err();
     assert!(matches!(lost, StartupError::Inconsistent(_)), "{lost}");
@@ -156,8 +157,8 @@ fn configured(index: u64, voters: &[u64]) -> Configured {
     Configured { term: Term::new(1), index: Index::new(index), members }
 }
 
-/// What raft was told is noted is there after power went at any operation. (That raft acknowledges nothing before it was
-/// told, the tests of `consensus` show.)
+/// Every write that was confirmed to raft survives a power loss at any operation. The tests of
+/// `consensus` show that raft acknowledges nothing before that confirmation.
 #[test]
 fn what_was_noted_survives_the_loss_of_power_at_any_operation() {
     let note = |record_writer: &mut RecordWriter, step: u64| -> Result<(), ExternalRecordError> {

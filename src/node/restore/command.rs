@@ -1,4 +1,4 @@
-//! `etcd-node restore SOURCE [flags]` on the command line: etcdutl's flags and defaults.
+//! The command line of `etcd-node restore`, with etcdutl's flags and defaults.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -6,10 +6,9 @@ use base::ErrorChain;
 use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
-use super::{Restored, Source, Terms, restore};
+use super::{RestoreOptions, Restored, Source, restore};
 use crate::config::{self, Command};
 
-/// How the command is called.
 pub const USAGE: &str = "\
 Usage:
 
@@ -18,7 +17,7 @@ Usage:
     SOURCE, --initial-cluster and --initial-cluster-token. SOURCE is one of:
       a backup, as `etcdctl snapshot save` writes it, of etcd 3.3 to 3.7; also in gzip, zstd, zip or tar form
       the data dir of a stopped member, of ours or of any etcd 3; its log counts to the last entry, and it stays as it is
-      a folder that `etcdctl backup` has made, if the keys of v3 are in it
+      a directory that `etcdctl backup` has made, if the keys of v3 are in it
 
   --name default
   --data-dir NAME.etcd
@@ -37,13 +36,13 @@ Usage:
     Raise the revision by N and have all before count as compacted, so that clients which saw newer revisions
     than SOURCE has never see one go back. One needs the other.
 
-If root runs it, the files belong to the owner of the data dir or, if there is none yet, of the folder it is made in.
+If root runs it, the files belong to the owner of the data dir or, if there is none yet, of the directory it is made in.
 
 Exit status: 0 the data dir is there, 1 it is not, 2 wrong command line.
 ";
 
-/// Flags with a value that a member's start has too, and what they are if not given.
-const OF_A_MEMBER: [(&str, &str); 6] = [
+/// The flags shared with a member's start, and their defaults here.
+const MEMBER_FLAGS: [(&str, &str); 6] = [
     ("name", "default"),
     ("data-dir", ""),
     ("wal-dir", ""),
@@ -52,19 +51,18 @@ const OF_A_MEMBER: [(&str, &str); 6] = [
     ("initial-advertise-peer-urls", "http://localhost:2380"),
 ];
 
-/// The command line, read.
 #[derive(Debug, Default)]
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
-    /// Flag and value of [`OF_A_MEMBER`].
+    /// The given flags from [`MEMBER_FLAGS`], with their values.
     member: Vec<(String, String)>,
     skip_hash_check: bool,
     bump: Option<u64>,
     mark_compacted: bool,
 }
 
-/// Runs the command with the arguments behind `restore`.
+/// Runs the command with the arguments that follow `restore`.
 #[must_use]
 pub fn run(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h" | "-help")) {
@@ -74,7 +72,7 @@ pub fn run(arguments: &[String]) -> Outcome {
         Ok(parsed) => parsed,
         Err(text) => return Outcome::failed(format!("{text}\nSee 'etcd-node restore --help'."), 2),
     };
-    match parsed.carry_out() {
+    match parsed.execute() {
         Ok(out) => Outcome::done(out),
         Err(text) => Outcome::failed(text, 1),
     }
@@ -101,7 +99,7 @@ impl Arguments {
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(name, "bump-revision" | "source-wal-dir")
-                        || OF_A_MEMBER.iter().any(|(known, _)| *known == name);
+                        || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("there is no flag --{name}"));
                     }
@@ -137,9 +135,9 @@ impl Arguments {
         Ok(())
     }
 
-    fn carry_out(&self) -> Result<String, String> {
+    fn execute(&self) -> Result<String, String> {
         let given = |name: &str| self.member.iter().rev().find(|(flag, _)| flag == name);
-        let flags: Vec<String> = OF_A_MEMBER
+        let flags: Vec<String> = MEMBER_FLAGS
             .iter()
             .map(|(name, default)| (name, given(name).map_or(*default, |(_, value)| value)))
             .filter(|(_, value)| !value.is_empty())
@@ -161,8 +159,8 @@ impl Arguments {
                 return Err(format!("--source-wal-dir: {} is no data dir", path.display()));
             }
         };
-        let terms = Terms { skip_hash_check: self.skip_hash_check, bump: self.bump };
-        let restored = restore(&disk, &source, &config, terms);
+        let options = RestoreOptions { skip_hash_check: self.skip_hash_check, bump: self.bump };
+        let restored = restore(&disk, &source, &config, options);
         let Restored { member, cluster, revision } =
             restored.map_err(|error| ErrorChain(&error).to_string())?;
         Ok(format!(

@@ -1,4 +1,5 @@
-//! A backup's file: a bbolt database, and behind it its SHA-256, as `etcdctl snapshot save` writes it.
+//! Verifies a backup file: a bbolt database followed by its SHA-256, as `etcdctl snapshot save`
+//! writes it.
 
 use std::path::Path;
 
@@ -9,15 +10,15 @@ use disk::{Disk, Open};
 
 use super::{RestoreError, disk_error};
 
-/// A database is whole sectors; what is behind them is the checksum.
+/// A database consists of whole sectors, so any remainder is the checksum.
 const SECTOR_BYTES: u64 = 512;
 const HASH_BYTES: u64 = 32;
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Compares the checksum with what is in front of it.
+/// Verifies the trailing checksum, or with `skip` only that the file is a database.
 ///
 /// # Errors
-/// `Backup`, in etcd's words where it has some; `Disk`.
+/// `Backup`, with etcd's text where there is one, or `Disk`.
 pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), RestoreError> {
     let failed = |what| disk_error(what, path);
     let file = disk.open(path, Open::Read).map_err(failed("open"))?;
@@ -58,7 +59,7 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
     )))
 }
 
-/// What can be told of a file without its checksum, before anything is made.
+/// Checks that the file opens as a bbolt database.
 fn is_database(disk: &dyn Disk, path: &Path) -> Result<(), RestoreError> {
     let Err(error) = bolt::Reader::open(disk, path) else { return Ok(()) };
     let mut start = [0; GUARD.len()];

@@ -1,4 +1,4 @@
-//! What a restore takes the keys from.
+//! The source of a restore: a backup file or a data directory.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,7 +11,6 @@ use disk::Disk;
 
 use super::{RestoreError, file, version};
 
-/// What the keys come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// A file, as `etcdctl snapshot save` writes it.
@@ -20,7 +19,7 @@ pub enum Source {
     Member(Layout),
 }
 
-/// The same, found to be whole.
+/// A [`Source`] that has passed its checks.
 pub(super) enum Checked<'a> {
     Backup(&'a Path),
     Member(Box<image::Source>),
@@ -51,13 +50,15 @@ impl Source {
     }
 }
 
-/// Whether `etcdctl backup` of 3.4 or before has made the folder. It takes the members out of the database, and entries out of the log, whose
-/// others move up: which of them the database has cannot be told any more. It has all, unless the member was killed just before.
+/// Whether the directory was created by `etcdctl backup` 3.4 or earlier. That command removes the
+/// members from the database and renumbers the log, so it is unknown which entries the database has
+/// applied. It has all of them unless the member was killed just before.
 ///
 /// # Errors
-/// `Backup`: there are no keys of v3 in it.
+/// `Backup` if the directory has no v3 keys.
 fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError> {
-    // In a dir of ours that is no database; what else is wrong with it is told by who reads it.
+    // In our own directories this file is not a database. Other faults are reported when it is
+    // read.
     let buckets = bolt::Reader::open(disk, &layout.guard).and_then(|reader| reader.buckets());
     let Ok(buckets) = buckets else { return Ok(false) };
     let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
@@ -72,7 +73,7 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
 }
 
 impl Checked<'_> {
-    /// Makes a store of it.
+    /// Builds a store from the source.
     pub(super) fn import(
         &self,
         disk: &Arc<dyn Disk>,

@@ -8,13 +8,13 @@ use std::{
 use datadir::Layout;
 use disk::{Disk, DiskLock};
 
-use super::{RestoreError, beside, disk_error};
+use super::{RestoreError, disk_error, unfinished_path};
 
 /// Holds the lock of the unfinished member directory, and removes that directory on drop unless it was committed.
 pub(super) struct Staging<'a> {
     disk: &'a dyn Disk,
     target: &'a Layout,
-    /// The paths under names that no node starts from.
+    /// The temporary paths, which no node starts from.
     pub(super) at: Layout,
     /// Whether the data directory did not exist before.
     is_data_dir_new: bool,
@@ -98,7 +98,7 @@ impl Drop for Staging<'_> {
 
 /// Where a compressed snapshot is unpacked.
 pub(super) fn unpacked_path(data_dir: &Path) -> PathBuf {
-    beside(&data_dir.join("snapshot"))
+    unfinished_path(&data_dir.join("snapshot"))
 }
 
 fn has_outside_wal(target: &Layout) -> bool {
@@ -106,10 +106,10 @@ fn has_outside_wal(target: &Layout) -> bool {
 }
 
 fn unfinished(target: &Layout) -> Layout {
-    let member = beside(&target.member);
+    let member = unfinished_path(&target.member);
     let wal = match target.wal.strip_prefix(&target.member) {
         Ok(inside) => member.join(inside),
-        Err(_outside) => beside(&target.wal),
+        Err(_outside) => unfinished_path(&target.wal),
     };
     Layout::with_member(&target.data, member, &wal)
 }

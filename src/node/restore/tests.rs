@@ -1,4 +1,5 @@
-//! A restore that loses power at any step leaves a whole member, or nothing that starts; done again it comes to its end.
+//! Tests that a restore which loses power at any step leaves either a complete member or nothing
+//! that starts, and that a retry succeeds.
 
 use std::{ops::Bound, ops::ControlFlow};
 
@@ -13,7 +14,7 @@ use crate::{
 
 const BACKUP: &[u8] = include_bytes!("../../bolt/testdata/etcd-3.5.1.snapshot");
 const OUTSIDE: &str = "--wal-dir=/log/a";
-const TERMS: Terms = Terms { skip_hash_check: false, bump: Some(1000) };
+const OPTIONS: RestoreOptions = RestoreOptions { skip_hash_check: false, bump: Some(1000) };
 
 type Row = (Bucket, Vec<u8>, Vec<u8>);
 
@@ -30,10 +31,10 @@ fn restore_on(disk: &SimDisk, more: &[&str]) -> Result<Restored, RestoreError> {
     let flags: Vec<String> = flags.iter().chain(more).map(|&flag| flag.to_owned()).collect();
     let Ok(Command::Run { config, .. }) = load(&flags, &[]) else { panic!("{flags:?}") };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, &Source::Backup("/backups/one".into()), &config, TERMS)
+    restore(&disk, &Source::Backup("/backups/one".into()), &config, OPTIONS)
 }
 
-/// All that a member has once it was started on it.
+/// Starts the member and returns all rows of its store.
 async fn started(disk: &SimDisk, more: &[&str]) -> Result<Vec<Row>, StartupError> {
     let started = start_on(disk, more).await?;
     let mut rows = Vec::new();
@@ -48,7 +49,7 @@ async fn started(disk: &SimDisk, more: &[&str]) -> Result<Vec<Row>, StartupError
     Ok(rows)
 }
 
-/// Cuts it at this step; returns whether it left an unfinished member.
+/// Cuts the power at `step`. Returns whether an unfinished member was left.
 async fn cut(step: u64, more: &[&str], whole: &[Row]) -> bool {
     let disk = host();
     disk.power_off_after(step);
@@ -79,7 +80,8 @@ async fn cut(step: u64, more: &[&str], whole: &[Row]) -> bool {
     true
 }
 
-/// The first and last steps all, of the rows between every seventh: they go to one file.
+/// Tests all of the first and last steps, and every seventh of those in between, which write rows
+/// to one file.
 #[tokio::test]
 async fn a_restore_cut_off_at_any_step_leaves_a_whole_member_or_nothing_that_starts() {
     for more in [&[][..], &[OUTSIDE]] {

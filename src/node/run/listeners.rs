@@ -1,5 +1,5 @@
-//! Takes all ports before anything else happens, so that a port in use stops a start that has not
-//! touched the data dir yet.
+//! Binds all ports first, so that a port conflict stops the start before the data directory is
+//! touched.
 
 use std::{
     io,
@@ -27,11 +27,11 @@ pub(super) struct Listeners {
 #[derive(Debug)]
 pub(super) struct Port<L> {
     pub(super) listener: L,
-    /// If its URL is https; then nothing else is served on it.
+    /// Set if the URL is `https`. The port then accepts only TLS.
     pub(super) tls: Option<ServerTls>,
 }
 
-/// A port that cannot be had.
+/// A port could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("listen {network} {address}: {reason} (--{flag})")]
 pub struct ListenError {
@@ -39,14 +39,13 @@ pub struct ListenError {
     pub network: &'static str,
     /// `host:port` or path as given.
     pub address: String,
-    /// Go's words where it has some.
+    /// The cause, with Go's text where there is one.
     pub reason: String,
-    /// Which flag names it.
+    /// The flag that specified the address.
     pub flag: &'static str,
 }
 
 impl Listeners {
-    /// Binds all.
     pub(super) fn bind(listen: &Listen, tls: &Tls) -> Result<Self, ListenError> {
         let of = |url: &String, tls: &Option<ServerTls>| {
             is_https(url).then(|| tls.clone().expect("https was checked to have TLS"))
@@ -99,7 +98,7 @@ fn failed(
 
 fn bind_address(listen: &Listen, address: &str) -> io::Result<TcpListener> {
     let mut places: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    // As Go does: of a name's addresses the first IPv4 one.
+    // Prefer the first IPv4 address, as Go does.
     places.sort_by_key(SocketAddr::is_ipv6);
     let place = places.first().ok_or_else(|| io::Error::other("no address of that name"))?;
     ::tls::listen(*place, listen.reuse_port)

@@ -1,4 +1,5 @@
-//! The serving of all ports: peers at once, clients once this member is published.
+//! Starts and stops serving the ports: peers immediately, and clients once this member is
+//! published.
 
 use std::sync::Arc;
 
@@ -22,26 +23,25 @@ use crate::{
     traces::{self, Tracer, TracesConfig},
 };
 
-/// The serving of all ports.
 #[derive(Debug)]
 pub(super) struct Ports {
-    /// Those of clients, until they are served.
+    /// The client listeners, until they are served.
     closed: parking_lot::Mutex<Option<Listeners>>,
     peer_routes: Routes,
-    /// Servers of the ports: of peers, and of clients.
+    /// The accept loops of the peer ports. `clients` has those of the client ports.
     tasks: TaskTracker,
     clients: TaskTracker,
     stop_peers: CancellationToken,
     stop_clients: watch::Sender<bool>,
-    /// The connections of clients, and those of peers beyond their own pool.
+    /// Shared by client connections and by peer connections beyond their reserved pool.
     pool: Arc<Pool>,
-    /// Where clients are served.
+    /// The runtime that serves clients.
     runtime: Handle,
 }
 
 impl Ports {
-    /// Peers get an answer at once, if only that there is no server yet; clients must wait. Clients have those
-    /// limits, and are served by that runtime.
+    /// Starts serving peers, who get 503 until the server exists. Clients wait until
+    /// [`Ports::serve_clients`], and are then served on `runtime` within `limits`.
     pub(super) fn bind(
         mut listeners: Listeners,
         limits: Limits,
@@ -101,7 +101,7 @@ impl Ports {
         }
     }
 
-    /// Takes no more requests, and lets those under way finish for a moment.
+    /// Stops accepting client requests, and gives active ones a moment to finish.
     pub(super) async fn close_to_clients(&self) {
         self.stop_clients.send_replace(true);
         self.clients.close();
@@ -115,7 +115,7 @@ impl Ports {
         self.tasks.wait().await;
     }
 
-    /// Sends traces from now on.
+    /// Starts the trace exporter.
     fn trace(&self, settings: &TracesConfig) -> Option<Tracer> {
         let endpoint = traces_endpoint(settings).ok()?;
         let (finished, spans) = mpsc::channel(traces::SPANS_MAX);

@@ -1,5 +1,5 @@
-//! SIGTERM and SIGINT. They are blocked in all threads and waited for in one, so no handler is ever
-//! installed and the process can end by the very signal that it got.
+//! Handles SIGTERM and SIGINT. They are blocked in all threads and awaited in one. No handler is
+//! installed, so the process can later terminate with the same signal.
 
 use std::{
     io,
@@ -10,20 +10,21 @@ use std::{
 use nix::sys::signal::{SigSet, Signal, raise};
 use tokio::sync::watch;
 
-/// The signals that ask for an end.
+/// Receives the signals that request a shutdown.
 #[derive(Debug)]
 pub struct Signals {
     set: SigSet,
     received: watch::Receiver<Option<Signal>>,
-    /// Whether somebody stops the server in order when one comes.
+    /// Whether the server is running and needs a clean shutdown.
     handled: AtomicBool,
 }
 
 impl Signals {
-    /// Begins to wait for them. To be called before any other thread is started.
+    /// Blocks the signals and starts the thread that waits for them. Must be called before any
+    /// other thread starts.
     ///
     /// # Errors
-    /// The system's.
+    /// If the signal mask cannot be set or the thread cannot be started.
     pub fn block() -> io::Result<Self> {
         let mut set = SigSet::empty();
         set.add(Signal::SIGTERM);
@@ -32,7 +33,7 @@ impl Signals {
         let (sender, received) = watch::channel(None);
         thread::Builder::new().name("signals".to_owned()).spawn(move || {
             while let Ok(signal) = set.wait() {
-                // The first one counts.
+                // Keep the first signal.
                 sender.send_if_modified(|first| {
                     let is_first = first.is_none();
                     *first = first.or(Some(signal));
@@ -43,7 +44,7 @@ impl Signals {
         Ok(Self { set, received, handled: AtomicBool::new(false) })
     }
 
-    /// Resolves once one came.
+    /// Resolves once a signal has arrived.
     pub async fn received(&self) -> Signal {
         let mut received = self.received.clone();
         match received.wait_for(Option::is_some).await {
@@ -52,8 +53,8 @@ impl Signals {
         }
     }
 
-    /// Resolves once one came before [`Signals::handle_from_now_on`]; then nothing has to be stopped
-    /// in order.
+    /// Resolves if a signal arrives before [`Signals::handle_from_now_on`], while nothing needs a
+    /// clean shutdown.
     pub(super) async fn received_before_start(&self) -> Signal {
         let signal = self.received().await;
         if self.handled.load(Ordering::Acquire) {
@@ -66,8 +67,8 @@ impl Signals {
         self.handled.store(true, Ordering::Release);
     }
 
-    /// Ends the process by a signal, as if there had been no order in it. Returns only where a
-    /// signal's default cannot end it (process 1 of a container).
+    /// Terminates the process with the signal's default action. Returns only if that has no effect,
+    /// as for PID 1 in a container.
     pub fn end_by(&self, signal: Signal) {
         let ended = self.set.thread_unblock().and_then(|()| raise(signal));
         if let Err(error) = ended {

@@ -1,5 +1,5 @@
-//! Answers the peer port while this member still starts: with 503 at once, so that members that start at
-//! the same time do not wait for each other's answers until a timeout.
+//! Answers the peer port with 503 while this member is starting, so that members starting together
+//! do not wait for each other's timeouts.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,19 +11,19 @@ use axum::{
 };
 use tower::ServiceExt;
 
-/// Where the real routes are put once they exist.
+/// Holds the real routes once they exist.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Routes(Arc<OnceLock<Router>>);
 
 impl Routes {
-    /// A router that goes by what was put here last.
+    /// Returns a router that forwards to the real routes once they are set.
     pub(super) fn router(&self) -> Router {
         Router::new().fallback(answer).with_state(self.clone())
     }
 
-    /// From now on these answer. To be called once.
+    /// Sets the real routes. Must be called only once.
     pub(super) fn open(&self, routes: Router) {
-        // A second call would be a bug that changes nothing.
+        // A second call is ignored.
         drop(self.0.set(routes));
     }
 }

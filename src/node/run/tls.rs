@@ -1,4 +1,4 @@
-//! Reads all TLS files before a port is bound, and makes the certificates of `--auto-tls`.
+//! Loads all TLS files before any port is bound, and generates the certificates for `--auto-tls`.
 
 use base::{Clock, flags};
 use disk::Disk;
@@ -6,7 +6,7 @@ use tls::{CertificateFiles, ClientTls, Identity, ServerTls, TlsError, provider};
 
 use crate::config::{Config, Side, is_https};
 
-/// TLS of the listeners and of the dialer to peers, as far as URLs ask for it.
+/// The TLS state of the listeners and the peer dialer. A field is set only if it is needed.
 #[derive(Debug, Default)]
 pub(super) struct Tls {
     pub(super) client: Option<ServerTls>,
@@ -15,11 +15,10 @@ pub(super) struct Tls {
     pub(super) dialer: Option<ClientTls>,
 }
 
-/// Where generated certificates are, below the data dir; etcd's names.
+/// The subdirectory of the data directory for generated certificates, named as in etcd.
 const FIXTURES: &str = "fixtures";
 
 impl Tls {
-    /// Reads the files.
     pub(super) fn prepare(
         config: &Config,
         disk: &dyn Disk,
@@ -55,7 +54,8 @@ impl Tls {
     }
 }
 
-/// Without an authority to trust anywhere, no peer with https can be dialled; everything else goes on, as in etcd.
+/// Builds the peer dialer. Without any trusted CA, `https` peers are unreachable but the member
+/// still starts, as in etcd.
 fn dialer(side: &Side, shown: Option<CertificateFiles>) -> Result<Option<ClientTls>, TlsError> {
     match ClientTls::new(side.dialer(shown)) {
         Ok(dialer) => Ok(Some(dialer)),
@@ -74,7 +74,8 @@ struct Preparation<'a> {
 }
 
 impl Preparation<'_> {
-    /// The files that a side's listeners show, looked over; generated if flags ask for it.
+    /// Returns the certificate files for a side's listeners, generating them with auto TLS. Logs
+    /// any problems with them.
     fn identity(
         &self,
         side: &Side,
@@ -86,9 +87,9 @@ impl Preparation<'_> {
             (Some(files), _) => files.clone(),
             (None, None) => return Ok(None),
             (None, Some(years)) => {
-                let folder = self.config.data_dir.join(FIXTURES).join(name);
+                let directory = self.config.data_dir.join(FIXTURES).join(name);
                 let hosts: Vec<String> = urls.iter().map(|url| host_of(url)).collect();
-                tls::self_signed::ensure(self.disk, &folder, &hosts, years, now)?
+                tls::self_signed::ensure(self.disk, &directory, &hosts, years, now)?
             }
         };
         let identity = Identity::load(&files, &provider::provider(&side.suites))?;
@@ -99,7 +100,7 @@ impl Preparation<'_> {
     }
 }
 
-/// The host of a checked URL, without brackets.
+/// Returns the host of a validated URL, without brackets.
 fn host_of(url: &str) -> String {
     let address = flags::parse_url(url).map_or("", |(_, address)| address);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

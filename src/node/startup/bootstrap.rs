@@ -11,24 +11,24 @@ use wire::{raftpb, walpb};
 use super::{Begun, Start, StartupError, join::same_urls, store::Opened};
 use crate::config::Config;
 
-/// How long one of the other members may take to say whether we ran before.
+/// How long to wait for another member to report whether this one has run before.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// The cluster as all its members compute it.
+/// A new cluster, as each of its members computes it.
 #[derive(Debug)]
 pub(crate) struct NewCluster {
-    /// By id.
+    /// Sorted by ID.
     members: Vec<Member>,
     pub(crate) member: MemberId,
     pub(crate) cluster: ClusterId,
 }
 
 impl NewCluster {
-    /// As the settings say, checked as etcd checks them.
+    /// Computes the cluster from the settings, with etcd's checks.
     pub(crate) fn checked(settings: &Config) -> Result<Self, StartupError> {
         let (cluster, own) = (&settings.cluster, &settings.settings);
         cluster.verify_listed(&own.name)?;
-        // A name in the one and its address in the other are the same place.
+        // A host name and the address that it resolves to count as equal.
         if !cluster.members.get(&own.name).is_some_and(|urls| same_urls(urls, &own.peer_urls)) {
             cluster.verify_advertised(&own.name, &own.peer_urls)?;
         }
@@ -59,7 +59,7 @@ impl NewCluster {
         Ok(Self { cluster: cluster_id(&ids), member, members })
     }
 
-    /// What the logs of all its members begin with.
+    /// Returns the entries and hard state that every member's log starts with.
     pub(crate) fn first_entries(&self) -> (Vec<raftpb::Entry>, raftpb::HardState) {
         let contexts: Vec<_> =
             self.members.iter().map(|member| (member.id, member.to_json().into())).collect();
@@ -67,8 +67,8 @@ impl NewCluster {
     }
 }
 
-/// Checks the settings, and asks the other members whether this one was part of the cluster before:
-/// then its data is lost, and starting it as new would break its votes.
+/// Checks the settings, and asks the other members whether this one has run before. If so, it has
+/// lost its data, and starting as new could break its earlier votes.
 pub(super) async fn check(start: &Start<'_>) -> Result<NewCluster, StartupError> {
     let config = start.config.clone();
     let checked = tokio::task::spawn_blocking(move || NewCluster::checked(&config)).await;
@@ -85,7 +85,7 @@ pub(super) async fn check(start: &Start<'_>) -> Result<NewCluster, StartupError>
     Ok(cluster)
 }
 
-/// Whether a member says that this one has run before. One that does not answer knows nothing.
+/// Whether the member at `url` reports that this one has run before. No response counts as no.
 async fn knows_us(start: &Start<'_>, url: &str, member: MemberId) -> bool {
     match start.around.fetcher.members(url, LIMIT).await {
         Ok(answer) => {
@@ -99,7 +99,7 @@ async fn knows_us(start: &Start<'_>, url: &str, member: MemberId) -> bool {
     }
 }
 
-/// Whether the settings would bootstrap this very member with a log that begins like this.
+/// Whether the settings would bootstrap this same member, with a log that starts with `entries`.
 pub(super) fn begins(
     start: &Start<'_>,
     member: MemberId,
@@ -111,8 +111,8 @@ pub(super) fn begins(
         && computed.first_entries().0.starts_with(entries)
 }
 
-/// Makes the log, then the store, which a start that finds a log makes too: a store without a log is one whose log is
-/// lost, and never a start that was cut short.
+/// Creates the log and then the store. In that order, a store without a log always means a lost log
+/// rather than an interrupted start.
 pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Begun, StartupError> {
     let metadata = walpb::Metadata { node_id: new.member.get(), cluster_id: new.cluster.get() };
     let disk = Arc::clone(&start.around.disk);
@@ -122,7 +122,7 @@ pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Begun, Startup
     fill(start, wal, opened)
 }
 
-/// Writes the first entries into a log that is empty, or has some of them.
+/// Writes the first entries to a log that is empty or has only some of them.
 pub(super) fn fill(start: &Start<'_>, mut wal: Wal, opened: Opened) -> Result<Begun, StartupError> {
     let new = NewCluster::compute(start.config)?;
     let (member, cluster) = (new.member, new.cluster);

@@ -1,8 +1,8 @@
-//! Whether the store's file is damaged, and its removal from the way of a whole one.
+//! Detects a damaged store and moves it aside.
 //!
-//! redb takes most of what it reads on trust, and panics over a page that makes no sense; the process ends then. So a
-//! start that began to read the store and did not come to the end of it leaves a note, and the next one checks every page.
-//! So does a start after an unclean stop.
+//! redb trusts most of what it reads and panics on an invalid page, which aborts the process. A
+//! start therefore creates a note file while it reads the store. If the next start finds that note,
+//! or the last stop was unclean, it checks every page first.
 
 use std::{
     io,
@@ -17,7 +17,7 @@ use disk::{Disk, Open};
 use super::{Start, StartupError};
 use crate::config::Config;
 
-/// Damaged files that are kept. Who damages more has a disk that nobody should rely on.
+/// The maximum number of damaged stores kept. More than that indicates a failing disk.
 const KEPT_MAX: u32 = 3;
 
 /// Records a clean stop, so that the next start does not verify the store.
@@ -40,7 +40,8 @@ impl Start<'_> {
         }
     }
 
-    /// Whether the last run ended in a way that calls for a check of the store.
+    /// Whether the last stop was unclean and the scrub is enabled, so that the store must be
+    /// checked.
     pub(super) fn stopped_uncleanly(&self) -> Result<bool, StartupError> {
         let note = self.layout.running_note();
         let exists =
@@ -48,7 +49,8 @@ impl Start<'_> {
         Ok(exists && !self.config.settings.housekeeping.scrub.is_zero())
     }
 
-    /// Notes that the store is about to be read. A full disk, which a start may be needed to cure, does without.
+    /// Records that the store is about to be read. A failure is only logged, because a member must
+    /// be able to start on a full disk.
     pub(super) fn begin_reading(&self) {
         let note = self.layout.reading_note();
         if let Err(error) = self.around.disk.open(&note, Open::Create) {
@@ -56,7 +58,7 @@ impl Start<'_> {
         }
     }
 
-    /// Takes the note back.
+    /// Removes the note of [`Self::begin_reading`].
     pub(super) fn end_reading(&self) {
         let note = self.layout.reading_note();
         if let Err(error) = self.around.disk.remove_file(&note)
@@ -79,13 +81,14 @@ impl Start<'_> {
         }
     }
 
-    /// Whether an earlier start ended while it read the store.
+    /// Whether an earlier start crashed while reading the store.
     pub(super) fn was_cut_off_reading(&self) -> Result<bool, StartupError> {
         let note = self.layout.reading_note();
         self.around.disk.exists(&note).map_err(StartupError::disk("look for", &note))
     }
 
-    /// Checks every page of the store; what is wrong, if it is damaged. What the disk does not give is no damage.
+    /// Checks every page of the store, and describes the damage if there is any. A read error does
+    /// not count as damage.
     pub(super) fn damage(&self) -> Option<String> {
         match Inspection::open(&*self.around.disk, &self.layout.store) {
             Err(InspectError::Corrupt(what)) => Some(what),
@@ -97,10 +100,10 @@ impl Start<'_> {
         }
     }
 
-    /// The name for a damaged store.
+    /// Returns an unused path to keep a damaged store under.
     ///
     /// # Errors
-    /// `Inconsistent` if it would be one too many.
+    /// `Inconsistent` if [`KEPT_MAX`] are already kept.
     pub(super) fn aside(&self, what: &str) -> Result<PathBuf, StartupError> {
         let store = &self.layout.store;
         for number in 1..=KEPT_MAX {
@@ -117,7 +120,7 @@ impl Start<'_> {
         )))
     }
 
-    /// Renames the damaged store, now that there is something to take its place: a human may want to see it.
+    /// Renames the damaged store, once a replacement exists, so that an operator can examine it.
     pub(super) fn set_aside(&self, aside: &Path) -> Result<(), StartupError> {
         let store = &self.layout.store;
         self.around.disk.rename(store, aside).map_err(StartupError::disk("rename", store))?;

@@ -7,16 +7,16 @@ use disk::{Disk, DiskLock};
 
 use super::StartupError;
 
-/// What a data dir holds.
+/// The state of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     /// No log: the member never ran here.
     Nothing,
-    /// A log of ours.
+    /// A log written by `etcd-node`.
     Formed,
 }
 
-/// Looks without touching anything.
+/// Determines the directory's state without modifying it.
 pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, StartupError> {
     let exists = |path: &Path| disk.exists(path).map_err(StartupError::disk("look for", path));
     let proxy = layout.data.join("proxy");
@@ -54,7 +54,8 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
     Ok(if formed { Found::Formed } else { Found::Nothing })
 }
 
-/// A first start makes the log before the store: one without a log is what is left of a member (R17).
+/// Fails if there is a store. A first start creates the log before the store, so a store alone
+/// means that the log was lost (R17).
 pub(super) fn require_no_store(layout: &Layout, disk: &dyn Disk) -> Result<(), StartupError> {
     if !disk.exists(&layout.store).map_err(StartupError::disk("look for", &layout.store))? {
         return Ok(());
@@ -66,7 +67,7 @@ pub(super) fn require_no_store(layout: &Layout, disk: &dyn Disk) -> Result<(), S
     )))
 }
 
-/// Whether our guard stands there. A database of a Go etcd in its place is an error.
+/// Whether the guard file exists. A Go etcd's database at its path is an error.
 fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
     match layout.guard(disk).map_err(StartupError::disk("read", &layout.guard))? {
         None => Ok(false),
@@ -78,10 +79,12 @@ fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
     }
 }
 
-/// Makes the folders, locks the dir against other processes, and puts the guard in its place.
+/// Creates the subdirectories, locks the directory against other processes, and writes the guard
+/// file.
 pub(super) fn acquire(layout: &Layout, disk: &dyn Disk) -> Result<Box<dyn DiskLock>, StartupError> {
-    for folder in [&layout.member, &layout.snap, &layout.kv] {
-        disk.create_dir_all(folder).map_err(StartupError::disk("make the folder", folder))?;
+    for directory in [&layout.member, &layout.snap, &layout.kv] {
+        disk.create_dir_all(directory)
+            .map_err(StartupError::disk("make the directory", directory))?;
     }
     let lock = disk.lock(&layout.lock).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StartupError::InUse { path: layout.lock.clone() },

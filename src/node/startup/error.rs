@@ -1,4 +1,7 @@
-//! Why a member cannot start. Each says what a human may do; the process ends with status 1.
+//! The errors of a member's start.
+//!
+//! The supervisor classifies an exit by the node's last log lines, also across versions. Keep the
+//! texts that `supervise::exits` matches.
 
 use std::{io, path::PathBuf};
 
@@ -10,67 +13,57 @@ use crate::{config::Refusal, discovery::DiscoveryError, managed::Forbidden};
 /// Why a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartupError {
-    /// The settings do not fit what was found. Correct them.
+    /// The settings are invalid, or do not match the cluster.
     #[error("{0}")]
     Settings(String),
-    /// The data dir must not be used by this program, or not like this. A human must look; it was
-    /// not touched.
+    /// This program must not use the data directory in its current state.
     #[error("{0}")]
     DataDir(String),
-    /// Another process uses the data dir. Stop it, or wait.
+    /// Another process is using the data directory.
     #[error("data dir is in use: another process holds the file lock {}", path.display())]
-    InUse {
-        /// The lock's file.
-        path: PathBuf,
-    },
-    /// Log and store contradict each other, or lack what was acknowledged. A human must look; the
-    /// other members have the data.
+    InUse { path: PathBuf },
+    /// The log and the store contradict each other, or acknowledged data is missing.
     #[error("data inconsistency: {0}")]
     Inconsistent(String),
-    /// The key space is lost, and the other members do not give theirs now. The next start asks them again.
+    /// The key space is lost, and no other member can provide it right now. The next start tries
+    /// again.
     #[error("{lost}; no other member gives its key space now: {refusals}")]
     KeySpace {
-        /// What is lost.
+        /// A description of the loss.
         lost: String,
-        /// What each of the others said.
+        /// The error from each other member.
         refusals: String,
     },
-    /// The dir is managed, and its record forbids to run it.
+    /// The directory is managed, and its member record forbids running it.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// This member was removed from the cluster for good.
     #[error("the member {0} has been permanently removed from the cluster")]
     Removed(MemberId),
-    /// The other members could not be asked, or answered what does not fit. May succeed later.
+    /// The other members are unreachable or incompatible, or know this member already. A later
+    /// start may succeed.
     #[error("{0}")]
     Cluster(String),
-    /// Who forms the cluster is not told. See what the service or the records hold.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// The file system failed.
+    /// A file operation failed. `what` is its verb.
     #[error("cannot {what} {}", path.display())]
     Disk {
-        /// What was tried.
         what: &'static str,
-        /// On what.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: io::Error,
     },
-    /// The log cannot be read or made.
+    /// A log operation failed. `what` is its verb.
     #[error("cannot {what} the log")]
     Log {
-        /// What was tried.
         what: &'static str,
-        /// What the log said.
         #[source]
         source: WalError,
     },
     /// The store cannot be opened.
     #[error("failed to recover v3 backend")]
     Store(#[source] backend::BackendError),
-    /// The state in store and snapshot cannot be read.
+    /// The state in the store or snapshot cannot be read.
     #[error("failed to recover v3 backend")]
     State(#[source] state::StateError),
 }

@@ -1,7 +1,9 @@
-//! `--force-new-cluster`: what this member has becomes a cluster of one, as etcd makes it. The log ends where it is known
-//! to be committed; behind it come entries that remove all others, and they count as committed. Whoever sets the flag
-//! promises that the old cluster does not come back (R1): a dir that a manager owns is refused before. Facts:
-//! docs/etcd-behaviour.md, "A forced new cluster".
+//! `--force-new-cluster`: turns this member's data into a single-member cluster, as etcd does. The
+//! log is truncated at the commit index, and entries that remove all other members are appended as
+//! committed. See docs/etcd-behaviour.md, "A forced new cluster".
+//!
+//! The operator must ensure that the old cluster cannot return (R1). The flag is rejected earlier
+//! for a managed directory.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +15,21 @@ use wire::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, SnapshotMetadat
 
 use super::StartupError;
 
-/// What stays of the old cluster.
+/// The state that is kept from the old cluster.
 #[derive(Debug)]
 pub(super) struct Kept<'a> {
-    /// This member.
     pub(super) member: MemberId,
-    /// What the log begins behind.
+    /// The snapshot that the log starts after.
     pub(super) snapshot: Option<&'a SnapshotMetadata>,
-    /// What the store has applied is committed, even where the log does not say so yet.
+    /// The store's applied index. It is committed even if the log does not record that yet.
     pub(super) applied: Index,
 }
 
-/// Cuts the log, and appends what makes this member the only one. Again after a crash it comes to the same.
+/// Truncates the log and appends the changes that leave only this member. Repeating it after a
+/// crash gives the same result.
 ///
 /// # Errors
-/// The log cannot be written, or holds a change that cannot be read.
+/// If the log cannot be written or has an unreadable configuration change.
 pub(super) fn force(
     wal: &mut Wal,
     replay: &mut Replay,
@@ -61,7 +63,8 @@ pub(super) fn force(
     Ok(())
 }
 
-/// All members that snapshot and log name, ascending. As in etcd the snapshot's learners are not among them.
+/// Returns the members according to the snapshot and the log. As in etcd, the snapshot's learners
+/// are omitted.
 fn ids(
     snapshot: Option<&SnapshotMetadata>,
     entries: &[Entry],
@@ -91,7 +94,8 @@ fn ids(
     Ok(ids)
 }
 
-/// This member comes first where it is not in: without any voter raft stops.
+/// Builds the changes. If this member is missing, it is added first, because raft cannot run
+/// without a voter.
 fn changes(ids: &BTreeSet<u64>, member: MemberId) -> Vec<ConfChange> {
     let own = (!ids.contains(&member.get())).then(|| {
         let peer_urls = vec!["http://localhost:2380".to_owned()];

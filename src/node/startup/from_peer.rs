@@ -1,6 +1,8 @@
-//! A member that has lost its key space, and has its whole log, takes the state of another member and goes on as the member
-//! that it was: what it has voted for and acknowledged is in the log. What comes is what a leader sends to a member that is
-//! behind; a crash at any moment leaves what an interrupted snapshot of a leader leaves.
+//! Recovers a lost key space from another member. The log is intact and holds every vote and
+//! acknowledged entry, so the member keeps its identity.
+//!
+//! The download is installed like a leader's snapshot, so a crash at any point leaves a state that
+//! the next start can handle.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,27 +21,28 @@ use super::{
     log::{Log, mark},
 };
 
-/// How often all others are asked: they may be starting as well.
+/// How many times all other members are tried. They may be starting too.
 const ROUNDS: u32 = 30;
-/// Between two rounds.
+/// The pause between rounds.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long one may take to begin in the first round; it doubles with each up to the sixth.
+/// How long a member may take to start its response in the first round. Doubles in each round up to
+/// the sixth.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why no member has given its state.
+/// Why no member provided a snapshot.
 enum Refused {
-    /// They may later.
+    /// A later attempt may succeed.
     Now(String),
-    /// None of them can: they are etcds, or do not know this member.
-    ForGood(String),
+    /// No member can: each is a Go etcd or does not know this member.
+    Permanently(String),
     /// This member was removed from the cluster.
     Removed,
 }
 
-/// Puts another member's state behind the log, which the next look at the data dir then begins with.
+/// Downloads another member's state and records it in the log as the newest snapshot.
 ///
 /// # Errors
-/// `KeySpace` if no other member gives its state now; `Inconsistent` if none can; `Removed`.
+/// `KeySpace` if no member can provide it now, `Inconsistent` if none ever can, or `Removed`.
 pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), StartupError> {
     let others = if start.config.cluster.is_forced { Vec::new() } else { others(&log) };
     if others.is_empty() {
@@ -48,7 +51,7 @@ pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), 
         )));
     }
     tracing::warn!(reason = lost, "taking the key space from another member");
-    // What an interrupted transfer left would take the room of this one.
+    // Free the disk space held by interrupted transfers.
     start.sweep(u64::MAX);
     match ask(start, &log, &others).await {
         Ok(snapshot) => install(log, &snapshot),
@@ -56,13 +59,14 @@ pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), 
         Err(Refused::Now(refusals)) => {
             Err(StartupError::KeySpace { lost: lost.to_owned(), refusals })
         }
-        Err(Refused::ForGood(refusals)) => Err(StartupError::Inconsistent(format!(
+        Err(Refused::Permanently(refusals)) => Err(StartupError::Inconsistent(format!(
             "{lost}; no other member can give its key space: {refusals}"
         ))),
     }
 }
 
-/// The others as the log has them, changes that may not be committed included: whoever is no member refuses.
+/// Lists the other members according to the log, including uncommitted changes. A non-member simply
+/// refuses the request.
 fn others(log: &Log) -> Vec<(MemberId, Vec<String>)> {
     let v2 = log.newest.as_ref().and_then(|snapshot| snapshot.data.as_deref()).unwrap_or_default();
     let Ok(mut members) = Projection::from_snapshot(v2) else { return Vec::new() };
@@ -70,7 +74,7 @@ fn others(log: &Log) -> Vec<(MemberId, Vec<String>)> {
         log.replay.entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange);
     for entry in changes {
         if let Ok(change) = ConfChange::decode(entry.data.clone().unwrap_or_default()) {
-            // Members pass over what does not fit, too.
+            // Skip an invalid change, as a running member would.
             drop(members.follow(&change));
         }
     }
@@ -78,14 +82,14 @@ fn others(log: &Log) -> Vec<(MemberId, Vec<String>)> {
     members.map(|member| (member.id, member.peer_urls)).collect()
 }
 
-/// Asks all in turn until one gives its state, or it is clear that none does.
+/// Tries each member in turn until one provides a snapshot, or until retrying is pointless.
 async fn ask(
     start: &Start<'_>,
     log: &Log,
     others: &[(MemberId, Vec<String>)],
 ) -> Result<Snapshot, Refused> {
     let around = start.around;
-    let folder = SnapshotDirectory {
+    let directory = SnapshotDirectory {
         path: start.layout.snap.clone(),
         disk: Arc::clone(&around.disk),
         clock: Arc::clone(&around.clock),
@@ -103,7 +107,7 @@ async fn ask(
         let mut refusals = Vec::new();
         let mut may_change = false;
         for url in others.iter().flat_map(|(_, urls)| urls) {
-            let error = match around.fetcher.snapshot(url, requester, &folder).await {
+            let error = match around.fetcher.snapshot(url, requester, &directory).await {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(error) => error,
             };
@@ -111,7 +115,7 @@ async fn ask(
                 FetchError::Status { status: StatusCode::FORBIDDEN, .. } => {
                     return Err(Refused::Removed);
                 }
-                // An etcd, or a member that does not know this one.
+                // A Go etcd, or a member that does not know this one.
                 FetchError::Status { status: StatusCode::NOT_FOUND, .. } | FetchError::Url(_) => {}
                 _ => may_change = true,
             }
@@ -120,20 +124,21 @@ async fn ask(
         round += 1;
         let refusals = refusals.join("; ");
         match may_change {
-            false => return Err(Refused::ForGood(refusals)),
+            false => return Err(Refused::Permanently(refusals)),
             true if round == ROUNDS => return Err(Refused::Now(refusals)),
             true => tokio::time::sleep(PAUSE).await,
         }
     }
 }
 
-/// As a snapshot of the leader gets into the log: its file, its mark, then the state that makes the mark count.
+/// Records a snapshot in the same order as one from the leader: its file, its mark, then the hard
+/// state that commits the mark.
 fn install(mut log: Log, snapshot: &Snapshot) -> Result<(), StartupError> {
     let metadata = &snapshot.metadata;
     log.snaps.save(snapshot).map_err(StartupError::log("save a snapshot of"))?;
     log.wal.mark_snapshot(&mark(snapshot)).map_err(StartupError::log("mark a snapshot in"))?;
     let old = log.replay.hard_state;
-    // It has never voted in a term that it did not know.
+    // This member cannot have voted in a term that it never saw.
     let vote = if metadata.term > old.term { 0 } else { old.vote };
     let state = HardState {
         term: old.term.max(metadata.term),

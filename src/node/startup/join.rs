@@ -1,5 +1,5 @@
-//! Joins a cluster that runs: ids come from its members, matched by peer URLs; the log begins empty
-//! and is filled by the leader.
+//! Joins a running cluster. The IDs come from its members, matched by peer URL. The log starts
+//! empty and the leader fills it.
 
 use std::{
     collections::BTreeSet,
@@ -16,12 +16,12 @@ use wire::{raftpb, walpb};
 
 use super::{Begun, Start, StartupError};
 
-/// How long one member may take to tell of the others.
+/// Time limit for fetching the member list from one member.
 const LIMIT: Duration = Duration::from_secs(10);
-/// How long one member may take to tell its version.
+/// Time limit for fetching one member's version.
 const VERSION_LIMIT: Duration = Duration::from_secs(5);
 
-/// What the members that run say.
+/// The IDs and peers reported by the running cluster.
 #[derive(Debug)]
 pub(super) struct Joined {
     member: MemberId,
@@ -29,7 +29,7 @@ pub(super) struct Joined {
     remotes: Vec<(MemberId, Vec<String>)>,
 }
 
-/// Asks the members that run, and matches them with the settings.
+/// Fetches the running cluster's members and checks them against the settings.
 pub(super) async fn check(start: &Start<'_>) -> Result<Joined, StartupError> {
     let name = &start.config.settings.name;
     start.config.cluster.verify_listed(name)?;
@@ -45,7 +45,7 @@ pub(super) async fn check(start: &Start<'_>) -> Result<Joined, StartupError> {
     Ok(Joined { member, cluster: running.cluster, remotes })
 }
 
-/// The first listed member that answers tells of all.
+/// Returns the member list of the first listed member that responds.
 async fn ask(start: &Start<'_>, name: &str) -> Result<FetchedMembers, StartupError> {
     let others = start.config.cluster.members.iter().filter(|(other, _)| *other != name);
     let mut urls: Vec<&String> = others.flat_map(|(_, urls)| urls).collect();
@@ -65,7 +65,8 @@ async fn ask(start: &Start<'_>, name: &str) -> Result<FetchedMembers, StartupErr
     ))
 }
 
-/// The id of this member: the running cluster must have exactly the members of `--initial-cluster`.
+/// Returns this member's ID. The running cluster must have exactly the members of
+/// `--initial-cluster`.
 async fn match_members(
     start: &Start<'_>,
     name: &str,
@@ -103,7 +104,7 @@ async fn match_members(
     me.ok_or_else(|| wrong(format!("no running member has the peer URLs of {name:?}")))
 }
 
-/// Whether two lists name the same places, host names resolved. It waits for the resolver.
+/// Whether two URL lists are equal after resolving host names. Blocks on DNS.
 pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
     let plain = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<String>>();
     if plain(one) == plain(other) {
@@ -120,14 +121,15 @@ fn resolve(urls: &[String]) -> Option<BTreeSet<(&str, SocketAddr)>> {
     for url in urls {
         let (scheme, address) = flags::parse_url(url).ok()?;
         let mut found: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
-        // As Go does: the first address of the preferred family stands for the name.
+        // Use the first IPv4 address if there is one, as Go does.
         found.sort_unstable_by_key(SocketAddr::is_ipv6);
         places.insert((scheme, *found.first()?));
     }
     Some(places)
 }
 
-/// Every member that answers must run a cluster version that this program can be part of.
+/// Checks that at least one member responds, and that all which do have a compatible cluster
+/// version.
 async fn check_versions(
     start: &Start<'_>,
     member: MemberId,
@@ -162,7 +164,7 @@ async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<se
     None
 }
 
-/// Makes an empty log, then the store.
+/// Creates an empty log and then the store.
 pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupError> {
     let Joined { member, cluster, remotes } = joined;
     let metadata = walpb::Metadata { node_id: member.get(), cluster_id: cluster.get() };

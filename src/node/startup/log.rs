@@ -9,12 +9,12 @@ use wire::{raftpb::Snapshot, walpb};
 
 use super::{Start, StartupError, position};
 
-/// What a member's disk says before its store is looked at.
+/// A member's log and snapshots, opened before its store.
 pub(super) struct Log {
     pub(super) wal: Wal,
     pub(super) replay: Replay,
     pub(super) snaps: SnapDir,
-    /// What the log begins behind.
+    /// The snapshot that the log starts after.
     pub(super) newest: Option<Snapshot>,
     pub(super) member: MemberId,
     pub(super) cluster: ClusterId,
@@ -40,12 +40,11 @@ impl Log {
         Ok(Self { wal, replay, snaps, newest, member, cluster })
     }
 
-    /// The last entry that is not in it any more.
+    /// Returns the index of the snapshot that the log starts after, or 0.
     pub(super) fn begins(&self) -> u64 {
         self.newest.as_ref().map_or(0, |snapshot| snapshot.metadata.index)
     }
 
-    /// How far it goes.
     pub(super) fn position(&self) -> LogPosition {
         let snapshot = self.newest.as_ref().map(|snapshot| &snapshot.metadata);
         let snapshot = snapshot.map_or((0, 0), |snapshot| (snapshot.term, snapshot.index));
@@ -53,7 +52,7 @@ impl Log {
     }
 }
 
-/// What the log says of a snapshot that it goes on from.
+/// Returns the WAL mark for a snapshot.
 pub(super) fn mark(snapshot: &Snapshot) -> walpb::Snapshot {
     walpb::Snapshot {
         index: snapshot.metadata.index,

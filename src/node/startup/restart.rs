@@ -1,5 +1,5 @@
-//! Goes on from a log: newest snapshot, store, then the entries after it, which raft will apply. A store that is lost comes
-//! from another member first.
+//! Restarts a member from its log: loads the newest snapshot, the store and the entries that raft
+//! will apply. A lost store is first fetched from another member.
 
 use base::{Index, MemberId};
 use consensus::Durable;
@@ -23,10 +23,10 @@ pub(super) async fn restart(
         return bootstrap::fill(start, log.wal, start.open_store(member, cluster)?);
     }
     let lost = match start.recover_store(member, cluster, log.newest.as_ref())? {
-        Ok(opened) => return go_on(start, log, opened),
+        Ok(opened) => return resume(start, log, opened),
         Err(lost) => lost,
     };
-    // What comes from another member would hide that this log is an old one.
+    // Check now, because another member's snapshot would hide that this log is stale.
     if let Some(managed) = managed {
         managed.compare(&log.position(), log.cluster)?; // R17
     }
@@ -34,15 +34,15 @@ pub(super) async fn restart(
     from_peer::take(start, log, &lost.why).await?;
     let log = Log::open(start)?;
     let opened = start.take_received(member, cluster, log.begins(), lost.aside.as_deref())?;
-    go_on(start, log, opened)
+    resume(start, log, opened)
 }
 
-fn go_on(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, StartupError> {
+fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, StartupError> {
     start.note_key_space_lost(false);
     let from = log.begins();
     let Log { mut wal, mut replay, snaps, newest, member, cluster } = log;
     check_log_end(&opened.machine, &replay, from)?;
-    // What was applied is committed, also if the log did not get to note it.
+    // An applied entry is committed, even if the log did not record that in time.
     let applied = opened.machine.consistent_index().get();
     if applied > replay.hard_state.commit {
         replay.hard_state.commit = applied;
@@ -85,13 +85,14 @@ fn go_on(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Start
     Ok(Begun { member, cluster, durable, opened, remotes: Vec::new() })
 }
 
-/// A log without any state: its making was interrupted, or it joined and never heard the leader.
+/// Whether the log has no state: its bootstrap was interrupted, or the member joined and never
+/// heard from a leader.
 fn is_unfilled(replay: &Replay, newest: Option<&Snapshot>) -> bool {
     newest.is_none() && replay.hard_state == raftpb::HardState::default()
 }
 
-/// What was applied had been synced to the log before: a log that ends earlier lost acknowledged
-/// entries, and its member might vote against what it promised.
+/// Entries are synced to the log before they are applied. A log that ends before the applied index
+/// has therefore lost acknowledged entries, and its member could vote unsafely.
 fn check_log_end(machine: &Machine, replay: &Replay, snapshot: u64) -> Result<(), StartupError> {
     let last = replay.entries.last().map_or(snapshot, |entry| entry.index);
     let consistent = machine.consistent_index();

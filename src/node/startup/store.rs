@@ -1,4 +1,4 @@
-//! Opens the store and the state over it; replaces the store by a received snapshot where a crash
+//! Opens the store and the state machine on it. Finishes installing a received snapshot if a crash
 //! interrupted that.
 
 use std::{
@@ -15,14 +15,13 @@ use wire::raftpb;
 use super::{Start, StartupError, Surroundings};
 use crate::config::Config;
 
-/// Store and state.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) backend: Backend,
     pub(super) machine: Machine,
 }
 
-/// The options of a member's store, with hooks that feed its metrics and tell of its failure.
+/// Returns the options for a member's store, with hooks for metrics and failure reports.
 #[must_use]
 pub fn store_options(config: &Config, around: &Surroundings) -> Options {
     let commits = Arc::clone(&around.metrics.backend_commit);
@@ -34,10 +33,10 @@ pub fn store_options(config: &Config, around: &Surroundings) -> Options {
     }
 }
 
-/// What stands in the store's place.
+/// The state of the store's file.
 enum Found {
-    Whole(Box<Opened>),
-    /// What is wrong with it, and where it goes once there is another.
+    Intact(Box<Opened>),
+    /// `what` describes the damage. The file moves to `aside` once a replacement exists.
     Damaged {
         what: String,
         aside: PathBuf,
@@ -45,10 +44,10 @@ enum Found {
     Nothing,
 }
 
-/// The key space cannot be made of what the data dir holds.
+/// The key space cannot be rebuilt from the data directory.
 pub(super) struct Lost {
     pub(super) why: String,
-    /// Where a damaged one goes once there is another.
+    /// Where a damaged store moves once a replacement exists.
     pub(super) aside: Option<PathBuf>,
 }
 
@@ -57,7 +56,7 @@ impl Start<'_> {
         store_options(self.config, self.around)
     }
 
-    /// Opens the store, which is made if absent, and reads the state in it.
+    /// Opens or creates the store, and loads the state machine from it.
     pub(super) fn open_store(
         &self,
         member: MemberId,
@@ -93,13 +92,13 @@ impl Start<'_> {
         backend.defragment().map_err(StartupError::Store)
     }
 
-    /// Where a leader's snapshot of that index is received.
+    /// Returns the path of the received snapshot with this index.
     fn received(&self, index: u64) -> PathBuf {
         self.layout.snap.join(format!("{index:016x}.snap.db"))
     }
 
-    /// Opens the store that belongs to the newest snapshot. If the store is behind it, a snapshot was being taken: its
-    /// database is still there, and takes the store's place.
+    /// Opens the store that belongs to the newest snapshot. If the store is older, the snapshot's
+    /// installation was interrupted, and its received database replaces the store.
     pub(super) fn recover_store(
         &self,
         member: MemberId,
@@ -108,8 +107,8 @@ impl Start<'_> {
     ) -> Result<Result<Opened, Lost>, StartupError> {
         let index = newest.map_or(0, |snapshot| snapshot.metadata.index);
         let store = self.layout.store.display();
-        let (aside, why) = match self.look_at_store(member, cluster)? {
-            Found::Whole(opened) => {
+        let (aside, why) = match self.check_store(member, cluster)? {
+            Found::Intact(opened) => {
                 let consistent = opened.machine.consistent_index();
                 if consistent >= Index::new(index) {
                     return Ok(Ok(*opened));
@@ -153,8 +152,8 @@ impl Start<'_> {
         Ok(Err(Lost { why, aside }))
     }
 
-    /// Opens the store if it is there and whole.
-    fn look_at_store(&self, member: MemberId, cluster: ClusterId) -> Result<Found, StartupError> {
+    /// Opens the store if it exists and is intact.
+    fn check_store(&self, member: MemberId, cluster: ClusterId) -> Result<Found, StartupError> {
         let store = &self.layout.store;
         if !self.around.disk.exists(store).map_err(StartupError::disk("look for", store))? {
             return Ok(Found::Nothing);
@@ -163,7 +162,7 @@ impl Start<'_> {
             tracing::warn!(
                 "an earlier start ended while it read the key space: checking all of it"
             );
-            // A start that is killed during the check is not followed by another check.
+            // If this start is killed during the check, the next one does not repeat it.
             self.end_reading();
             if let Some(what) = self.damage() {
                 return self.damaged(what);
@@ -178,12 +177,13 @@ impl Start<'_> {
         let opened = self.open_store(member, cluster);
         self.end_reading();
         match opened {
-            Ok(opened) => Ok(Found::Whole(Box::new(opened))),
+            Ok(opened) => Ok(Found::Intact(Box::new(opened))),
             Err(error) => self.damage().map_or(Err(error), |what| self.damaged(what)),
         }
     }
 
-    /// The next start checks it again before it reads it.
+    /// Reports damage, and leaves the note so that the next start checks the store before reading
+    /// it.
     fn damaged(&self, what: String) -> Result<Found, StartupError> {
         tracing::error!(what, store = %self.layout.store.display(), "the key space is damaged");
         self.begin_reading();
@@ -191,7 +191,8 @@ impl Start<'_> {
         Ok(Found::Damaged { what, aside })
     }
 
-    /// Puts a snapshot's database that was received into the store's place; a damaged store goes aside first.
+    /// Replaces the store with a received snapshot's database. A damaged store is moved aside
+    /// first.
     pub(super) fn take_received(
         &self,
         member: MemberId,
@@ -212,7 +213,8 @@ impl Start<'_> {
         self.open_store(member, cluster)
     }
 
-    /// Removes what interrupted transfers left behind. Not vital, so failures are only logged.
+    /// Removes the files of interrupted transfers, and received snapshots up to `newest`. Failures
+    /// are only logged.
     pub(super) fn sweep(&self, newest: u64) {
         let Ok(items) = self.around.disk.list(&self.layout.snap) else { return };
         for item in items {

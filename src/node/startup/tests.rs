@@ -1,4 +1,4 @@
-//! What a start makes of each kind of data dir; and that an interrupted one can be begun again.
+//! Tests starts on each kind of data directory, and that an interrupted start can be repeated.
 
 mod image;
 mod inspect;
@@ -43,7 +43,7 @@ pub(crate) async fn start_on(disk: &SimDisk, more: &[&str]) -> Result<Started, S
     start(&config(Path::new(DATA), more), &around(Arc::new(disk.clone()))).await
 }
 
-/// Ends a member as a crash of its process would, save that the store gets its last flush.
+/// Stops a member as if its process crashed, except that the store is flushed.
 pub(crate) fn end(started: Started) {
     started.parts.backend.close().unwrap();
     drop(started);
@@ -58,7 +58,7 @@ pub(crate) fn write(disk: &dyn Disk, path: &str, content: &[u8]) {
     disk.sync_dir(path.parent().unwrap()).unwrap();
 }
 
-/// Lets the store say that it has applied an entry.
+/// Sets the store's consistent index.
 fn set_consistent(started: &Started, index: u64) {
     let mut batch = backend::WriteBatch::default();
     let index = index.to_be_bytes().to_vec();
@@ -104,7 +104,7 @@ async fn a_new_member_has_etcd_s_ids_and_the_first_entries() {
     assert_eq!(parts.raft.election_ticks, 10);
     let (member, cluster) = (parts.member, parts.cluster);
     end(started);
-    // The log counts now, not the settings.
+    // The IDs now come from the log, not from the settings.
     let again = start_on(&disk, &["--initial-cluster-token=other"]).await.unwrap();
     assert_eq!((again.parts.member, again.parts.cluster), (member, cluster));
     assert_eq!(again.parts.durable.entries.len(), 2);
@@ -164,9 +164,9 @@ async fn a_dir_of_a_proxy_or_of_both_is_refused() {
 
 #[tokio::test]
 async fn a_second_process_is_refused_at_once() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let disk = around(Arc::new(RealDisk));
-    let config = config(folder.path(), &[]);
+    let config = config(directory.path(), &[]);
     let first = start(&config, &disk).await.unwrap();
     let error = start(&config, &disk).await.unwrap_err();
     assert!(error.to_string().starts_with("data dir is in use: "), "{error}");
@@ -291,7 +291,7 @@ async fn a_leader_s_snapshot_that_was_being_taken_is_taken_at_the_next_start() {
     grow(&mut started, 5, true);
     end(started);
     write_received(&disk, 5);
-    // It is taken as well where the old store is gone already.
+    // This also works if the old store is already gone.
     disk.remove_file(Path::new("/data/member/kv/state.redb")).unwrap();
     for _ in 0..2 {
         let started = start_on(&disk, &[]).await.unwrap();

@@ -1,27 +1,27 @@
-//! The caller's part of a trace: W3C `traceparent` and `tracestate`, and whether a call without it is kept.
+//! Parses the W3C `traceparent` and `tracestate` headers, and samples calls that have none.
 
 use http::HeaderMap;
 
-/// What the caller says.
+/// The caller's trace context.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Parent {
     pub(super) trace_id: [u8; 16],
     pub(super) span_id: [u8; 8],
-    /// The caller's own call is kept.
+    /// Whether the caller's span is sampled.
     pub(super) sampled: bool,
     /// `tracestate`, passed on.
     pub(super) state: String,
 }
 
 impl Parent {
-    /// None if the headers name none, or not as the standard has it.
+    /// Returns `None` if `traceparent` is missing or invalid.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get("traceparent")?.to_str().ok()?;
         let mut parts = text.split('-');
         let [version, trace, span, flags] =
             [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
         let version: [u8; 1] = hex(version)?;
-        // Later versions may have more parts; the first has not.
+        // Only versions after the first may have more parts.
         if version[0] == 0xff || (version[0] == 0 && parts.next().is_some()) {
             return None;
         }
@@ -48,7 +48,8 @@ fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// OpenTelemetry's `TraceIDRatioBased`: all members decide the same of one trace.
+/// OpenTelemetry's `TraceIDRatioBased` sampler, so that all members make the same decision for a
+/// trace.
 pub(super) fn is_sampled(trace_id: [u8; 16], per_million: u32) -> bool {
     let [first, ..] = trace_id.as_chunks::<8>().0 else { return false };
     let number = u128::from(u64::from_be_bytes(*first) >> 1);

@@ -14,16 +14,17 @@ use wire::otlp::{
 
 use super::{TracesConfig, text};
 
-/// Spans of one request.
+/// Maximum spans per request.
 const BATCH_MAX: usize = 512;
-/// A span waits no longer for others.
+/// How long a span waits for its batch to fill.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The collector answers in this time.
+/// Time limit for connecting to the collector, and for each request.
 const LIMIT: Duration = Duration::from_secs(10);
-/// How long calls under way may still end once the member stops, and how long the last batch may take.
+/// On shutdown, the time for active calls to finish, and again for sending the last batch.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Sends until `stop` turns true. What a collector does not take is lost, with a log line for the first of a row.
+/// Exports spans until `stop` turns true. A failed batch is lost, and only the first of consecutive
+/// failures is logged.
 pub(crate) async fn run(
     config: TracesConfig,
     endpoint: Endpoint,
@@ -51,7 +52,8 @@ pub(crate) async fn run(
     }
 }
 
-/// A full batch, or what came in time after the first; nothing if nobody makes spans any more.
+/// Collects spans until the batch is full or its time is up. Leaves it empty if the channel is
+/// closed.
 async fn collect(finished: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     let Some(first) = finished.recv().await else { return };
     batch.push(first);

@@ -1,5 +1,5 @@
-//! The Auth service: users, roles, logins. Changes go through the log and are judged at the apply; what only reads is
-//! answered from this member after a read-index barrier.
+//! The Auth service: users, roles and logins. Changes go through the log and are authorised when
+//! applied. Reads are served locally after a read-index barrier.
 
 use std::sync::Arc;
 
@@ -25,7 +25,6 @@ use super::{
 };
 use crate::{auth::Credentials, server::Server};
 
-/// Serves users and roles.
 #[derive(Debug)]
 pub(super) struct AuthService {
     server: Arc<Server>,
@@ -36,7 +35,7 @@ impl AuthService {
         Self { server }
     }
 
-    /// Proposes a change in the caller's name; the answer is a header.
+    /// Proposes a change on behalf of the caller, and returns the response header.
     async fn change(
         &self,
         caller: &Credentials,
@@ -56,7 +55,8 @@ impl AuthService {
         Ok(header)
     }
 
-    /// Answers from this member's state, no older than the call. `answer` also checks what the caller may see.
+    /// Performs a linearizable read of the auth state. `answer` must also check the caller's
+    /// permissions.
     async fn read<R, T>(
         &self,
         request: &Request<R>,
@@ -74,7 +74,8 @@ impl AuthService {
     }
 }
 
-/// A call that is one field of a logged request.
+/// Implements the service. Each listed method only proposes its request as one field of a log
+/// entry.
 macro_rules! changes {
     ($($call:ident($request:ident) -> $response:ident, $field:ident;)*) => {
         #[tonic::async_trait]
@@ -162,7 +163,7 @@ changes! {
 }
 
 impl AuthService {
-    /// Hashing is work: it is done for administrators only.
+    /// Hashing the password is expensive, so the caller is checked first.
     async fn add_user(
         &self,
         request: Request<AuthUserAddRequest>,
@@ -198,7 +199,7 @@ impl AuthService {
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 
-    /// Not through the log: members of version 3.4 end on that entry.
+    /// Unlike in etcd, this is not logged, because a 3.4 member would crash on the entry.
     async fn status(
         &self,
         request: Request<AuthStatusRequest>,

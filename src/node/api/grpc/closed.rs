@@ -1,4 +1,5 @@
-//! Closed by default: while auth is on, a service that is not known to check its callers itself is for administrators.
+//! Deny by default: while auth is enabled, only administrators may call a service that is not known
+//! to check permissions itself.
 
 use http::request::Parts;
 use tonic::Status;
@@ -6,8 +7,8 @@ use tonic::Status;
 use super::guard::only_admin;
 use crate::{auth::Credentials, server::Server};
 
-/// Services that check permissions themselves; health and MemberList are open to all. A service is added here
-/// by the change that adds its checks.
+/// Services that check permissions themselves. Health and MemberList are open to all. Add a service
+/// here only together with its checks.
 const CHECKED: &[&str] = &[
     "etcdserverpb.KV",
     "etcdserverpb.Watch",
@@ -20,7 +21,8 @@ const CHECKED: &[&str] = &[
     "grpc.health.v1.Health",
 ];
 
-/// Lets a call of a service that is not [checked](is_checked) through if auth is off or an administrator calls.
+/// Admits a call to a service that is not [checked](is_checked), if auth is disabled or the caller
+/// is an administrator.
 pub(super) async fn admit(server: &Server, call: &Parts) -> Result<(), Status> {
     if !server.auth().is_enabled() {
         return Ok(());
@@ -38,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_services_of_the_list_are_left_to_themselves() {
+    fn only_listed_services_check_their_own_callers() {
         assert!(is_checked("etcdserverpb.KV") && is_checked("etcdserverpb.Auth"));
         for service in ["etcdserverpb.KVs", "v3lockpb.Locks", "KV", ""] {
             assert!(!is_checked(service), "{service}");

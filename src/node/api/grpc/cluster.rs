@@ -1,4 +1,4 @@
-//! The Cluster service: who the members are, and changes of them.
+//! The Cluster service: lists and changes members.
 
 use std::sync::Arc;
 
@@ -17,7 +17,6 @@ use super::{
 };
 use crate::server::{Server, Standing, parse_peer_urls};
 
-/// Serves the membership.
 #[derive(Debug)]
 pub(super) struct ClusterService {
     server: Arc<Server>,
@@ -28,7 +27,7 @@ impl ClusterService {
         Self { server }
     }
 
-    /// Upstream leaves the revision of this service's headers at zero.
+    /// etcd leaves the revision in this service's headers at zero.
     fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision: 0, ..self.server.header() })
     }
@@ -59,7 +58,7 @@ impl Cluster for ClusterService {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         admit_management(&self.server, &request, OnLearner::Refuses)?;
-        // For everybody: Patroni asks for the members before it logs in.
+        // Needs no credentials, because Patroni lists the members before it logs in.
         if request.get_ref().linearizable {
             self.server.linearizable_read().await.map_err(|error| refuse(&error))?;
         }
@@ -105,7 +104,7 @@ impl Cluster for ClusterService {
         only_admin(&self.server, &credentials(&request)).await?;
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         checked_urls(&peer_ur_ls)?;
-        // Their order stays the client's, as in etcd.
+        // Keep the client's order, as etcd does.
         let urls = peer_ur_ls.iter().map(|url| url.trim().to_owned()).collect();
         let updated = self.server.update_member(MemberId::new(id), urls).await;
         let members = all_shown(updated.map_err(|error| refuse(&error))?);

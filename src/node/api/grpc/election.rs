@@ -1,5 +1,5 @@
-//! The Election service: the leader is the oldest key below the election's name, and its value is what the leader
-//! proclaims. Facts: docs/etcd-behaviour.md, "Locks and elections".
+//! The Election service. The oldest key under the election's name belongs to the leader and holds
+//! its proclaimed value. See docs/etcd-behaviour.md, "Locks and elections".
 
 mod observe;
 
@@ -21,14 +21,14 @@ use wire::{
 use super::{
     guard::{leader_lost, wants_leader},
     lock::read_at,
-    loopback::{Loopback, Place, created_at, first, get, key_of, prefix, put},
+    loopback::{Loopback, QueueEntry, created_at, first, get, key_of, prefix, put},
     status::refuse,
 };
 use crate::server::Server;
 
 const NO_LEADER_KEY: &str = r#""leader" field must be provided"#;
 
-/// Serves elections by way of the member's own services.
+/// Implements elections on top of the member's KV, Lease and Watch services.
 #[derive(Debug)]
 pub(super) struct ElectionService {
     server: Arc<Server>,
@@ -41,7 +41,7 @@ impl ElectionService {
     }
 }
 
-/// Gives the leader's key another value, if it is still the leader's.
+/// Updates the value of the leader's key, if that key still exists with the same creation revision.
 async fn proclaim(
     loopback: &Loopback,
     leader: &LeaderKey,
@@ -81,12 +81,12 @@ impl Election for ElectionService {
         let mut leader = LeaderKey { name, key, rev, lease };
         let candidate = read_at(&answer, 0);
         leader.rev = candidate.map_or(rev, |candidate| candidate.create_revision);
-        let place = Place::new(&loopback, leader.key.clone(), leader.rev);
+        let entry = QueueEntry::new(&loopback, leader.key.clone(), leader.rev);
         if candidate.is_some_and(|candidate| candidate.value != value) {
             proclaim(&loopback, &leader, value).await?;
         }
         loopback.wait_for_turn(&prefix, leader.rev).await?;
-        place.keep();
+        entry.keep();
         let (header, leader) = (answer.header, Some(leader));
         Ok(Response::new(CampaignResponse { header, leader }))
     }
@@ -121,16 +121,16 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let loopback = Loopback::admit(&self.server, &self.services, &request)?;
         let wants_leader = wants_leader(&request);
-        let (told, replies) = mpsc::channel(1);
+        let (observer, replies) = mpsc::channel(1);
         let (server, prefix) = (Arc::clone(&self.server), prefix(&request.into_inner().name));
         tokio::spawn(async move {
             let end = tokio::select! {
-                end = observe::run(&loopback, &prefix, &told) => end,
+                end = observe::run(&loopback, &prefix, &observer) => end,
                 () = leader_lost(&server, wants_leader) => refuse(&state::ApiError::NoLeader),
-                () = told.closed() => return,
+                () = observer.closed() => return,
             };
-            // Who does not listen any more need not be told.
-            drop(told.send(Err(end)).await);
+            // The client may have disconnected.
+            drop(observer.send(Err(end)).await);
         });
         Ok(Response::new(ReceiverStream::new(replies)))
     }
@@ -142,7 +142,7 @@ impl Election for ElectionService {
         let loopback = Loopback::admit(&self.server, &self.services, &request)?;
         let leader = request.into_inner().leader;
         let leader = leader.ok_or_else(|| Status::unknown(NO_LEADER_KEY))?;
-        // Whoever leads now, this one does not: both are an answer.
+        // Succeeds either way: afterwards this candidate is not the leader.
         let answer = loopback.withdraw(leader.key, leader.rev).await?;
         Ok(Response::new(ResignResponse { header: answer.header }))
     }

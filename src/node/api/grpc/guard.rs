@@ -1,4 +1,5 @@
-//! What every call passes first: the leader demanded by its metadata, what a learner may answer, and who calls.
+//! Checks that precede every call: the `hasleader` metadata, restrictions on learners, and the
+//! caller's identity.
 
 use state::ApiError;
 use tonic::{Request, Status};
@@ -6,19 +7,20 @@ use tonic::{Request, Status};
 use super::status::refuse;
 use crate::{api::AWAITS_RESTORE, auth::Credentials, server::Server};
 
-/// Which calls a learner answers.
+/// Whether a learner serves a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnLearner {
     /// Serializable reads, Status and Snapshot.
     Answers,
-    /// All else.
+    /// All other calls.
     Refuses,
 }
 
-/// Lets a call in, or says why not.
+/// Admits an ordinary call.
 ///
 /// # Errors
-/// `Unavailable`, on which clients try again, while a restore is awaited; else as [`admit_management`].
+/// `Unavailable`, which clients retry, while the cluster awaits a restore. Otherwise as
+/// [`admit_management`].
 pub(super) fn admit<T>(
     server: &Server,
     request: &Request<T>,
@@ -30,11 +32,12 @@ pub(super) fn admit<T>(
     admit_management(server, request, on_learner)
 }
 
-/// Lets in a call that the manager needs to form a cluster and to probe it, also while a restore is awaited.
+/// Admits a call that the manager needs to form and probe a cluster, even while the cluster awaits
+/// a restore.
 ///
 /// # Errors
-/// `no leader` where the metadata says `hasleader: true` and none is known;
-/// `rpc not supported for learner` on a learner.
+/// `no leader` if the metadata has `hasleader: true` and no leader is known. `rpc not supported for
+/// learner` on a learner.
 pub(super) fn admit_management<T>(
     server: &Server,
     request: &Request<T>,
@@ -49,20 +52,23 @@ pub(super) fn admit_management<T>(
     Ok(())
 }
 
-/// Who calls, unchecked.
+/// Extracts the caller's unverified credentials.
 pub(super) fn credentials<T>(request: &Request<T>) -> Credentials {
     Credentials::read(request.metadata().as_ref(), request.extensions())
 }
 
-/// Lets in calls of somebody known; all while auth is off.
+/// Requires an authenticated user, unless auth is disabled.
 ///
 /// # Errors
 /// `invalid auth token`, `user name is empty`.
-pub(super) async fn only_somebody(server: &Server, caller: &Credentials) -> Result<(), Status> {
+pub(super) async fn only_authenticated(
+    server: &Server,
+    caller: &Credentials,
+) -> Result<(), Status> {
     server.identify_somebody(caller).await.map(drop).map_err(|error| refuse(&error))
 }
 
-/// Lets in calls of administrators; all while auth is off.
+/// Requires an administrator, unless auth is disabled.
 ///
 /// # Errors
 /// `invalid auth token`, `user name is empty`, `user name not found`, `permission denied`.
@@ -70,7 +76,8 @@ pub(super) async fn only_admin(server: &Server, caller: &Credentials) -> Result<
     server.identify_admin(caller).await.map(drop).map_err(|error| refuse(&error))
 }
 
-/// The same with the auth store's own errors: for four maintenance calls etcd does not map them to gRPC's.
+/// Like [`only_admin`], with the auth store's raw errors. etcd does not map them to gRPC codes for
+/// four maintenance calls.
 ///
 /// # Errors
 /// As [`only_admin`], with code Unknown.
@@ -88,12 +95,12 @@ pub(super) async fn only_admin_with_store_errors(
     })
 }
 
-/// Whether the call's metadata says `hasleader: true`.
+/// Whether the call's metadata has `hasleader: true`.
 pub(super) fn wants_leader<T>(request: &Request<T>) -> bool {
     request.metadata().get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// Resolves once the leader is lost; never for a stream that does not want one.
+/// Resolves when the leader is lost, or never if `wants_leader` is false.
 pub(super) async fn leader_lost(server: &Server, wants_leader: bool) {
     if !wants_leader {
         std::future::pending::<()>().await;

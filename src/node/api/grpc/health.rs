@@ -1,6 +1,6 @@
-//! `grpc.health.v1`: as with etcd, only the server as a whole (the empty name) is known, and it serves as long as it
-//! answers, save while it defragments under `--experimental-stop-grpc-service-on-defrag`. Whether a member is of use is
-//! what `/health` says.
+//! `grpc.health.v1`. As in etcd, only the empty service name is known. It reports SERVING except
+//! during a defragmentation with `--experimental-stop-grpc-service-on-defrag`. Use `/health` to
+//! find out whether a member is usable.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -14,7 +14,6 @@ use wire::healthpb::{
 
 use crate::server::Server;
 
-/// Serves health checks.
 #[derive(Debug)]
 pub(super) struct HealthService {
     server: Arc<Server>,
@@ -48,7 +47,7 @@ impl Health for HealthService {
         }
     }
 
-    /// The state now, and then what changes, until the connection ends.
+    /// Streams the current status and each change until the connection closes.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

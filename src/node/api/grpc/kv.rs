@@ -17,7 +17,6 @@ use super::{
 };
 use crate::{auth::Credentials, server::Server};
 
-/// Serves KV from the member's state.
 #[derive(Debug)]
 pub(super) struct KvService {
     server: Arc<Server>,
@@ -28,9 +27,12 @@ impl KvService {
         Self { server }
     }
 
-    /// Proposes a write in the caller's name, after the space check of its cost. Nobody's write gets so far, lest it fill
-    /// the log or raise an alarm; what somebody may write is judged at the apply. `fill` makes the request when it is needed: as an
-    /// argument it would take a kilobyte in this future and in its callers'.
+    /// Proposes a write on behalf of the caller, after checking the quota. An unauthenticated write
+    /// is rejected first, so that it can neither fill the log nor raise an alarm. Key permissions
+    /// are checked when the entry is applied.
+    ///
+    /// `fill` builds the request in place, because as an argument it would add a kilobyte to this
+    /// future and its callers'.
     async fn write(
         &self,
         caller: &Credentials,
@@ -82,7 +84,8 @@ impl KvService {
     }
 }
 
-/// The read by which the manager sees that a quorum answers. That of `etcdctl endpoint health` asks for the value too.
+/// Recognises the read that the manager uses to check for a quorum. `etcdctl endpoint health`
+/// differs by also asking for the value.
 fn is_health_probe(range: &RangeRequest) -> bool {
     range.keys_only && range.limit == 1 && range.range_end.is_empty() && *range.key == *b"health"
 }

@@ -1,5 +1,5 @@
-//! The Lease service. What is logged is judged at the apply; who may renew or see a lease is asked here, as etcd 3.5.33
-//! does. Facts: docs/etcd-behaviour.md, "Leases".
+//! The Lease service. Grants and revocations are authorised when applied. Renewals and reads are
+//! authorised here, as in etcd 3.5.33. See docs/etcd-behaviour.md, "Leases".
 
 use std::{pin::Pin, sync::Arc};
 
@@ -19,13 +19,12 @@ use super::{
 };
 use crate::{auth::Credentials, server::Server};
 
-/// Serves leases.
 #[derive(Debug)]
 pub(super) struct LeaseService {
     server: Arc<Server>,
 }
 
-/// The answers of a stream of renewals.
+/// The responses of a keepalive stream.
 type Renewals = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
 impl LeaseService {
@@ -87,7 +86,7 @@ impl LeaseService {
     }
 }
 
-/// A stream of renewals, as its requests go.
+/// The state of a keepalive stream.
 struct Renewing {
     server: Arc<Server>,
     caller: Credentials,
@@ -96,7 +95,7 @@ struct Renewing {
 }
 
 impl Renewing {
-    /// The answer to the next request; none after the last one.
+    /// Handles the next request. Returns `None` when the client has no more.
     async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
         let server = &self.server;
         let end = tokio::select! {
@@ -117,7 +116,8 @@ async fn answer(
         Ok(request) => request?.id,
         Err(status) => return Some(Err(status)),
     };
-    // Before it is renewed, as in etcd: what the client does next is not older.
+    // As in etcd, take the header before the renewal, so that its revision is not newer than the
+    // renewal.
     let header = Some(server.header());
     let renewed = match may_renew(server, caller, id).await {
         Ok(()) => server.renew_lease(id).await,
@@ -131,7 +131,7 @@ async fn answer(
     Some(Ok(LeaseKeepAliveResponse { header, id, ttl }))
 }
 
-/// Who keeps a lease keeps its keys, so all of them must be the caller's to write.
+/// Renewing a lease keeps its keys alive, so the caller must be allowed to write all of them.
 async fn may_renew(server: &Server, caller: &Credentials, id: i64) -> Result<(), ApiError> {
     let who = server.identify_somebody(caller).await?;
     let auth = server.auth();
@@ -177,7 +177,7 @@ impl Lease for LeaseService {
             wants_leader: wants_leader(&request),
             requests: request.into_inner(),
         };
-        // An error is the last that is said.
+        // An error ends the stream.
         let answers = stream::unfold(Some(renewing), async |renewing| {
             let mut renewing = renewing?;
             let answer = renewing.next().await?;

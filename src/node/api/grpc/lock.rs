@@ -1,5 +1,5 @@
-//! The Lock service: who holds a lock is the oldest key below its name; the others wait for those before them. Facts:
-//! docs/etcd-behaviour.md, "Locks and elections".
+//! The Lock service. The oldest key under the lock's name belongs to the holder, and each waiter
+//! waits for the keys before its own. See docs/etcd-behaviour.md, "Locks and elections".
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use wire::{
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server::Lock},
 };
 
-use super::loopback::{Loopback, Place, created_at, first, get, key_of, prefix, put};
+use super::loopback::{Loopback, QueueEntry, created_at, first, get, key_of, prefix, put};
 use crate::server::Server;
 
-/// Serves locks by way of the member's own services.
+/// Implements locks on top of the member's KV, Lease and Watch services.
 #[derive(Debug)]
 pub(super) struct LockService {
     server: Arc<Server>,
@@ -27,9 +27,9 @@ impl LockService {
     }
 }
 
-/// The first key that the operation at that place of a transaction read.
-pub(super) fn read_at(answer: &TxnResponse, place: usize) -> Option<&KeyValue> {
-    match answer.responses.get(place)?.response.as_ref()? {
+/// Returns the first key read by the operation at `position` in a transaction.
+pub(super) fn read_at(answer: &TxnResponse, position: usize) -> Option<&KeyValue> {
+    match answer.responses.get(position)?.response.as_ref()? {
         response_op::Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
@@ -47,7 +47,7 @@ impl Lock for LockService {
         let enter = TxnRequest {
             compare: vec![created_at(key.clone(), 0)],
             success: vec![put(key.clone(), "".into(), lease), get(first(&prefix))],
-            // Who has it already, or waits already, goes on with that key.
+            // A caller that already holds the lock, or waits for it, keeps its key.
             failure: vec![get(own.clone()), get(first(&prefix))],
         };
         let answer = loopback.txn(enter).await?;
@@ -55,18 +55,18 @@ impl Lock for LockService {
         if !answer.succeeded {
             revision = read_at(&answer, 0).map_or(revision, |kv| kv.create_revision);
         }
-        let place = Place::new(&loopback, key.clone(), revision);
+        let entry = QueueEntry::new(&loopback, key.clone(), revision);
         if read_at(&answer, 1).is_none_or(|oldest| oldest.create_revision == revision) {
-            place.keep();
+            entry.keep();
             return Ok(Response::new(LockResponse { header: answer.header, key }));
         }
         loopback.wait_for_turn(&prefix, revision).await?;
-        // The lease may have ended while others had their turns.
+        // The lease may have expired during the wait.
         let answer = loopback.range(own).await?;
         if answer.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        place.keep();
+        entry.keep();
         Ok(Response::new(LockResponse { header: answer.header, key }))
     }
 

@@ -1,6 +1,6 @@
-//! What Lock and Election are made of: calls of this member's own KV, Lease and Watch services in the caller's name,
-//! without a connection. So every check, of permissions too, is theirs. As etcd, whose two services go through a client
-//! of their own.
+//! In-process calls to this member's KV, Lease and Watch services, on behalf of a caller. Lock and
+//! Election are built on them, so those services perform all checks, including permissions. etcd
+//! likewise uses an internal client.
 
 use axum::Router;
 use bytes::Bytes;
@@ -27,13 +27,13 @@ use wire::{
 use super::guard::{OnLearner, admit};
 use crate::server::Server;
 
-/// What a call says of who makes it: that goes along with the calls made for it.
+/// The metadata that identifies the caller, which is copied to the internal calls.
 const PASSED_ON: [&str; 3] = ["token", "authorization", "grpcgateway-accept"];
 
-/// Life of a lease made for a call that names none, in seconds. Nobody renews it.
+/// TTL in seconds of the lease created for a call that names none. It is never renewed.
 const SESSION_SECONDS: i64 = 60;
 
-/// Calls in the name of whoever made a call.
+/// An in-process client with the credentials of one call.
 #[derive(Debug, Clone)]
 pub(super) struct Loopback {
     services: Router,
@@ -43,7 +43,7 @@ pub(super) struct Loopback {
 }
 
 impl Loopback {
-    /// Lets a call in, and makes others for whoever made it.
+    /// Admits a call, and returns a client with its credentials.
     ///
     /// # Errors
     /// As [`admit`] for calls that a learner refuses.
@@ -83,7 +83,7 @@ impl Loopback {
         KvClient::new(self.services.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    /// The lease that a call names, or a new one.
+    /// Returns `named`, or grants a new lease if it is 0.
     pub(super) async fn lease(&self, named: i64) -> Result<i64, Status> {
         if named != 0 {
             return Ok(named);
@@ -91,26 +91,26 @@ impl Loopback {
         let grant = LeaseGrantRequest { ttl: SESSION_SECONDS, id: 0 };
         let mut client = LeaseClient::new(self.services.clone());
         let granted = client.lease_grant(self.request(grant)).await;
-        Ok(granted.map_err(as_a_client_says)?.into_inner().id)
+        Ok(granted.map_err(strip_etcd_code)?.into_inner().id)
     }
 
     pub(super) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let answer = self.kv().range(self.request(range)).await;
-        Ok(answer.map_err(as_a_client_says)?.into_inner())
+        Ok(answer.map_err(strip_etcd_code)?.into_inner())
     }
 
     pub(super) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let answer = self.kv().txn(self.request(txn)).await;
-        Ok(answer.map_err(as_a_client_says)?.into_inner())
+        Ok(answer.map_err(strip_etcd_code)?.into_inner())
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
         let delete = DeleteRangeRequest { key, ..Default::default() };
         let answer = self.kv().delete_range(self.request(delete)).await;
-        Ok(answer.map_err(as_a_client_says)?.into_inner())
+        Ok(answer.map_err(strip_etcd_code)?.into_inner())
     }
 
-    /// Watches; the first reply, which says that the watch is there, is not among them.
+    /// Starts a watch. Its creation response is skipped.
     pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<Watching, Status> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut client =
@@ -119,7 +119,7 @@ impl Loopback {
         Ok(Watching(replies))
     }
 
-    /// Waits until nothing of the prefix is left that was created before the revision.
+    /// Waits until no key under the prefix was created before `revision`.
     pub(super) async fn wait_for_turn(&self, prefix: &Bytes, revision: i64) -> Result<(), Status> {
         loop {
             let before = RangeRequest {
@@ -134,7 +134,7 @@ impl Loopback {
         }
     }
 
-    /// Waits until a key is deleted, or its history is: then one has to look again.
+    /// Waits until a key is deleted or its history is compacted. The caller must then read again.
     async fn wait_for_delete(&self, key: Bytes, start_revision: i64) -> Result<(), Status> {
         let filters = vec![FilterType::Noput.into()];
         let create = WatchCreateRequest { key, start_revision, filters, ..Default::default() };
@@ -147,7 +147,7 @@ impl Loopback {
         Ok(())
     }
 
-    /// Takes a key away if it is still the one that was created at this revision.
+    /// Deletes a key if it was created at `revision`.
     pub(super) async fn withdraw(&self, key: Bytes, revision: i64) -> Result<TxnResponse, Status> {
         let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let success = vec![op(request_op::Request::RequestDeleteRange(delete))];
@@ -160,10 +160,10 @@ impl Loopback {
 pub(super) struct Watching(Streaming<WatchResponse>);
 
 impl Watching {
-    /// The next reply; none if the history that is wanted is gone.
+    /// Returns the next response, or `None` if the requested history was compacted.
     ///
     /// # Errors
-    /// The watch was refused, or the stream ended.
+    /// If the watch was refused or the stream ended.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             let Some(reply) = self.0.next().await.transpose()? else {
@@ -182,16 +182,16 @@ impl Watching {
     }
 }
 
-/// A place in the queue: a key that a call made. Unless it is [`kept`](Place::keep) it is given up when this is dropped,
-/// which is also what happens when the client has gone.
-pub(super) struct Place {
+/// A key that a call created to wait in a queue. Dropping it deletes the key, unless
+/// [`QueueEntry::keep`] was called. This cleans up after a client that disconnects.
+pub(super) struct QueueEntry {
     loopback: Loopback,
     key: Bytes,
     revision: i64,
     kept: bool,
 }
 
-impl Place {
+impl QueueEntry {
     pub(super) fn new(loopback: &Loopback, key: Bytes, revision: i64) -> Self {
         Self { loopback: loopback.clone(), key, revision, kept: false }
     }
@@ -201,7 +201,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if self.kept {
@@ -217,26 +217,26 @@ impl Drop for Place {
     }
 }
 
-/// What etcd's own client makes of etcd's errors: the text without the code.
-fn as_a_client_says(status: Status) -> Status {
+/// Strips the code from an etcd error, as etcd's internal client does.
+fn strip_etcd_code(status: Status) -> Status {
     if status.message().starts_with("etcdserver: ") {
         return Status::unknown(status.message());
     }
     status
 }
 
-/// The keys of a lock or an election lie below its name.
+/// Returns the prefix of the keys of a lock or election.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// The key of a lease in a queue.
+/// Returns a lease's key in a queue.
 pub(super) fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Reads the key of the prefix that was created first.
+/// Builds a request for the oldest key under the prefix.
 pub(super) fn first(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -248,7 +248,7 @@ pub(super) fn first(prefix: &Bytes) -> RangeRequest {
     }
 }
 
-/// The end of the keys with a prefix, which ends with a slash.
+/// Returns the range end for a prefix that ends with a slash.
 pub(super) fn end_of(prefix: &[u8]) -> Bytes {
     let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
     [name, b"0"].concat().into()
@@ -266,7 +266,7 @@ pub(super) fn get(range: RangeRequest) -> RequestOp {
     op(request_op::Request::RequestRange(range))
 }
 
-/// Whether the key is the one that was created at this revision; 0: that there is none.
+/// Builds a comparison of a key's creation revision. Revision 0 means that the key does not exist.
 pub(super) fn created_at(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
@@ -293,9 +293,9 @@ mod tests {
 
     #[test]
     fn etcds_errors_lose_their_code_and_others_keep_it() {
-        let lost = as_a_client_says(Status::not_found("etcdserver: requested lease not found"));
+        let lost = strip_etcd_code(Status::not_found("etcdserver: requested lease not found"));
         assert_eq!(lost.code(), tonic::Code::Unknown);
-        let kept = as_a_client_says(Status::resource_exhausted("grpc: too large"));
+        let kept = strip_etcd_code(Status::resource_exhausted("grpc: too large"));
         assert_eq!(kept.code(), tonic::Code::ResourceExhausted);
     }
 }

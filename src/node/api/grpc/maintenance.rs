@@ -1,4 +1,5 @@
-//! The Maintenance service: status, alarms, hashes, snapshots, defragmenting, moving the leader, downgrades.
+//! The Maintenance service: status, alarms, hashes, snapshots, defragmentation, leader transfer and
+//! downgrades.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -18,13 +19,12 @@ use wire::etcdserverpb::{
 use super::{
     guard::{
         OnLearner, admit, admit_management, credentials, only_admin, only_admin_with_store_errors,
-        only_somebody,
+        only_authenticated,
     },
     status::{mismatch, refuse},
 };
 use crate::server::Server;
 
-/// Serves maintenance calls.
 #[derive(Debug)]
 pub(super) struct MaintenanceService {
     server: Arc<Server>,
@@ -35,7 +35,7 @@ impl MaintenanceService {
         Self { server }
     }
 
-    /// Go's text of an alarm, trailing space included.
+    /// Formats an alarm as Go does, including the trailing space.
     fn alarm_text(alarm: &AlarmMember) -> String {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or_default();
         let member = if alarm.member_id == 0 {
@@ -85,9 +85,9 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<AlarmResponse>, Status> {
         admit_management(&self.server, &request, OnLearner::Refuses)?;
         let caller = credentials(&request);
-        // Looking is for everybody known; raising and disarming is not.
+        // Any user may list alarms, but only administrators may raise or disarm them.
         if request.get_ref().action == i32::from(AlarmAction::Get) {
-            only_somebody(&self.server, &caller).await?;
+            only_authenticated(&self.server, &caller).await?;
         } else {
             only_admin(&self.server, &caller).await?;
         }
@@ -107,7 +107,7 @@ impl Maintenance for MaintenanceService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         admit_management(&self.server, &request, OnLearner::Answers)?;
-        only_somebody(&self.server, &credentials(&request)).await?;
+        only_authenticated(&self.server, &credentials(&request)).await?;
         Ok(Response::new(self.status_now()))
     }
 
@@ -143,7 +143,7 @@ impl Maintenance for MaintenanceService {
         only_admin(&self.server, &credentials(&request)).await?;
         let target = MemberId::new(request.into_inner().target_id);
         self.server.move_leader(target).await.map_err(|error| refuse(&error))?;
-        // Upstream sends no header here.
+        // etcd sends no header here.
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }
 
@@ -154,11 +154,11 @@ impl Maintenance for MaintenanceService {
         admit(&self.server, &request, OnLearner::Refuses)?;
         only_admin_with_store_errors(&self.server, &credentials(&request)).await?;
         self.server.defragment().await.map_err(|error| refuse(&error))?;
-        // Upstream sends no header here.
+        // etcd sends no header here.
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    /// Upstream sends no headers here either.
+    /// As in etcd, the responses have no header.
     async fn snapshot(
         &self,
         request: Request<SnapshotRequest>,

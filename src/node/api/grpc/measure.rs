@@ -1,4 +1,4 @@
-//! Counts gRPC calls, their messages and how they ended, on their way through the client port.
+//! Records the gRPC metrics of the client port: calls, messages and status codes.
 
 use std::{
     pin::Pin,
@@ -14,17 +14,19 @@ use port::messages::Messages;
 
 use crate::server::{GrpcMetrics, Server};
 
-/// The code of a call whose client left while it was being answered, as streams usually end.
+/// The code for a call whose client disconnected during the response, which is how streams usually
+/// end.
 const CANCELED: usize = 1;
-/// The code of a call whose client left before any answer, as in etcd. Its alert rules take this one for a failure.
+/// The code for a call whose client disconnected before any response, as in etcd. etcd's alert
+/// rules count it as a failure.
 const UNKNOWN: usize = 2;
 
-/// A call that is being counted, until it has its answer.
+/// Tracks a call until its response starts.
 #[derive(Debug)]
 pub(super) struct Measured(Option<End>);
 
 impl Measured {
-    /// Counts that a call begins, and the messages of its request.
+    /// Counts the start of a call, and wraps its body to count request messages.
     pub(super) fn begin(server: &Arc<Server>, request: Request) -> (Self, Request) {
         let Some(place) = GrpcMetrics::place(request.uri().path()) else {
             return (Self(None), request);
@@ -36,16 +38,19 @@ impl Measured {
         }
         let (server, started) = (Arc::clone(server), server.now());
         let request = request.map(|body| Counted::wrap(body, &server, place, Direction::Received));
-        (Self(Some(End { server, place, started, if_dropped: UNKNOWN, told: false })), request)
+        (
+            Self(Some(End { server, place, started, if_dropped: UNKNOWN, is_recorded: false })),
+            request,
+        )
     }
 
-    /// Counts the messages of the answer, and how it ends.
+    /// Wraps a response to count its messages and record its status.
     pub(super) fn answer(self, response: Response) -> Response {
         let Some(mut end) = self.0 else { return response };
         end.if_dropped = CANCELED;
-        // An answer without a body tells its end in its head.
+        // A response without a body has its status in the headers.
         if let Some(code) = code_of(response.headers()) {
-            end.tell(code);
+            end.record(code);
         }
         let (server, place) = (Arc::clone(&end.server), end.place);
         response.map(|body| Counted::wrap(body, &server, place, Direction::Sent { end }))
@@ -62,20 +67,20 @@ enum Direction {
     Sent { end: End },
 }
 
-/// Tells the end of a call once; at the latest when its answer is dropped.
+/// Records the end of a call exactly once, at the latest when dropped.
 #[derive(Debug)]
 struct End {
     server: Arc<Server>,
     place: usize,
     started: Instant,
-    /// The code that is told if no other was.
+    /// The code to record if no status was seen.
     if_dropped: usize,
-    told: bool,
+    is_recorded: bool,
 }
 
 impl End {
-    fn tell(&mut self, code: usize) {
-        if std::mem::replace(&mut self.told, true) {
+    fn record(&mut self, code: usize) {
+        if std::mem::replace(&mut self.is_recorded, true) {
             return;
         }
         let took = self.server.now().saturating_duration_since(self.started);
@@ -87,7 +92,7 @@ impl End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        self.tell(self.if_dropped);
+        self.record(self.if_dropped);
     }
 }
 
@@ -142,7 +147,7 @@ impl http_body::Body for Counted {
                 (frame.trailers_ref(), &mut this.direction)
                 && let Some(code) = code_of(trailers)
             {
-                end.tell(code);
+                end.record(code);
             }
         }
         polled

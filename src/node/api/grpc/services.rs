@@ -1,4 +1,5 @@
-//! The gRPC services of the client port, and what is done around every call of them.
+//! Assembles the gRPC services, and wraps each call with metrics, the default permission check and
+//! Go's error texts.
 
 use std::{convert::Infallible, fmt, sync::Arc};
 
@@ -33,7 +34,7 @@ type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>
 #[derive(Debug, Clone)]
 pub(crate) struct Services(Arc<[GrpcService]>);
 
-/// One of them.
+/// One generated tonic server, with its type erased.
 #[derive(Clone)]
 pub(crate) struct GrpcService {
     name: &'static str,
@@ -42,7 +43,7 @@ pub(crate) struct GrpcService {
 }
 
 impl Services {
-    /// Their requests may have up to `largest` bytes.
+    /// Creates the services, which accept requests of up to `largest` bytes.
     pub(in crate::api) fn new(server: &Arc<Server>, largest: usize) -> Self {
         let own = || Arc::clone(server);
         let kv = KvServer::new(KvService::new(own()))
@@ -54,7 +55,7 @@ impl Services {
         let lease = LeaseServer::new(LeaseService::new(own()))
             .max_decoding_message_size(largest)
             .max_encoding_message_size(GRPC_SEND_BYTES_MAX);
-        // Lock and Election are made of these three; their calls of them are not counted.
+        // Lock and Election call these three internally. Those calls are not counted in metrics.
         let parts = tonic::service::Routes::new(kv.clone());
         let parts = parts.add_service(watch.clone()).add_service(lease.clone());
         let parts = parts.prepare().into_axum_router();
@@ -76,7 +77,7 @@ impl Services {
         ]))
     }
 
-    /// A router of the paths that [`Services::find`] knows.
+    /// Builds a router for the same paths as [`DirectServices::find`].
     pub(in crate::api) fn into_router(self) -> Router {
         self.0.iter().cloned().fold(Router::new(), |router, service| {
             let path = format!("/{}/{{*method}}", service.name);
@@ -111,7 +112,7 @@ impl GrpcService {
         Self { name: S::NAME, server: Arc::clone(server), answer }
     }
 
-    /// Answers a call: counted, and with refusals in Go's words.
+    /// Handles a call, records its metrics and gives errors Go's texts.
     fn call(&self, request: Request) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         let (measured, request) = Measured::begin(&self.server, request);
         let (uri, account) = (request.uri().clone(), request.extensions().get().cloned());

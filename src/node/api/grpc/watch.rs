@@ -1,5 +1,5 @@
-//! The Watch service: one task a stream reads its requests and hands them to the hub; what the hub puts into the
-//! stream's outbox is worded in [`replies`]. Facts: docs/etcd-behaviour.md, "Watch".
+//! The Watch service. One task per stream passes its requests to the hub, and [`replies`] turns the
+//! stream's outbox into responses. See docs/etcd-behaviour.md, "Watch".
 
 mod replies;
 
@@ -24,7 +24,6 @@ use crate::{
     watch::{End, StreamHandle},
 };
 
-/// Serves watches.
 #[derive(Debug)]
 pub(super) struct WatchService {
     server: Arc<Server>,
@@ -59,25 +58,25 @@ impl Watch for WatchService {
     }
 }
 
-/// What the stream's metadata says.
+/// The options from the stream's metadata.
 struct Caller {
     credentials: Credentials,
     wants_leader: bool,
 }
 
-/// Whether the caller may read what is to be watched.
+/// Checks that the caller may read the watched range.
 async fn permit(
     server: &Server,
     caller: &Credentials,
     create: &WatchCreateRequest,
 ) -> Result<(), ApiError> {
     let who = server.identify(caller).await?;
-    // As the watcher will read it: an empty key is the smallest one.
+    // The watcher treats an empty key as the smallest key.
     let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
     server.auth().may_range(who.as_ref(), key, &create.range_end)
 }
 
-/// Upstream's reason: its error with the code, as Go prints it.
+/// Returns etcd's cancel reason: the error and its code, as Go prints them.
 fn refusal(error: &ApiError) -> &'static str {
     match error {
         ApiError::InvalidAuthToken => {
@@ -93,7 +92,7 @@ fn refusal(error: &ApiError) -> &'static str {
     }
 }
 
-/// The life of a stream, as seen from its requests. It goes on when the client has no more of them.
+/// Drives a stream until it must end. It stays open after the client's last request.
 async fn run(
     server: Arc<Server>,
     stream: StreamHandle,
@@ -109,7 +108,8 @@ async fn run(
     stream.outbox.end(end);
 }
 
-/// Takes one request after the other, as long as their answers have room. Returns why there will be no more.
+/// Handles requests one at a time, pausing while the outbox is full. Returns the error that ends
+/// the stream.
 async fn read(
     server: &Server,
     stream: &StreamHandle,
@@ -120,7 +120,7 @@ async fn read(
         stream.outbox.room().await;
         let request = match requests.message().await {
             Ok(Some(request)) => request,
-            // Half closed: events are still wanted.
+            // The client has half-closed the stream but still wants events.
             Ok(None) => std::future::pending().await,
             Err(status) => return status,
         };
@@ -137,13 +137,13 @@ async fn read(
             }
             Some(RequestUnion::CancelRequest(cancel)) => watches.cancel(stream, cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => watches.request_progress(stream),
-            // Of a later version of the protocol.
+            // A request type from a later protocol version.
             None => {}
         }
     }
 }
 
-/// Tells watchers of their progress from time to time.
+/// Sends periodic progress notifications.
 async fn report(server: &Server, stream: &StreamHandle) {
     let period = with_jitter(server.config().watch_progress_interval);
     let mut ticks = interval_at(Instant::now() + period, period);
@@ -154,7 +154,7 @@ async fn report(server: &Server, stream: &StreamHandle) {
     }
 }
 
-/// Up to a tenth more, so that streams that were opened together do not all report at once.
+/// Adds up to 10%, so that streams opened together do not all report at once.
 fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }

@@ -1,4 +1,5 @@
-//! Whom plain HTTP answers: `--host-whitelist` and `--cors`, as etcd's access controller. gRPC passes.
+//! Enforces `--host-whitelist` and `--cors` on plain HTTP, like etcd's access controller. gRPC is
+//! exempt.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,15 +13,15 @@ use port::compat::{is_grpc, plain};
 
 use crate::config::Access;
 
-/// The lists as they hold on one listener.
+/// The access rules of one listener.
 #[derive(Debug, Clone)]
 pub(in crate::api) struct Gate {
     pub(in crate::api) access: Arc<Access>,
-    /// A name that a certificate vouches for needs no list.
+    /// With TLS the certificate verifies the host name, so the whitelist does not apply.
     pub(in crate::api) tls: bool,
 }
 
-/// Refuses unknown names, answers preflights, and adds the headers for browsers.
+/// Rejects unknown hosts, answers preflight requests and adds CORS headers.
 pub(in crate::api) async fn control(
     State(gate): State<Gate>,
     request: Request,
@@ -50,7 +51,7 @@ fn allows(list: &BTreeSet<String>, value: &str) -> bool {
     list.is_empty() || list.contains("*") || list.contains(value)
 }
 
-/// What `Access-Control-Allow-Origin` is to say, if the page may read the answer.
+/// Returns the value of `Access-Control-Allow-Origin`, if the request's origin is allowed.
 fn allowed_origin(access: &Access, request: &Request) -> Option<HeaderValue> {
     if allows(&access.origins, "*") {
         return Some(HeaderValue::from_static("*"));
@@ -59,7 +60,7 @@ fn allowed_origin(access: &Access, request: &Request) -> Option<HeaderValue> {
     allows(&access.origins, origin.to_str().ok()?).then(|| origin.clone())
 }
 
-/// The name in `Host` without the port; as it stands if it cannot be taken apart.
+/// Returns `Host` without its port, or unchanged if it cannot be parsed.
 fn host(request: &Request) -> String {
     let given = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let given = given.or_else(|| request.uri().authority().map(http::uri::Authority::as_str));

@@ -1,4 +1,5 @@
-//! GET /health as etcd 3.5 answers it: alarms, then a leader, then a linearizable read.
+//! GET /health as in etcd 3.5: checks for alarms, then for a leader, then performs a linearizable
+//! read.
 
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ use wire::etcdserverpb::{AlarmType, RangeRequest};
 
 use crate::{api::AWAITS_RESTORE, server::Server};
 
-/// What the query asks for.
+/// The query parameters.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Query {
-    /// Alarms that do not count (`exclude=NOSPACE`, repeatable).
+    /// Alarms to ignore (`exclude=NOSPACE`, repeatable).
     excluded: Vec<String>,
-    /// Skip leader and quorum.
+    /// Skips the leader and quorum checks.
     serializable: bool,
 }
 
@@ -57,7 +58,7 @@ fn parse(query: &str) -> Query {
     parsed
 }
 
-/// Why this member is not healthy.
+/// Returns why this member is unhealthy, if it is.
 async fn reason(server: &Server, query: &Query) -> Option<String> {
     for alarm in server.alarms().list() {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or_default();
@@ -80,7 +81,7 @@ async fn reason(server: &Server, query: &Query) -> Option<String> {
     read(server).err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Whether this member's own state can be read.
+/// Checks that the local key space can be read.
 pub(super) fn read(server: &Server) -> Result<(), ApiError> {
     let probe =
         RangeRequest { key: "health".into(), limit: 1, keys_only: true, ..Default::default() };

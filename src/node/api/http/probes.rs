@@ -1,4 +1,5 @@
-//! GET /livez and /readyz with their single checks, as etcd 3.5.11 and later answer them; and /debug/vars.
+//! GET /livez and /readyz with their individual checks, as in etcd 3.5.11 and later, and
+//! /debug/vars.
 
 use std::sync::Arc;
 
@@ -13,7 +14,6 @@ use wire::etcdserverpb::AlarmType;
 use super::health::read;
 use crate::{api::AWAITS_RESTORE, server::Server};
 
-/// One thing that is looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Check {
     DataCorruption,
@@ -115,7 +115,7 @@ async fn answer(
     plain(StatusCode::OK, &(report + "ok"))
 }
 
-/// Checks to leave out, and whether all are to be told.
+/// Returns the checks to exclude, and whether the output is verbose.
 fn parse(query: &str) -> (Vec<String>, bool) {
     let (mut excluded, mut verbose) = (Vec::new(), false);
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
@@ -128,7 +128,8 @@ fn parse(query: &str) -> (Vec<String>, bool) {
     (excluded, verbose)
 }
 
-/// Go's variables, as far as this program has them: its command line, the limit of files, and raft's state.
+/// Serves the Go expvars that apply to this program: the command line, the file limit and raft's
+/// status.
 pub(super) async fn variables(State(server): State<Arc<Server>>, method: Method) -> Response {
     if let Some(refused) = refuse_method(&method) {
         return refused;

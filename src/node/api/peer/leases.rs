@@ -1,5 +1,5 @@
-//! What the peer port answers about the time of leases: other members pass their clients' questions on to the leader.
-//! Format: etcd's `leasehttp` (docs/etcd-behaviour.md, "Between members"), and `/leases/batch` of our own.
+//! The leader's side of lease requests that other members forward. The format is etcd's `leasehttp`
+//! (docs/etcd-behaviour.md, "Between members"), plus our own `/leases/batch`.
 
 use std::sync::Arc;
 
@@ -20,7 +20,6 @@ use wire::{
 
 use crate::server::{LeaseError, Server};
 
-/// The routes, to be merged with those of raft's traffic.
 pub(super) fn router(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/leases", any(renew))
@@ -35,7 +34,7 @@ async fn renew(State(server): State<Arc<Server>>, method: Method, body: Bytes) -
         Err(refused) => return *refused,
     };
     let renewed = server.renew_as_leader(request.id).await;
-    say(renewed.map(|ttl| LeaseKeepAliveResponse { header: None, id: request.id, ttl }))
+    respond(renewed.map(|ttl| LeaseKeepAliveResponse { header: None, id: request.id, ttl }))
 }
 
 async fn renew_all(State(server): State<Arc<Server>>, method: Method, body: Bytes) -> Response {
@@ -43,10 +42,12 @@ async fn renew_all(State(server): State<Arc<Server>>, method: Method, body: Byte
         Ok(request) => request,
         Err(refused) => return *refused,
     };
-    say(server
-        .renew_all_as_leader(&request.ids)
-        .await
-        .map(|renewed| LeaseBatchResponse { renewed }))
+    respond(
+        server
+            .renew_all_as_leader(&request.ids)
+            .await
+            .map(|renewed| LeaseBatchResponse { renewed }),
+    )
 }
 
 async fn time_to_live(State(server): State<Arc<Server>>, method: Method, body: Bytes) -> Response {
@@ -55,8 +56,8 @@ async fn time_to_live(State(server): State<Arc<Server>>, method: Method, body: B
         Err(refused) => return *refused,
     };
     let known = server.time_to_live_as_leader(request.id, request.keys).await;
-    say(known.map(|mut known| {
-        // Go's client wants one; whoever asked fills it.
+    respond(known.map(|mut known| {
+        // Go's client requires a header. The forwarding member fills it in.
         known.header = Some(ResponseHeader::default());
         LeaseInternalResponse { lease_time_to_live_response: Some(known) }
     }))
@@ -70,7 +71,7 @@ fn read<T: Message + Default>(method: &Method, body: Bytes) -> Result<T, Box<Res
     T::decode(body).map_err(wrong)
 }
 
-fn say<T: Message>(answer: Result<T, LeaseError>) -> Response {
+fn respond<T: Message>(answer: Result<T, LeaseError>) -> Response {
     let error = match answer {
         Ok(answer) => {
             let kind = [(header::CONTENT_TYPE, "application/protobuf")];

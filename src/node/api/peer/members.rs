@@ -1,6 +1,5 @@
-//! What the peer port answers beside raft's traffic: who the members are, versions, hashes for the corruption check,
-//! whether a downgrade is under way, and the promotion of a learner that another member was asked for. Facts:
-//! docs/etcd-behaviour.md, "Between members".
+//! Peer endpoints for the member list, versions, corruption check hashes, downgrade status and
+//! forwarded learner promotions. See docs/etcd-behaviour.md, "Between members".
 
 use std::sync::Arc;
 
@@ -22,7 +21,6 @@ use crate::server::Server;
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const JSON: &str = "application/json";
 
-/// The routes, to be merged with those of raft's traffic.
 pub(super) fn router(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/members", any(members))
@@ -47,8 +45,8 @@ fn members_json(members: &[state::Member]) -> String {
     format!("[{}]\n", members.join(","))
 }
 
-/// Another member passes a client's MemberPromote on to this one, which it takes for the leader. If it is not, the other
-/// asks again: it is not passed on a second time.
+/// Handles a MemberPromote forwarded by a member that takes this one for the leader. The request is
+/// never forwarded again; the sender retries instead.
 async fn promote(
     State(server): State<Arc<Server>>,
     method: Method,
@@ -76,7 +74,7 @@ async fn promote(
         Err(error @ ApiError::LearnerNotReady) => {
             (StatusCode::PRECONDITION_FAILED, cluster, format!("{error}\n")).into_response()
         }
-        // Of anything else etcd says no more, either.
+        // etcd gives no details for other errors either.
         Err(_) => {
             let text = r#"{"message":"Internal Server Error"}"#;
             (StatusCode::INTERNAL_SERVER_ERROR, cluster, json, text).into_response()
@@ -97,7 +95,7 @@ struct HashKvQuestion {
     revision: i64,
 }
 
-/// As Go writes the protobuf message: zeroes are left out.
+/// The protobuf message as Go writes it in JSON, with zero values omitted.
 #[derive(Debug, Serialize)]
 struct HashKvAnswer {
     header: HashKvHeader,

@@ -1,5 +1,5 @@
-//! /v2/members as etcd's API v2 answers it: what `curl` and the v2 etcdctl use to see and to change the members.
-//! Facts: docs/etcd-behaviour.md, "The members API of v2".
+//! /v2/members, which `curl` and the v2 etcdctl use to list and change members. See
+//! docs/etcd-behaviour.md, "The members API of v2".
 
 mod change;
 
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{auth::Credentials, server::Server};
 
-/// A member as API v2 shows it: the id as a hex string, empty lists and names present.
+/// A member in API v2: the ID is a hex string, and empty fields are included.
 #[derive(Debug, Serialize)]
 struct MemberV2 {
     id: String,
@@ -42,7 +42,7 @@ struct Members {
     members: Vec<MemberV2>,
 }
 
-/// All methods on `/v2/members` and below.
+/// Handles every method on `/v2/members` and its subpaths.
 pub(in crate::api) async fn serve(
     State(server): State<Arc<Server>>,
     request: Parts,
@@ -71,7 +71,7 @@ pub(in crate::api) async fn serve(
     }
 }
 
-/// `{"members":[…]}`, or the leader alone; any other sub-path is 404.
+/// Returns all members, or only the leader. Any other subpath gets 404.
 fn read(server: &Server, rest: &str) -> Response {
     let membership = server.membership();
     match rest {
@@ -94,7 +94,7 @@ fn message(server: &Server, code: StatusCode, text: &str) -> Response {
     answer(server, code, &serde_json::json!({ "message": text }), "")
 }
 
-/// Go ends what it encodes with a newline, but not its errors.
+/// Go appends a newline to successful responses, but not to errors.
 fn success(server: &Server, code: StatusCode, body: &impl Serialize) -> Response {
     answer(server, code, body, "\n")
 }

@@ -1,4 +1,5 @@
-//! Images of dirs that are made entry by entry: what is in them, and what is left as it was.
+//! Tests `datadir::image` on directories that a start created: the image's content, and that the
+//! source is unchanged.
 
 use std::{
     collections::BTreeMap,
@@ -56,7 +57,7 @@ fn join(index: u64, id: u64) -> Entry {
     Entry { r#type, term: 3, index, data: Some(change.encode_to_vec().into()) }
 }
 
-/// A member that has a log of these entries behind its own, of which these are known to be committed.
+/// Creates a member whose log continues with `entries`, committed up to `commit`.
 async fn member(entries: &[Entry], commit: u64) -> SimDisk {
     let disk = SimDisk::new();
     let mut started = start_on(&disk, &[]).await.unwrap();
@@ -67,8 +68,8 @@ async fn member(entries: &[Entry], commit: u64) -> SimDisk {
     disk
 }
 
-fn files(disk: &SimDisk, folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for item in disk.list(folder).unwrap() {
+fn files(disk: &SimDisk, directory: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
+    for item in disk.list(directory).unwrap() {
         if item.is_dir {
             files(disk, &item.path, found);
         } else {
@@ -107,7 +108,7 @@ fn rows(disk: &SimDisk, bucket: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() {
+async fn an_image_includes_uncommitted_entries_and_leaves_the_source_unchanged() {
     let grant = LeaseGrantRequest { id: 77, ttl: 600 };
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
@@ -133,7 +134,7 @@ async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() 
     assert_eq!(rows(&disk, b"alarm").len(), 1);
     let joined = rows(&disk, b"members").iter().any(|(id, _)| id.ends_with(b"abc"));
     assert!(!joined, "a change of the tail changes no membership");
-    // Its hash stands behind it, and the hash of all is what was told.
+    // The file ends with the hash of its content, and the reported hash covers the whole file.
     let content = disk::read(&disk, Path::new(OUT)).unwrap();
     let sha256 = |bytes: &[u8]| digest::digest(&digest::SHA256, bytes);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -144,7 +145,7 @@ async fn all_of_the_log_is_in_it_committed_or_not_and_the_dir_stays_as_it_was() 
     let left: Vec<String> =
         disk.list(Path::new("/out")).unwrap().into_iter().map(|item| item.name).collect();
     assert_eq!(left, ["image.db"], "nothing is left beside it");
-    // Again it is the same.
+    // A second image is identical.
     assert_eq!(make(&disk, 3, 6).unwrap(), image);
 }
 
@@ -192,7 +193,7 @@ async fn a_member_that_runs_and_a_log_with_a_hole_are_refused() {
     let segments = disk.list(&wal).unwrap();
     let segment = segments.iter().find(|item| item.name.ends_with(".wal")).unwrap();
     let file = disk.open(&segment.path, Open::Write).unwrap();
-    // In the first entry's record, with sound ones behind it.
+    // Flip a bit in the first entry's record, which valid records follow.
     let content = disk::read(&disk, &segment.path).unwrap();
     let at = content.windows(1).position(|byte| byte == b"a").unwrap();
     file.write_at(&[content[at] ^ 1], at as u64).unwrap();

@@ -1,4 +1,5 @@
-//! What is said of whole, torn, damaged, foreign and empty dirs; and that a look changes nothing.
+//! Tests `datadir::inspect` on intact, torn, damaged, foreign and empty directories, and that it
+//! modifies nothing.
 
 mod damage;
 mod document;
@@ -28,7 +29,7 @@ const DATA: &str = "/data";
 const FIRST_SEGMENT: &str = "/data/member/wal/0000000000000000-0000000000000000.wal";
 
 /// Inspects, and makes sure that nothing changed.
-fn look(disk: &SimDisk) -> Report {
+fn inspect_unchanged(disk: &SimDisk) -> Report {
     let before = (disk.operations(), content(disk, Path::new("/")));
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let report = inspect(&shared, Path::new(DATA), None).unwrap();
@@ -37,10 +38,10 @@ fn look(disk: &SimDisk) -> Report {
     report
 }
 
-/// All files below a folder.
-fn content(disk: &SimDisk, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Reads all files under a directory.
+fn content(disk: &SimDisk, directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for item in disk.list(folder).unwrap() {
+    for item in disk.list(directory).unwrap() {
         if item.is_dir {
             found.extend(content(disk, &item.path));
         } else {
@@ -74,7 +75,7 @@ fn add_member(started: &mut Started, term: u64, index: u64, commit: u64) {
     started.parts.durable.wal.append(&[entry], Some(&state), true).unwrap();
 }
 
-/// A dir with a snapshot at 5 and a change at 6 that is not known to be committed.
+/// Creates a directory with a snapshot at index 5 and an uncommitted change at index 6.
 async fn member_with_a_pending_change() -> (SimDisk, Started) {
     let disk = SimDisk::new();
     let mut started = start_on(&disk, &[]).await.unwrap();
@@ -85,11 +86,11 @@ async fn member_with_a_pending_change() -> (SimDisk, Started) {
 }
 
 #[tokio::test]
-async fn a_whole_dir_is_told_with_its_pending_change() {
+async fn an_intact_directory_is_reported_with_its_pending_change() {
     let (disk, started) = member_with_a_pending_change().await;
     let (member, cluster) = (started.parts.member, started.parts.cluster);
     end(started);
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::EtcdNode, Verdict::Intact), "{report:?}");
     assert_eq!(report.member_id, Some(member.to_string()));
     assert_eq!(report.cluster_id, Some(cluster.to_string()));
@@ -118,8 +119,8 @@ async fn a_running_member_is_not_inspected() {
     let error = inspect(&shared, Path::new(DATA), None).unwrap_err();
     assert!(matches!(error, InspectError::InUse { .. }), "{error}");
     end(started);
-    look(&disk);
-    // A real etcd locks its log only.
+    inspect_unchanged(&disk);
+    // A Go etcd locks only its log.
     drop(disk.remove_file(Path::new("/data/member/lock")));
     let held = disk.lock(Path::new(FIRST_SEGMENT)).unwrap();
     let error = inspect(&shared, Path::new(DATA), None).unwrap_err();
@@ -128,7 +129,7 @@ async fn a_running_member_is_not_inspected() {
 }
 
 #[tokio::test]
-async fn a_member_does_not_start_while_it_is_looked_at() {
+async fn a_member_does_not_start_during_an_inspection() {
     let disk = SimDisk::new();
     end(start_on(&disk, &[]).await.unwrap());
     let layout = Layout::new(Path::new(DATA), Path::new("/data/member/wal"));
@@ -141,19 +142,19 @@ async fn a_member_does_not_start_while_it_is_looked_at() {
 #[test]
 fn dirs_that_hold_no_member_are_named() {
     let disk = SimDisk::new();
-    assert_eq!(look(&disk).kind, Kind::Absent);
+    assert_eq!(inspect_unchanged(&disk).kind, Kind::Absent);
     disk.create_dir_all(Path::new(DATA)).unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::Empty, Verdict::Intact));
     assert_eq!(report.wal.integrity.state, Condition::Absent);
     assert_eq!(report.backend.integrity.state, Condition::Absent);
     disk.create_dir_all(Path::new("/data/proxy")).unwrap();
-    assert_eq!(look(&disk).kind, Kind::Proxy);
+    assert_eq!(inspect_unchanged(&disk).kind, Kind::Proxy);
     disk.create_dir_all(Path::new("/data/member")).unwrap();
-    assert_eq!(look(&disk).kind, Kind::Tombstone);
+    assert_eq!(inspect_unchanged(&disk).kind, Kind::Tombstone);
     let other = SimDisk::new();
     write(&other, "/data/lost+found/x", b"x");
-    assert_eq!(look(&other).kind, Kind::Unknown);
+    assert_eq!(inspect_unchanged(&other).kind, Kind::Unknown);
 }
 
 #[tokio::test]
@@ -162,7 +163,7 @@ async fn the_backend_of_a_go_etcd_is_read_too() {
     end(started);
     disk.remove_file(Path::new("/data/member/snap/db")).unwrap();
     disk.remove_file(Path::new("/data/member/kv/state.redb")).unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, Verdict::Damaged), "its db is lost");
     let mut writer = bolt::Writer::create(&disk, Path::new("/data/member/snap/db")).unwrap();
     for bucket in backend::Bucket::ALL {
@@ -184,7 +185,7 @@ async fn the_backend_of_a_go_etcd_is_read_too() {
         }
     }
     writer.finish().unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, Verdict::Intact), "{report:?}");
     assert_eq!(report.backend.engine, Engine::Bbolt);
     assert_eq!((report.applied, report.backend.revision), (Some(5), Some(9)));
@@ -206,8 +207,8 @@ fn the_command_line_is_checked() {
         assert!(err.contains("etcd-node inspect"), "{err}");
     }
     assert_eq!(run(&["--help"]).0, 0);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().to_str().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().to_str().unwrap();
     let outcome = command::run(&["--json".to_owned(), path.to_owned()]);
     let document: serde_json::Value = serde_json::from_str(&outcome.out).unwrap();
     assert_eq!((outcome.exit, &document["kind"]), (0, &"empty".into()));

@@ -1,4 +1,5 @@
-//! Follows who leads an election and what it proclaims. Not every value of the past is told, but always the newest.
+//! Streams an election's leader and its value. Older values may be skipped, but the newest is
+//! always sent.
 
 use bytes::Bytes;
 use tokio::sync::mpsc::Sender;
@@ -11,28 +12,33 @@ use wire::{
 
 use crate::api::grpc::loopback::{Loopback, end_of, first};
 
-type Told = Sender<Result<LeaderResponse, Status>>;
+type Observer = Sender<Result<LeaderResponse, Status>>;
 
-/// Tells until something fails; that is returned. Whoever calls looks whether anybody still listens.
-pub(super) async fn run(loopback: &Loopback, prefix: &Bytes, told: &Told) -> Status {
+/// Sends updates until a call fails, and returns that error. The caller must cancel this when the
+/// client disconnects.
+pub(super) async fn run(loopback: &Loopback, prefix: &Bytes, observer: &Observer) -> Status {
     loop {
-        if let Err(end) = follow_one(loopback, prefix, told).await {
+        if let Err(end) = follow_one(loopback, prefix, observer).await {
             return end;
         }
     }
 }
 
-/// One leader, from the look at who leads to its end.
-async fn follow_one(loopback: &Loopback, prefix: &Bytes, told: &Told) -> Result<(), Status> {
+/// Follows one leader until its key is deleted.
+async fn follow_one(
+    loopback: &Loopback,
+    prefix: &Bytes,
+    observer: &Observer,
+) -> Result<(), Status> {
     let answer = loopback.range(first(prefix)).await?;
     let found = match answer.kvs.into_iter().next() {
         Some(kv) => Some((answer.header, kv)),
         None => first_put(loopback, prefix, answer.header).await?,
     };
-    // None: the history is gone, so look again.
+    // The history was compacted, so start over.
     let Some((header, kv)) = found else { return Ok(()) };
     let (key, seen) = (kv.key.clone(), header.map_or(0, |header| header.revision));
-    tell(told, header, kv).await;
+    send(observer, header, kv).await;
     let start_revision = seen + 1;
     let mut watching =
         loopback.watch(WatchCreateRequest { key, start_revision, ..Default::default() }).await?;
@@ -42,7 +48,7 @@ async fn follow_one(loopback: &Loopback, prefix: &Bytes, told: &Told) -> Result<
                 return Ok(());
             }
             if let Some(kv) = event.kv {
-                tell(told, reply.header, kv).await;
+                send(observer, reply.header, kv).await;
             }
         }
     }
@@ -75,7 +81,7 @@ async fn first_put(
     Ok(None)
 }
 
-async fn tell(told: &Told, header: Option<ResponseHeader>, kv: KeyValue) {
-    // Nobody listens any more: whoever runs this ends it.
-    drop(told.send(Ok(LeaderResponse { header, kv: Some(kv) })).await);
+async fn send(observer: &Observer, header: Option<ResponseHeader>, kv: KeyValue) {
+    // If the client has disconnected, the caller cancels this task.
+    drop(observer.send(Ok(LeaderResponse { header, kv: Some(kv) })).await);
 }

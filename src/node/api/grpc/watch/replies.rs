@@ -1,5 +1,5 @@
-//! What a watch stream sends: replies from its outbox with headers, previous values, and in fragments where the client
-//! takes them.
+//! Turns a watch stream's outbox into responses: adds headers and previous values, and fragments
+//! large responses if the client asked for that.
 
 use std::{
     collections::VecDeque,
@@ -25,18 +25,18 @@ use crate::{
     watch::{End, Events, Reply, StreamHandle},
 };
 
-/// The id of replies that are about no single watcher.
+/// The watch ID of responses that concern no particular watcher.
 const NO_WATCHER: i64 = -1;
 
-/// The replies of one stream. Dropping it ends the watchers.
+/// The responses of one stream. Dropping it cancels the stream's watchers.
 #[derive(Debug)]
 pub(crate) struct Replies {
     server: Arc<Server>,
     stream: StreamHandle,
     reader: JoinHandle<()>,
-    /// The rest of a reply that goes out in fragments.
+    /// The unsent fragments of the current response.
     fragments: VecDeque<WatchResponse>,
-    /// For the whole of that reply.
+    /// Charges the fragmented response until all of it is sent.
     charge: Charge,
     over: bool,
 }
@@ -55,7 +55,7 @@ impl Replies {
         Some(ResponseHeader { revision, ..self.server.header() })
     }
 
-    fn word(&self, reply: Reply) -> WatchResponse {
+    fn to_response(&self, reply: Reply) -> WatchResponse {
         let plain = |watch_id, revision| WatchResponse {
             header: self.header(revision),
             watch_id,
@@ -74,7 +74,7 @@ impl Replies {
             Reply::Canceled { watch_id, revision } => {
                 WatchResponse { canceled: true, ..plain(watch_id, revision) }
             }
-            // Upstream gives no revision here.
+            // etcd sends no revision here.
             Reply::Compacted { watch_id, compact_revision } => {
                 WatchResponse { canceled: true, compact_revision, ..plain(watch_id, 0) }
             }
@@ -88,7 +88,7 @@ impl Replies {
         }
     }
 
-    /// Adds the previous value, unless the key was created or its past is compacted.
+    /// Adds the previous value, unless the key was just created or its history is compacted.
     fn complete(&self, event: &mut Event) {
         let Some(kv) = &event.kv else { return };
         let created =
@@ -123,7 +123,7 @@ impl Stream for Replies {
             self.server.watches().has_room(&self.stream);
         }
         let parts = matches!(&reply, Reply::Events(events) if events.fragment);
-        let response = self.word(reply);
+        let response = self.to_response(reply);
         let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         if parts && response.encoded_len() >= limit {
             self.charge.set(response.encoded_len());
@@ -141,8 +141,8 @@ impl Drop for Replies {
     }
 }
 
-/// Splits the events so that each message is smaller than `limit`, save one that holds a single event. All but the last
-/// say that more follows.
+/// Splits a response so that each fragment is smaller than `limit` or holds a single event. All but
+/// the last have `fragment` set.
 fn fragments(mut whole: WatchResponse, limit: usize) -> Vec<WatchResponse> {
     let events = std::mem::take(&mut whole.events);
     let empty = WatchResponse { fragment: true, ..whole };

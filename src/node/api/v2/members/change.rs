@@ -1,4 +1,4 @@
-//! POST, PUT and DELETE on /v2/members: the changes of API v2, with its status codes and words.
+//! POST, PUT and DELETE on /v2/members, with the status codes and texts of API v2.
 
 use axum::{
     http::{HeaderMap, StatusCode, header},
@@ -11,10 +11,10 @@ use state::ApiError;
 use super::{MemberV2, cluster_header, message, success};
 use crate::server::{Server, Standing, parse_peer_urls};
 
-/// A request that is answered without asking the cluster.
+/// The status and text for an invalid request.
 struct Unfit(StatusCode, String);
 
-/// `POST /v2/members` with `{"peerURLs":[…]}`: a new voter.
+/// `POST /v2/members` with `{"peerURLs":[…]}`: adds a voter.
 pub(super) async fn add(server: &Server, headers: &HeaderMap, body: &[u8]) -> Response {
     let urls = match peer_urls(headers, body) {
         Ok(urls) => urls,
@@ -28,7 +28,7 @@ pub(super) async fn add(server: &Server, headers: &HeaderMap, body: &[u8]) -> Re
     }
 }
 
-/// `PUT /v2/members/ID` with `{"peerURLs":[…]}`: other URLs of a member.
+/// `PUT /v2/members/ID` with `{"peerURLs":[…]}`: changes a member's peer URLs.
 pub(super) async fn update(
     server: &Server,
     id: &str,
@@ -79,7 +79,7 @@ fn unknown(server: &Server, id: &str) -> Response {
     message(server, StatusCode::NOT_FOUND, &format!("No such member: {id}"))
 }
 
-/// API v2 does not tell a client why; the log does.
+/// API v2 hides the cause from the client, so it is logged.
 fn failed(server: &Server, error: &ApiError) -> Response {
     tracing::warn!(%error, "a change of the members by API v2 was refused");
     message(server, StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
@@ -97,7 +97,7 @@ fn parse_id(server: &Server, id: &str) -> Result<MemberId, Box<Response>> {
 fn peer_urls(headers: &HeaderMap, body: &[u8]) -> Result<Vec<String>, Unfit> {
     let bad = |text: String| Unfit(StatusCode::BAD_REQUEST, text);
     let given = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    // As in etcd: letter case counts unless parameters follow.
+    // As in etcd, the comparison is case-sensitive unless parameters follow.
     let kind = match given.unwrap_or_default().split_once(';') {
         Some((kind, _)) => kind.to_lowercase().trim().to_owned(),
         None => given.unwrap_or_default().to_owned(),
@@ -114,7 +114,7 @@ fn peer_urls(headers: &HeaderMap, body: &[u8]) -> Result<Vec<String>, Unfit> {
     parse_peer_urls(&urls).map_err(bad)
 }
 
-/// The list under `peerURLs`, in any letter case as Go takes it; empty if there is none.
+/// Returns the list under `peerURLs`, or an empty one. The key is case-insensitive, as in Go.
 fn listed(value: Value) -> Result<Vec<String>, &'static str> {
     let Value::Object(fields) = value else { return Err("the body must be a JSON object") };
     let found = fields.into_iter().rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));

@@ -1,4 +1,4 @@
-//! Damage is found in the part that has it, and named.
+//! Tests that an inspection attributes damage to the right part.
 
 use disk::Open;
 use proptest::prelude::*;
@@ -25,7 +25,7 @@ fn change(disk: &SimDisk, path: &str, edit: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[tokio::test]
-async fn a_torn_tail_is_told_with_what_would_be_cut() {
+async fn a_torn_tail_is_reported_with_its_length() {
     let (disk, mut started) = member_with_a_pending_change().await;
     let entry = raftpb::Entry {
         term: 3,
@@ -35,30 +35,34 @@ async fn a_torn_tail_is_told_with_what_would_be_cut() {
     };
     started.parts.durable.wal.append(&[entry], None, true).unwrap();
     end(started);
-    let whole = look(&disk).wal.segments[0].used_bytes;
+    let whole = inspect_unchanged(&disk).wal.segments[0].used_bytes;
     change(&disk, FIRST_SEGMENT, |bytes| {
         let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        // The sectors at the end of the last write did not arrive.
+        // The last sectors of the final write did not reach the disk.
         bytes[(last - 1500) / 512 * 512..].fill(0);
     });
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(report.verdict, Verdict::Torn, "{:?}", report.wal.integrity);
     assert_eq!((report.wal.integrity.state, report.last.unwrap().index), (Condition::Torn, 6));
     let used = report.wal.segments[0].used_bytes;
     assert_eq!(report.wal.integrity.offset, Some(used));
     let cut = report.wal.integrity.cut_bytes.unwrap();
     assert!(cut > 500 && cut < whole - used, "{cut} of {}", whole - used);
-    assert!(table(&report).contains(&format!("{cut} bytes would be truncated")), "{}", table(&report));
-    // And that is what a start makes of it.
+    assert!(
+        table(&report).contains(&format!("{cut} bytes would be truncated")),
+        "{}",
+        table(&report)
+    );
+    // A start repairs it.
     end(start_on(&disk, &[]).await.unwrap());
-    assert_eq!(look(&disk).verdict, Verdict::Intact);
+    assert_eq!(inspect_unchanged(&disk).verdict, Verdict::Intact);
 }
 
 #[tokio::test]
 async fn a_flipped_bit_within_the_log_is_damage_with_its_place() {
     let disk = stopped().await;
     change(&disk, FIRST_SEGMENT, |bytes| bytes[200] ^= 4);
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(
         (report.wal.integrity.state, report.verdict),
         (Condition::Corrupt, Verdict::Damaged)
@@ -85,35 +89,35 @@ fn a_missing_segment_is_damage() {
         wal.append(&[entry], Some(&state), true).unwrap();
     }
     drop(wal);
-    let whole = look(&disk).wal;
+    let whole = inspect_unchanged(&disk).wal;
     assert_eq!((whole.segments.len(), whole.integrity.state), (3, Condition::Intact), "{whole:?}");
     let path = |position: usize| format!("/data/member/wal/{}", whole.segments[position].name);
     let middle = disk::read(&disk, Path::new(&path(1))).unwrap();
     disk.remove_file(Path::new(&path(1))).unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(report.wal.integrity.state, Condition::Corrupt);
     assert!(report.wal.integrity.what.unwrap().contains("a segment is missing"));
     write(&disk, &path(1), &middle);
     disk.remove_file(Path::new(&path(0))).unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(report.wal.integrity.state, Condition::Corrupt, "{:?}", report.wal);
     assert!(report.wal.integrity.what.unwrap().contains("a segment is missing"));
 }
 
 #[tokio::test]
-async fn snapshots_and_backend_are_judged_apart() {
+async fn snapshots_and_backend_are_checked_separately() {
     let disk = stopped().await;
     change(&disk, SNAP, |bytes| bytes[30] ^= 1);
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(report.snapshots.integrity.state, Condition::Corrupt);
     assert_eq!(report.snapshots.files[0].integrity.state, Condition::Corrupt);
     assert_eq!((report.wal.integrity.state, report.start), (Condition::Intact, None));
     assert_eq!(report.verdict, Verdict::Damaged);
 
     let disk = stopped().await;
-    // Every page but redb's head.
+    // Damage every page except redb's header.
     change(&disk, STORE, |bytes| bytes[8192..].iter_mut().for_each(|byte| *byte ^= 0x55));
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(
         (report.backend.integrity.state, report.wal.integrity.state),
         (Condition::Corrupt, Condition::Intact)
@@ -122,7 +126,7 @@ async fn snapshots_and_backend_are_judged_apart() {
     assert_eq!(report.membership.unwrap().source, "log");
 
     disk.remove_file(Path::new(STORE)).unwrap();
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!(
         (report.backend.integrity.state, report.verdict),
         (Condition::Absent, Verdict::Damaged)
@@ -135,7 +139,7 @@ async fn a_log_that_lost_what_was_applied_is_named() {
     let (disk, started) = member_with_a_pending_change().await;
     set_consistent(&started, 9);
     end(started);
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     // R17
     assert_eq!(report.verdict, Verdict::Damaged);
     assert!(report.findings[0].contains("acknowledged entries are missing"), "{report:?}");
@@ -144,7 +148,7 @@ async fn a_log_that_lost_what_was_applied_is_named() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
     #[test]
-    fn no_damage_ends_the_look_or_is_mended_by_it(
+    fn damage_neither_fails_an_inspection_nor_is_repaired_by_it(
         which in 0..3_usize,
         place in 0..40_000_usize,
         bit in 0..8_u32,
@@ -152,7 +156,7 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let disk = runtime.block_on(stopped());
-        let sound = look(&disk);
+        let sound = inspect_unchanged(&disk);
         let path = [FIRST_SEGMENT, SNAP, STORE][which];
         change(&disk, path, |bytes| {
             if let Some(cut) = cut {
@@ -163,8 +167,8 @@ proptest! {
                 *byte ^= 1 << bit;
             }
         });
-        let report = look(&disk);
-        // What passes its check says what it said before.
+        let report = inspect_unchanged(&disk);
+        // A part that passes its check must report the same values as before.
         if report.wal.integrity.state == Condition::Intact {
             prop_assert_eq!(&report.last, &sound.last);
             prop_assert_eq!(&report.hard_state, &sound.hard_state);

@@ -1,4 +1,4 @@
-//! The JSON against its page.
+//! Tests that docs/inspect-json.md covers the JSON report.
 
 use super::*;
 
@@ -37,7 +37,7 @@ async fn every_field_is_documented() {
     };
     let new = records::NewCharter { identity, node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
     drop(records::Record::create(Arc::new(disk.clone()), Path::new("/r"), &new).unwrap());
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     let filled = [
         report.configurations.is_empty(),
         report.pending.is_empty(),
@@ -85,7 +85,7 @@ async fn a_marker_that_cannot_be_read_is_damage_r13() {
     let (disk, started) = member_with_a_pending_change().await;
     end(started);
     write(&disk, "/data/member/managed", b"nonsense");
-    let report = look(&disk);
+    let report = inspect_unchanged(&disk);
     assert_eq!((report.verdict, report.managed), (Verdict::Damaged, None));
     assert!(report.findings[0].contains("marker"), "{:?}", report.findings);
 }
