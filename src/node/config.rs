@@ -147,7 +147,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         let invalid =
             |error| Refusal::invalid(format!("invalid value {value:?} for {name}: {error}"));
         config.settings.awaits_restore = Some(value.parse().map_err(invalid)?);
-        notes.push(format!("{name}: no keys are served as a member of cluster {value}"));
+        notes.push(format!("{name}: client requests are refused while this member belongs to cluster {value}, which awaits a restore"));
     }
     if let Some((name, value)) = environment.iter().find(|(name, _)| name == SCRUB_INTERVAL) {
         config.settings.housekeeping.scrub = flags::parse_duration(value).map_err(|error| {
@@ -196,7 +196,7 @@ impl Config {
     /// The error for `--force-new-cluster` on a managed directory (R1).
     pub(crate) fn refuse_to_force(&self) -> Refusal {
         Refusal::invalid(format!(
-            "E-NODE-01: --force-new-cluster is refused on {}: a manager owns it. Recover it with `etcd-manager recover`, which makes sure that the old cluster cannot come back",
+            "E-NODE-01: --force-new-cluster is refused on {}: a manager owns it. Use `etcd-manager recover` instead, which ensures that the old cluster cannot return",
             self.data_dir.display()
         ))
     }

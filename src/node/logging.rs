@@ -26,17 +26,17 @@ use crate::config::LogConfig;
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// A file of `--log-outputs` cannot be opened.
-    #[error("open the log file {}", path.display())]
+    #[error("cannot open the log file {}", path.display())]
     Open {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// The output is `systemd/journal`, but journald is not listening.
-    #[error("reach journald at {}", journal::SOCKET)]
+    #[error("cannot reach journald at {}", journal::SOCKET)]
     Journal(#[source] io::Error),
     /// The process already has a global subscriber.
-    #[error("set up the log")]
+    #[error("cannot set up logging")]
     Taken(#[source] tracing_subscriber::util::TryInitError),
 }
 

@@ -15,25 +15,27 @@ use records::{BootstrapPhase, Charter, Marker, Record, RecordError, Reserver};
 pub enum Forbidden {
     /// The directory is fenced (R3). Only the manager can lift the fence.
     #[error(
-        "this data dir must not be run: {0}; nothing was touched. The manager decides what becomes of it"
+        "this data directory must not be run: {0}. It was not modified; leave it to the manager"
     )]
     Fenced(#[source] Refusal),
     /// The record has no fence file, so the fence state is unknown.
     #[error(
-        "this data dir is managed, but its record {0} holds no fence: what was promised is unknown; nothing was touched"
+        "this data directory is managed, but its member record {0} has no fence file, so the fence state is unknown; nothing was modified"
     )]
     NoFence(String),
     /// The marker or the record is unusable, so the fence state is unknown (R13).
-    #[error("this data dir is managed, and its record cannot be relied on; nothing was touched")]
+    #[error(
+        "this data directory is managed, but its record is unusable; nothing was modified"
+    )]
     Record(#[from] RecordError),
     /// The record shows that the member had a log, but there is none (R2, R17).
     #[error(
-        "its record says that this member had a log in {0}, and there is none: the disk was lost, emptied, or is not mounted. It must be removed and added anew"
+        "the member record shows that this member had a log in {0}, but there is none: the disk was lost or emptied, or is not mounted. Mount it, or remove the member and add it again"
     )]
     LostLog(String),
     /// The log belongs to another cluster.
     #[error(
-        "the log is of cluster {found}, and its record is of cluster {own}: the disk was exchanged"
+        "the log belongs to cluster {found}, but the member record belongs to cluster {own}: the disk was swapped"
     )]
     Foreign {
         /// The cluster ID in the log.
@@ -43,7 +45,7 @@ pub enum Forbidden {
     },
     /// The log is older than what the member acknowledged (R17).
     #[error(
-        "the log is older than its record: {0}. The disk was rolled back or exchanged; this member must be removed and added anew"
+        "the log is older than its record: {0}. The disk was rolled back or swapped; remove this member and add it again"
     )]
     Stale(#[source] Stale),
 }

@@ -59,7 +59,7 @@ pub enum RestoreError {
     /// The state cannot be read, or the store cannot be written.
     #[error("restore the state")]
     State(#[from] StateError),
-    #[error("make the log")]
+    #[error("create the log")]
     Log(#[from] WalError),
     /// A file operation failed. `what` is its verb.
     #[error("{what} {}", path.display())]
@@ -106,7 +106,7 @@ pub fn restore(
     let new = NewCluster::checked(config)?;
     let layout = Layout::new(&config.data_dir, &config.wal_dir);
     let owner =
-        Owner::find(&**disk, &layout).map_err(disk_error("look at the owner of", &layout.data))?;
+        Owner::find(&**disk, &layout).map_err(disk_error("find the owner of", &layout.data))?;
     let staging = Staging::begin(&**disk, &layout)?;
     let unfinished = &staging.at;
     let give = |made: &[&Path]| {
@@ -119,7 +119,7 @@ pub fn restore(
     let source = source.check(disk, options.skip_hash_check)?;
 
     for directory in [&unfinished.snap, &unfinished.kv] {
-        disk.create_dir_all(directory).map_err(disk_error("make the directory", directory))?;
+        disk.create_dir_all(directory).map_err(disk_error("create the directory", directory))?;
     }
     disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
         .map_err(disk_error("write", &unfinished.guard))?;

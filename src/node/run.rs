@@ -48,13 +48,13 @@ pub enum Ended {
 /// Why a member failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    #[error("start the runtime")]
+    #[error("cannot start the runtime")]
     Runtime(#[source] std::io::Error),
     /// A certificate, key or bundle cannot be used.
     #[error(transparent)]
     Tls(#[from] ::tls::TlsError),
     /// `--experimental-memory-mlock` asks for more than the system allows.
-    #[error("lock the memory (--experimental-memory-mlock; is `ulimit -l` high enough?)")]
+    #[error("cannot lock memory for --experimental-memory-mlock (check `ulimit -l`)")]
     LockMemory(#[source] nix::Error),
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -108,7 +108,7 @@ pub fn run(config: &Config, notes: &[String], signals: &Signals) -> Result<Ended
         runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     }
     if let Err(error) = &ended {
-        tracing::error!(error = describe(error), "this member does not run");
+        tracing::error!(error = describe(error), "failed to start the member");
     }
     ended
 }
@@ -143,7 +143,7 @@ fn warn_of_open_dir(dir: &std::path::Path) {
     let mode = found.permissions().mode() & 0o777;
     if mode != 0o700 {
         let mode = format!("{mode:03o}");
-        tracing::warn!(dir = %dir.display(), mode, "the data dir should have mode 700");
+        tracing::warn!(dir = %dir.display(), mode, "the data directory should have mode 700");
     }
 }
 
@@ -209,7 +209,10 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
         }
         Ended::Removed => StopReason::Removed,
         Ended::Failed(text) => {
-            tracing::error!(reason = text, "stopping: what was acknowledged is in the log");
+            tracing::error!(
+                reason = text,
+                "stopping after a failure; acknowledged writes are in the log"
+            );
             StopReason::Failed(text.clone())
         }
     };
@@ -219,7 +222,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
         // Finish pending client requests while a quorum is still connected.
         tokio::select! {
             () = ports.close_to_clients() => {}
-            () = server.quorum_lost() => tracing::info!("no quorum is connected: not waiting for requests under way"),
+            () = server.quorum_lost() => tracing::info!("no quorum is connected: not waiting for active requests"),
         }
     }
     let is_clean = reason == StopReason::Asked;
@@ -258,7 +261,7 @@ async fn wait(
             ports.serve_clients(server, settings);
             tracing::info!("ready to serve client requests");
             if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-                tracing::warn!(%error, "systemd was not told that this member is ready");
+                tracing::warn!(%error, "cannot notify systemd that this member is ready");
             }
         }
         std::future::pending::<()>().await;

@@ -177,7 +177,7 @@ async fn memory_is_locked_or_the_member_does_not_start() -> Result<()> {
         ensure!(kib > 1024, "{status}");
     } else {
         assert_eq!(process.wait(READY)?.code(), Some(1));
-        ensure!(process.log().contains("lock the memory"), "{}", process.log_tail());
+        ensure!(process.log().contains("cannot lock memory"), "{}", process.log_tail());
     }
     Ok(())
 }

@@ -253,12 +253,16 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
         (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "cut short"),
         (vec![dir("a"), path("absent")], 1, "open"),
         (vec![dir("a"), path("full")], 1, "is not a member's data directory"),
-        (vec![dir("a"), "--source-wal-dir=x".to_owned(), backup.clone()], 1, "is no data dir"),
+        (
+            vec![dir("a"), "--source-wal-dir=x".to_owned(), backup.clone()],
+            1,
+            "is not a data directory",
+        ),
         (vec![dir("a"), "--name=x".to_owned(), backup.clone()], 1, "couldn't find local name"),
         (vec![dir("a"), "--mark-compacted".to_owned(), backup.clone()], 2, "--bump-revision"),
         (vec![dir("a"), "--bump-revision=5".to_owned(), backup.clone()], 2, "--mark-compacted"),
         (vec![dir("a"), "--nope".to_owned(), backup.clone()], 2, "--nope"),
-        (vec![dir("a")], 2, "which SOURCE"),
+        (vec![dir("a")], 2, "SOURCE is required"),
     ] {
         let said = ours(&arguments)?;
         ensure!(said.code == code && said.err.contains(word), "{arguments:?}: {said:?}");
@@ -267,7 +271,7 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
     let said = ours(&[dir("bare-one"), "--skip-hash-check".to_owned(), path("bare")])?;
     ensure!(said.code == 0, "{said:?}");
     let said = ours(&[dir("a"), "--skip-hash-check".to_owned(), path("bare-one/member/snap/db")])?;
-    ensure!(said.code == 1 && said.err.contains("name the data dir itself"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("use the data directory itself"), "{said:?}");
     let outside = format!("--wal-dir={}", at("wal-2").display());
     let said = ours(&[dir("two"), outside, backup])?;
     ensure!(said.code == 0, "{said:?}");

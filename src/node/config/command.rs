@@ -6,10 +6,10 @@ use clap::{Arg, ArgAction, ValueHint, builder::PossibleValuesParser};
 
 use super::disposition::{self, Disposition};
 
-const INSPECT: &str = "Say what a stopped member's data dir knows and how whole it is";
+const INSPECT: &str = "Report the contents and integrity of a stopped member's data directory";
 const RESTORE: &str =
-    "Make the data dir of one member of a new cluster from a backup or a stopped member's data dir";
-const IMAGE: &str = "Write a stopped member's whole log and state to a backup file";
+    "Create the data directory for one member of a new cluster from a backup or a stopped member";
+const IMAGE: &str = "Write a stopped member's complete state to a backup file";
 
 /// Describes all flags by section, and the offline subcommands.
 #[must_use]
@@ -19,8 +19,8 @@ pub fn command() -> clap::Command {
         .about("A member of an etcd cluster")
         .long_about(
             "A member of an etcd cluster, with the flags, ports and files of etcd 3.5.\n\n\
-             Each flag has an environment variable: --data-dir is ETCD_DATA_DIR; a flag that is given \
-             wins. With --config-file all settings are taken from that YAML file, and from nowhere else.",
+             Each flag has an environment variable: --data-dir is ETCD_DATA_DIR; the flag takes \
+             precedence. With --config-file, all settings come from that YAML file.",
         )
         .override_usage(
             "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE",
@@ -36,14 +36,14 @@ pub fn command() -> clap::Command {
 fn inspect() -> clap::Command {
     clap::Command::new("inspect")
         .about(INSPECT)
-        .long_about(format!("{INSPECT}. Changes nothing."))
-        .arg(switch("json", "One JSON object instead of a table"))
+        .long_about(format!("{INSPECT}, without modifying it."))
+        .arg(switch("json", "Print one JSON object instead of a table"))
         .arg(
             Arg::new("wal-dir")
                 .long("wal-dir")
                 .value_name("DIR")
                 .value_hint(ValueHint::DirPath)
-                .help("Where the log is, if not in DATA-DIR/member/wal"),
+                .help("The WAL directory (default: DATA-DIR/member/wal)"),
         )
         .arg(
             Arg::new("hash-at")
@@ -56,7 +56,7 @@ fn inspect() -> clap::Command {
                 .value_name("DATA-DIR")
                 .required(true)
                 .value_hint(ValueHint::DirPath)
-                .help("Data dir of a stopped member"),
+                .help("The data directory of a stopped member"),
         )
 }
 
@@ -64,34 +64,34 @@ fn restore() -> clap::Command {
     clap::Command::new("restore")
         .about(RESTORE)
         .long_about(format!(
-            "{RESTORE}, of any etcd 3. Run it once for each member, with the same SOURCE, --initial-cluster and \
+            "{RESTORE} of any etcd 3. Run it once for each member, with the same SOURCE, --initial-cluster and \
              --initial-cluster-token."
         ))
         .arg(value("name", "NAME", "Name of the member").default_value("default"))
-        .arg(directory("data-dir", "Must be empty or not exist; NAME.etcd if not given"))
-        .arg(directory("wal-dir", "Where the log goes, if not into the data dir; must not exist"))
+        .arg(directory("data-dir", "The directory to create, which must be empty or not exist (default: NAME.etcd)"))
+        .arg(directory("wal-dir", "The WAL directory, if it is not inside the data directory; must not exist"))
         .arg(
             value("initial-cluster", "NAME=URL,...", "All members of the new cluster")
                 .default_value("default=http://localhost:2380"),
         )
         .arg(
-            value("initial-cluster-token", "TEXT", "Another token makes another cluster")
+            value("initial-cluster-token", "TEXT", "Distinguishes the new cluster from the old one")
                 .default_value("etcd-cluster"),
         )
         .arg(
-            value("initial-advertise-peer-urls", "URLS", "Where the others reach this member")
+            value("initial-advertise-peer-urls", "URLS", "The peer URLs of this member")
                 .default_value("http://localhost:2380"),
         )
-        .arg(directory("source-wal-dir", "Where the log of the stopped member is, if not in its data dir"))
-        .arg(switch("skip-hash-check", "For a file without a checksum behind it"))
+        .arg(directory("source-wal-dir", "The WAL directory of the stopped member, if it is not inside its data directory"))
+        .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
-        .arg(switch("mark-compacted", "All before counts as compacted; needs --bump-revision"))
+        .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
         .arg(
             Arg::new("source")
                 .value_name("SOURCE")
                 .required(true)
                 .value_hint(ValueHint::AnyPath)
-                .help("A file of etcdctl snapshot save, or the data dir of a stopped member"),
+                .help("A backup from etcdctl snapshot save, or the data directory of a stopped member"),
         )
 }
 
@@ -99,15 +99,15 @@ fn image() -> clap::Command {
     clap::Command::new("image")
         .about(IMAGE)
         .long_about(format!(
-            "{IMAGE}, every entry of the log included, committed or not. The data dir stays as it is. Prints the \
-             file's sha256 and bytes and the revision in it as JSON."
+            "{IMAGE}, including uncommitted log entries. The data directory is not modified. Prints the \
+             file's SHA-256, size and revision as JSON."
         ))
-        .arg(directory("data-dir", "Data dir of a stopped member").required(true))
-        .arg(directory("wal-dir", "Where the log is, if not in the data dir"))
-        .arg(value("end", "TERM/INDEX", "The last entry of the log; one that ends elsewhere is refused"))
-        .arg(value("until-revision", "N", "Leave out the uncommitted entries that lead beyond this revision"))
+        .arg(directory("data-dir", "The data directory of a stopped member").required(true))
+        .arg(directory("wal-dir", "The WAL directory, if it is not inside the data directory"))
+        .arg(value("end", "TERM/INDEX", "The expected last log entry; fail if the log ends elsewhere"))
+        .arg(value("until-revision", "N", "Omit uncommitted entries that would exceed this revision"))
         .arg(
-            value("out", "FILE", "The file; replaced if it is there")
+            value("out", "FILE", "The file to create or replace")
                 .required(true)
                 .value_hint(ValueHint::FilePath),
         )

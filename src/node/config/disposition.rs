@@ -35,7 +35,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("max-snapshots", Served),
     ("max-wals", Served),
     ("quota-backend-bytes", Served),
-    ("backend-bbolt-freelist-type", NoEffect("the backend is no bbolt file")),
+    ("backend-bbolt-freelist-type", NoEffect("the backend is not bbolt")),
     ("backend-batch-interval", Served),
     ("backend-batch-limit", Served),
     ("max-txn-ops", Served),
@@ -46,7 +46,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("grpc-keepalive-timeout", Served),
     ("enable-grpc-gateway", Served),
     ("socket-reuse-port", Served),
-    ("socket-reuse-address", NoEffect("listeners always have it, as Go's do")),
+    ("socket-reuse-address", NoEffect("listeners always set it, as in Go")),
     ("raft-read-timeout", Served),
     ("raft-write-timeout", Served),
     ("initial-advertise-peer-urls", Served),
@@ -96,7 +96,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("auth-token", Served),
     ("bcrypt-cost", Served),
     ("auth-token-ttl", Served),
-    ("enable-pprof", NoEffect("there are no Go profiles of this program")),
+    ("enable-pprof", NoEffect("this program has no Go profiles")),
     ("metrics", Served),
     ("listen-metrics-urls", Served),
     ("logger", Served),
@@ -146,7 +146,7 @@ const TABLE: &[(&str, Disposition)] = &[
 #[must_use]
 pub fn of(flag: &str) -> Disposition {
     let row = TABLE.iter().find(|(name, _)| *name == flag);
-    row.map_or(Refused("no flag of etcd 3.5"), |(_, disposition)| *disposition)
+    row.map_or(Refused("not a flag of etcd 3.5"), |(_, disposition)| *disposition)
 }
 
 /// Applies [`of`] to every flag that differs from its default, and returns the warnings.

@@ -9,12 +9,12 @@ use super::disposition::{self, Disposition};
 /// Returns the output of `--help`: every flag, with the reason if it is ignored or refused.
 #[must_use]
 pub fn help() -> String {
-    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Say what a stopped member's data dir knows and how whole it is; changes nothing.\n\n  etcd-node restore [flags] SOURCE\n    Make a data dir from a backup or a stopped member's data dir; etcd-node restore --help says how.\n\n  etcd-node image [flags]\n    Write a stopped member's whole log and state to a backup file; etcd-node image --help says how.\n\n  etcd-node --config-file FILE\n    Take all settings from a YAML file, and no other flags nor environment.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory that is held for all clients; by default to half of the machine's.\n".to_owned();
+    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\n".to_owned();
     let mut section: Option<Section> = None;
     for flag in flags::ALL {
         if section != Some(flag.section) {
             section = Some(flag.section);
-            write!(text, "\n{}:\n", flag.section.title()).expect("a string takes all");
+            write!(text, "\n{}:\n", flag.section.title()).expect("writing to a String cannot fail");
         }
         let remark = match disposition::of(flag.name) {
             Disposition::Served => String::new(),
@@ -22,7 +22,7 @@ pub fn help() -> String {
             Disposition::Refused(reason) => format!("\n    (refused: {reason})"),
         };
         writeln!(text, "  --{} '{}'\n    {}{remark}", flag.name, flag.default, flag.help)
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
     }
     text
 }
@@ -30,14 +30,17 @@ pub fn help() -> String {
 /// Generates docs/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
-    let mut text = "# Flags of etcd-node\n\nMade of the table of flags (`UPDATE_EXPECT=1 cargo nextest run -p node flags_page` writes it anew); `etcd-node --help` says the same.\nEvery flag of etcd 3.5.21 is here. *Served*: it does what it does in etcd. *No effect*: it is accepted, and the log says why it changes nothing. *Refused*: the node does not start\nif the flag has another value than its default. The environment has `ETCD_` and the name in capitals with `_` for `-`; a file named by `--config-file` has the names as they are.\n".to_owned();
+    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag of etcd 3.5.21:\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
     let mut section: Option<Section> = None;
     for flag in flags::ALL {
         if section != Some(flag.section) {
             section = Some(flag.section);
             let title = flag.section.title();
-            write!(text, "\n## {title}\n\n| flag | default | what | here |\n|---|---|---|---|\n")
-                .expect("a string takes all");
+            write!(
+                text,
+                "\n## {title}\n\n| Flag | Default | Description | Support |\n|---|---|---|---|\n"
+            )
+            .expect("writing to a String cannot fail");
         }
         let default =
             if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
@@ -47,7 +50,7 @@ fn flags_page() -> String {
             Disposition::Refused(reason) => format!("refused: {reason}"),
         };
         writeln!(text, "| `--{}` | {default} | {} | {here} |", flag.name, flag.help)
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
     }
     text
 }

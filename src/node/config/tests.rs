@@ -205,7 +205,7 @@ fn what_is_not_served_is_refused_and_what_changes_nothing_is_noted() {
         assert!(refusal.text.starts_with("not supported by etcd-node: "), "{}", refusal.text);
     }
     let (_, notes) = run(&["--enable-pprof", "--auto-tls=false", "--proxy=off"]).unwrap();
-    assert_eq!(notes, ["--enable-pprof has no effect: there are no Go profiles of this program"]);
+    assert_eq!(notes, ["--enable-pprof has no effect: this program has no Go profiles"]);
 }
 
 #[test]

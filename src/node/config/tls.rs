@@ -124,7 +124,9 @@ impl TlsConfig {
                 }));
             }
             if side.auto.is_some() && !urls.iter().any(|url| is_https(url)) {
-                notes.push(format!("{name} auto TLS makes no certificate: no {name} URL is https"));
+                notes.push(format!(
+                    "{name} auto TLS generates no certificate, because no {name} URL uses https"
+                ));
             }
         }
         if !self.client.suites.left_out().is_empty() {
@@ -158,7 +160,7 @@ impl Side {
         // etcd ignores the client certificate settings when it generates its own certificate.
         if auto && (demanded || authorities.is_some()) {
             return Err(Refusal::invalid(format!(
-                "not supported by etcd-node: --{} with --{} or --{}: etcd would let clients in without a certificate; give --{} and --{} instead",
+                "not supported by etcd-node: --{} with --{} or --{}: etcd would accept clients without a certificate; give --{} and --{} instead",
                 names.auto,
                 names.demanded,
                 names.authorities,
@@ -168,7 +170,7 @@ impl Side {
         }
         if demanded && authorities.is_none() {
             return Err(Refusal::invalid(format!(
-                "not supported by etcd-node: --{} without --{}: every authority that this machine trusts could let clients in",
+                "not supported by etcd-node: --{} without --{}: a certificate from any CA that this machine trusts would be accepted",
                 names.demanded, names.authorities
             )));
         }

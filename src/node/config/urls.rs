@@ -27,7 +27,7 @@ pub(super) fn check(given: &Given, listen: &Listen) -> Result<(), Refusal> {
     for (name, urls) in [("listen-peer-urls", &listen.peer), ("listen-client-urls", &listen.client)]
     {
         if urls.is_empty() {
-            return Err(Refusal::invalid(format!("--{name} names no URL")));
+            return Err(Refusal::invalid(format!("--{name} must contain at least one URL")));
         }
     }
     Ok(())
@@ -67,8 +67,8 @@ pub(super) fn refuse_unserved(given: &Given, config: &Config) -> Result<(), Refu
         let reason = match flags::parse_url(&url) {
             Ok(("http" | "https", _)) => continue,
             Ok(("unix", _)) if of_clients => continue,
-            Ok(("unix", _)) => "members reach each other by TCP",
-            _ => "a socket of the file system is served without TLS, as unix:",
+            Ok(("unix", _)) => "peer URLs must use TCP",
+            _ => "Unix sockets are served only without TLS; use the unix: scheme",
         };
         return Err(Refusal::invalid(format!(
             "not supported by etcd-node: --{name} has {url}: {reason}"

@@ -100,7 +100,7 @@ impl Asker {
         form: Option<&str>,
     ) -> Result<Answer, Unanswered> {
         let secure = uri.scheme_str() == Some("https");
-        let host = uri.host().ok_or_else(|| Unanswered(format!("{uri} names no host")))?;
+        let host = uri.host().ok_or_else(|| Unanswered(format!("{uri} has no host")))?;
         let authority =
             format!("{host}:{}", uri.port_u16().unwrap_or(if secure { 443 } else { 80 }));
         let io = self.dial(&authority, secure).await?;

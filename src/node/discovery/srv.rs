@@ -15,7 +15,7 @@ use super::{Members, parse};
 #[derive(Debug, thiserror::Error)]
 pub enum SrvError {
     /// The system's resolver configuration cannot be read.
-    #[error("read how this machine resolves names: {0}")]
+    #[error("cannot read the system's DNS configuration: {0}")]
     Resolver(String),
     /// The records list no usable member.
     #[error("{0}")]
@@ -92,7 +92,7 @@ impl Found {
             let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
             let url = format!("{scheme}://{host}:{port}");
             let Some(address) = address else {
-                self.mismatches.push(format!("{host} of the SRV records has no address"));
+                self.mismatches.push(format!("cannot resolve {host} from the SRV records"));
                 continue;
             };
             match own.get(address) {

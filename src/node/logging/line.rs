@@ -24,7 +24,7 @@ impl Line {
     pub(super) fn caller(&mut self, file: &str, line: u32) {
         let short = file.rmatch_indices('/').nth(1).and_then(|(at, _)| file.get(at + 1..));
         let place = Value::from(format!("{}:{line}", short.unwrap_or(file)));
-        write!(self.head, ",\"caller\":{place}").expect("a string takes all");
+        write!(self.head, ",\"caller\":{place}").expect("writing to a String cannot fail");
     }
 
     pub(super) fn finish(self) -> String {
@@ -40,7 +40,7 @@ impl Line {
             }
             name => {
                 let name = Value::from(name.replace('_', "-"));
-                write!(self.fields, ",{name}:{value}").expect("a string takes all");
+                write!(self.fields, ",{name}:{value}").expect("writing to a String cannot fail");
             }
         }
     }

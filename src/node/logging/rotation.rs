@@ -102,10 +102,9 @@ struct Names {
 
 impl Names {
     fn of(path: &Path) -> io::Result<Self> {
-        let name = path
-            .file_name()
-            .and_then(|name| name.to_str())
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
+        let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name")
+        })?;
         let at = name.rfind('.').unwrap_or(name.len());
         let (stem, suffix) = name.split_at(at);
         let directory = match path.parent() {
@@ -166,7 +165,7 @@ impl Names {
                 Ok(())
             };
             if let Err(error) = done {
-                tracing::warn!(path = %path.display(), %error, "a rotated log file could not be tidied up");
+                tracing::warn!(path = %path.display(), %error, "cannot remove or compress a rotated log file");
             }
         }
     }

@@ -13,32 +13,34 @@ pub const USAGE: &str = "\
 Usage:
 
   etcd-node restore [flags] SOURCE
-    Make the data dir of one member of a new cluster from SOURCE. Run it once for each member, with the same
+    Create the data directory for one member of a new cluster from SOURCE. Run it once for each member, with the same
     SOURCE, --initial-cluster and --initial-cluster-token. SOURCE is one of:
-      a backup, as `etcdctl snapshot save` writes it, of etcd 3.3 to 3.7; also in gzip, zstd, zip or tar form
-      the data dir of a stopped member, of ours or of any etcd 3; its log counts to the last entry, and it stays as it is
-      a directory that `etcdctl backup` has made, if the keys of v3 are in it
+      a backup from `etcdctl snapshot save` of etcd 3.3 to 3.7, optionally in gzip, zstd, zip or tar format
+      the data directory of a stopped etcd-node or etcd 3 member; its whole log is used, and it is not modified
+      a directory created by `etcdctl backup`, if it contains the v3 keys
 
   --name default
+    The name of this member.
   --data-dir NAME.etcd
-    Must be empty or not exist.
+    The directory to create. It must be empty or not exist.
   --wal-dir DIR
-    Where the log goes, if not into the data dir; must not exist.
+    The WAL directory, if it is not inside the data directory. It must not exist.
   --initial-cluster default=http://localhost:2380
+    All members of the new cluster.
   --initial-cluster-token etcd-cluster
-    Another token makes another cluster: members of the old one cannot take these for theirs.
+    Use a new token, so that members of the old cluster cannot mistake the restored members for their peers.
   --initial-advertise-peer-urls http://localhost:2380
+    The peer URLs of this member.
   --source-wal-dir DIR
-    Where the log of the stopped member is, if not in its data dir.
+    The WAL directory of the stopped member, if it is not inside its data directory.
   --skip-hash-check
-    For a file without a checksum behind it, as one copied out of a Go etcd's data dir.
+    Accept a file without a trailing checksum, such as one copied from a Go etcd's data directory.
   --bump-revision N --mark-compacted
-    Raise the revision by N and have all before count as compacted, so that clients which saw newer revisions
-    than SOURCE has never see one go back. One needs the other.
+    Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
+    SOURCE contains never see the revision go back. The two flags must be used together.
 
-If root runs it, the files belong to the owner of the data dir or, if there is none yet, of the directory it is made in.
-
-Exit status: 0 the data dir is there, 1 it is not, 2 wrong command line.
+When run as root, the new files get the owner of the data directory, or of its parent if it does not exist yet.
+Exit status: 0 success, 1 failure, 2 invalid command line.
 ";
 
 /// The flags shared with a member's start, and their defaults here.
@@ -86,7 +88,7 @@ impl Arguments {
             let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))
             else {
                 if parsed.source.replace(PathBuf::from(argument)).is_some() {
-                    return Err("one SOURCE at a time".to_owned());
+                    return Err("only one SOURCE may be given".to_owned());
                 }
                 continue;
             };
@@ -101,7 +103,7 @@ impl Arguments {
                     let is_known = matches!(name, "bump-revision" | "source-wal-dir")
                         || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
-                        return Err(format!("there is no flag --{name}"));
+                        return Err(format!("unknown flag --{name}"));
                     }
                     let next = || rest.next().map(String::as_str);
                     let value =
@@ -113,10 +115,10 @@ impl Arguments {
         match (parsed.bump.unwrap_or(0), parsed.mark_compacted) {
             (0, true) => Err("--mark-compacted requires --bump-revision > 0".to_owned()),
             (1.., false) => {
-                Err("--bump-revision needs --mark-compacted: watchers must not miss what was lost"
+                Err("--bump-revision needs --mark-compacted: otherwise watchers would not notice the lost revisions"
                     .to_owned())
             }
-            _ if parsed.source.is_none() => Err("which SOURCE? A backup or a data dir".to_owned()),
+            _ if parsed.source.is_none() => Err("SOURCE is required: a backup or a data directory".to_owned()),
             _ => Ok(parsed),
         }
     }
@@ -125,8 +127,8 @@ impl Arguments {
         match name {
             "bump-revision" => {
                 let number = value.parse();
-                let number =
-                    number.map_err(|_error| format!("--bump-revision {value:?} is no number"))?;
+                let number = number
+                    .map_err(|_error| format!("--bump-revision {value:?} is not a number"))?;
                 self.bump = Some(number);
             }
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
@@ -146,7 +148,7 @@ impl Arguments {
         let config = match config::load(&flags, &[]).map_err(|refusal| refusal.to_string())? {
             Command::Run { config, .. } => config,
             Command::Help | Command::Version => {
-                return Err("these flags start no member".to_owned());
+                return Err("these flags do not describe a member".to_owned());
             }
         };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -156,7 +158,10 @@ impl Arguments {
             (true, None) => Source::Member(Layout::new(&path, &path.join("member/wal"))),
             (false, None) => Source::Backup(path.clone()),
             (false, Some(_)) => {
-                return Err(format!("--source-wal-dir: {} is no data dir", path.display()));
+                return Err(format!(
+                    "--source-wal-dir: {} is not a data directory",
+                    path.display()
+                ));
             }
         };
         let options = RestoreOptions { skip_hash_check: self.skip_hash_check, bump: self.bump };
@@ -175,6 +180,6 @@ fn switch(name: &str, given: Option<&str>) -> Result<bool, String> {
     match given {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
-        Some(other) => Err(format!("--{name} is true or false, not {other:?}")),
+        Some(other) => Err(format!("--{name} must be true or false, not {other:?}")),
     }
 }

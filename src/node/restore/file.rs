@@ -22,14 +22,16 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), RestoreError> {
     let failed = |what| disk_error(what, path);
     let file = disk.open(path, Open::Read).map_err(failed("open"))?;
-    let bytes = file.len().map_err(failed("measure"))?;
+    let bytes = file.len().map_err(failed("get the size of"))?;
     if skip {
         return is_database(disk, path);
     }
     if bytes % SECTOR_BYTES != HASH_BYTES {
         let cause = match is_database(disk, path) {
-            Ok(()) => "if the file was copied out of a data dir, add --skip-hash-check".to_owned(),
-            Err(error) => format!("the file is cut short, or no snapshot ({error})"),
+            Ok(()) => {
+                "if the file was copied from a data directory, add --skip-hash-check".to_owned()
+            }
+            Err(error) => format!("the file is truncated or is not a snapshot ({error})"),
         };
         let text = format!("snapshot missing hash but --skip-hash-check=false: {cause}");
         return Err(RestoreError::Backup(text));
@@ -41,7 +43,10 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         let left = usize::try_from(end - offset).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         let count = file.read_at(&mut chunk[..left], offset).map_err(failed("read"))?;
         if count == 0 {
-            return Err(RestoreError::Backup(format!("{} became shorter", path.display())));
+            return Err(RestoreError::Backup(format!(
+                "{} was truncated while it was being read",
+                path.display()
+            )));
         }
         hash.update(&chunk[..count]);
         offset += u64::try_from(count).unwrap_or(u64::MAX);
@@ -53,7 +58,7 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path, skip: bool) -> Result<(), Res
         return Ok(());
     }
     Err(RestoreError::Backup(format!(
-        "expected sha256 {}, got {}: the file is not what was saved",
+        "expected sha256 {}, got {}: the file is corrupt",
         base::hex(&written),
         base::hex(found.as_ref())
     )))
@@ -66,7 +71,7 @@ fn is_database(disk: &dyn Disk, path: &Path) -> Result<(), RestoreError> {
     let read = disk.open(path, Open::Read).and_then(|file| file.read_at(&mut start, 0));
     Err(RestoreError::Backup(if read.is_ok() && start == GUARD.as_bytes() {
         format!(
-            "{} holds no keys in a data dir of etcd-node: name the data dir itself",
+            "{} contains no keys in an etcd-node data directory: use the data directory itself as SOURCE",
             path.display()
         )
     } else {

@@ -64,7 +64,7 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
     let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
     if !has(b"key") {
         let text = format!(
-            "{} has only the keys of etcd's API v2: `etcdctl backup` puts those of v3 there with --with-v3 alone",
+            "{} has only the keys of etcd's API v2: `etcdctl backup` includes the v3 keys only with --with-v3",
             layout.data.display()
         );
         return Err(RestoreError::Backup(text));

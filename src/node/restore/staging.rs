@@ -54,7 +54,8 @@ impl<'a> Staging<'a> {
     pub(super) fn commit(mut self) -> Result<(), RestoreError> {
         let (disk, target) = (self.disk, self.target);
         if let Some(wal) = self.outside_wal() {
-            disk.rename(wal, &target.wal).map_err(disk_error("give its name to", &target.wal))?;
+            disk.rename(wal, &target.wal)
+                .map_err(disk_error("rename the restored directory to", &target.wal))?;
         }
         let renamed = disk.rename(&self.at.member, &target.member);
         // The rename may have succeeded, and only the sync failed.
@@ -63,7 +64,7 @@ impl<'a> Staging<'a> {
             // If this fails too, the remains stay, so that no node starts from the log alone.
             self.is_committed = disk.rename(&target.wal, wal).is_err();
         }
-        renamed.map_err(disk_error("give its name to", &target.member))
+        renamed.map_err(disk_error("rename the restored directory to", &target.member))
     }
 
     /// Removes everything unfinished except the member directory and its lock.

@@ -26,7 +26,8 @@ impl<'a> Unpacked<'a> {
         };
         let file = unpacked_path(data_dir);
         let unpacked = Self { disk, source: Source::Backup(file.clone()) };
-        let free = disk.free_bytes(data_dir).map_err(disk_error("measure", data_dir))?;
+        let free =
+            disk.free_bytes(data_dir).map_err(disk_error("check the free space in", data_dir))?;
         packing
             .extract(disk, path, &file, free)
             .map_err(|error| RestoreError::Backup(format!("{}: {error}", path.display())))?;

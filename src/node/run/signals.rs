@@ -72,7 +72,7 @@ impl Signals {
     pub fn end_by(&self, signal: Signal) {
         let ended = self.set.thread_unblock().and_then(|()| raise(signal));
         if let Err(error) = ended {
-            tracing::error!(%error, "could not end by the signal");
+            tracing::error!(%error, "cannot terminate with the signal");
         }
     }
 }

@@ -117,7 +117,7 @@ pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Begun, Startup
     let metadata = walpb::Metadata { node_id: new.member.get(), cluster_id: new.cluster.get() };
     let disk = Arc::clone(&start.around.disk);
     let wal = Wal::create(disk, &start.layout.wal, metadata, start.wal_config())
-        .map_err(StartupError::log("make"))?;
+        .map_err(StartupError::log("create"))?;
     let opened = start.open_store(new.member, new.cluster)?;
     fill(start, wal, opened)
 }
@@ -127,7 +127,8 @@ pub(super) fn fill(start: &Start<'_>, mut wal: Wal, opened: Opened) -> Result<Be
     let new = NewCluster::compute(start.config)?;
     let (member, cluster) = (new.member, new.cluster);
     let (entries, hard_state) = new.first_entries();
-    wal.append(&entries, Some(&hard_state), true).map_err(StartupError::log("begin"))?;
+    wal.append(&entries, Some(&hard_state), true)
+        .map_err(StartupError::log("write the first entries of"))?;
     tracing::info!(
         %member,
         %cluster,

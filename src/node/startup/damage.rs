@@ -54,7 +54,7 @@ impl Start<'_> {
     pub(super) fn begin_reading(&self) {
         let note = self.layout.reading_note();
         if let Err(error) = self.around.disk.open(&note, Open::Create) {
-            tracing::warn!(%error, path = %note.display(), "cannot note that the key space is read");
+            tracing::warn!(%error, path = %note.display(), "cannot record that the key space is being read");
         }
     }
 
@@ -77,7 +77,7 @@ impl Start<'_> {
             unchanged => unchanged.map(drop),
         };
         if let Err(error) = updated {
-            tracing::warn!(%error, path = %note.display(), "cannot update the note on the lost key space");
+            tracing::warn!(%error, path = %note.display(), "cannot update the marker for a lost key space");
         }
     }
 
@@ -115,7 +115,7 @@ impl Start<'_> {
         }
         // R16
         Err(StartupError::Inconsistent(format!(
-            "{} is damaged ({what}), and so were {KEPT_MAX} before it, which are beside it: look after the disk, or replace this member",
+            "{} is damaged ({what}), and {KEPT_MAX} earlier damaged stores are in the same directory: check the disk, or replace this member",
             store.display()
         )))
     }
@@ -124,7 +124,7 @@ impl Start<'_> {
     pub(super) fn set_aside(&self, aside: &Path) -> Result<(), StartupError> {
         let store = &self.layout.store;
         self.around.disk.rename(store, aside).map_err(StartupError::disk("rename", store))?;
-        tracing::warn!(kept = %aside.display(), "the damaged key space was put aside");
+        tracing::warn!(kept = %aside.display(), "moved the damaged key space aside");
         self.end_reading();
         Ok(())
     }

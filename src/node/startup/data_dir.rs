@@ -29,7 +29,7 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
             )
         } else {
             format!(
-                "{} is there: this data dir is of a v2 proxy, which is not served",
+                "{} exists: this data directory belongs to a v2 proxy, which etcd-node cannot run",
                 proxy.display()
             )
         }));
@@ -37,7 +37,7 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
     let unfinished = layout.data.join(format!("member{UNFINISHED}"));
     if exists(&unfinished)? {
         return Err(StartupError::DataDir(format!(
-            "{} is there: `etcd-node restore` was cut off in this data dir, or runs; restore again",
+            "{} exists: `etcd-node restore` is running in this data directory or was interrupted; wait for it, or restore again",
             unfinished.display()
         )));
     }
@@ -46,7 +46,7 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
         .map_err(StartupError::disk("look for a log in", &layout.wal))?;
     if formed && !guarded {
         return Err(StartupError::DataDir(format!(
-            "there is a log in {} but no {}: this data dir was not made by etcd-node; nothing was touched",
+            "there is a log in {} but no {}: this data directory was not created by etcd-node; nothing was modified",
             layout.wal.display(),
             layout.guard.display()
         )));
@@ -61,7 +61,7 @@ pub(super) fn require_no_store(layout: &Layout, disk: &dyn Disk) -> Result<(), S
         return Ok(());
     }
     Err(StartupError::Inconsistent(format!(
-        "{} is there but {} holds no log: the log was lost or is elsewhere (--wal-dir)",
+        "{} exists but {} holds no log: the log was lost or is elsewhere (--wal-dir)",
         layout.store.display(),
         layout.wal.display()
     )))
@@ -73,7 +73,7 @@ fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
         None => Ok(false),
         Some(true) => Ok(true),
         Some(false) => Err(StartupError::DataDir(format!(
-            "{} is the database of a Go etcd: `etcd-node restore` makes a data dir of ours from this one; nothing was touched",
+            "{} is the database of a Go etcd: use `etcd-node restore` to create an etcd-node data directory from this one; nothing was modified",
             layout.guard.display()
         ))),
     }
@@ -84,7 +84,7 @@ fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
 pub(super) fn acquire(layout: &Layout, disk: &dyn Disk) -> Result<Box<dyn DiskLock>, StartupError> {
     for directory in [&layout.member, &layout.snap, &layout.kv] {
         disk.create_dir_all(directory)
-            .map_err(StartupError::disk("make the directory", directory))?;
+            .map_err(StartupError::disk("create the directory", directory))?;
     }
     let lock = disk.lock(&layout.lock).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StartupError::InUse { path: layout.lock.clone() },

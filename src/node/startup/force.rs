@@ -56,7 +56,7 @@ pub(super) fn force(
         commit,
         dropped = whole - replay.entries.len(),
         removed = ids.iter().filter(|id| **id != kept.member.get()).count(),
-        "forcing a new cluster of this member alone"
+        "forcing a new cluster with only this member"
     );
     replay.hard_state.commit = added.last().map_or(commit, |entry| entry.index);
     replay.entries.extend(added);

@@ -47,10 +47,10 @@ pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), 
     let others = if start.config.cluster.is_forced { Vec::new() } else { others(&log) };
     if others.is_empty() {
         return Err(StartupError::Inconsistent(format!(
-            "{lost}; no other member could give its own, so restore a backup"
+            "{lost}; there is no other member to copy it from, so restore a backup"
         )));
     }
-    tracing::warn!(reason = lost, "taking the key space from another member");
+    tracing::warn!(reason = lost, "copying the key space from another member");
     // Free the disk space held by interrupted transfers.
     start.sweep(u64::MAX);
     match ask(start, &log, &others).await {
@@ -60,7 +60,7 @@ pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), 
             Err(StartupError::KeySpace { lost: lost.to_owned(), refusals })
         }
         Err(Refused::Permanently(refusals)) => Err(StartupError::Inconsistent(format!(
-            "{lost}; no other member can give its key space: {refusals}"
+            "{lost}; no other member can provide its key space: {refusals}"
         ))),
     }
 }
@@ -146,6 +146,6 @@ fn install(mut log: Log, snapshot: &Snapshot) -> Result<(), StartupError> {
         commit: old.commit.max(metadata.index),
     };
     log.wal.append(&[], Some(&state), true).map_err(StartupError::log("write the state of"))?;
-    tracing::info!(index = metadata.index, "took the key space of another member");
+    tracing::info!(index = metadata.index, "copied the key space from another member");
     Ok(())
 }

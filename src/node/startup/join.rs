@@ -53,7 +53,7 @@ async fn ask(start: &Start<'_>, name: &str) -> Result<FetchedMembers, StartupErr
     for url in urls {
         match start.around.fetcher.members(url, LIMIT).await {
             Ok(answer) if !answer.members.is_empty() => return Ok(answer),
-            Ok(_) => tracing::warn!(url, "the member there knows of no members"),
+            Ok(_) => tracing::warn!(url, "the member returned an empty member list"),
             Err(error) => {
                 tracing::warn!(url, error = %ErrorChain(&error), "failed to get cluster response");
             }
@@ -140,7 +140,7 @@ async fn check_versions(
     for other in running.iter().filter(|other| other.id != member.get()) {
         let Some(version) = cluster_version(start, other).await else { continue };
         if version.major != own.major || version.minor > own.minor {
-            tracing::warn!(member = %MemberId::new(other.id), %version, "its cluster version does not suit");
+            tracing::warn!(member = %MemberId::new(other.id), %version, "the member's cluster version is incompatible");
             return Err(incompatible());
         }
         compatible = true;
@@ -157,7 +157,7 @@ async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<se
         match start.around.fetcher.version(url, VERSION_LIMIT).await {
             Ok(answer) => return semver::Version::parse(&answer.cluster).ok(),
             Err(error) => {
-                tracing::warn!(url, error = %ErrorChain(&error), "failed to get its version");
+                tracing::warn!(url, error = %ErrorChain(&error), "failed to get the member's version");
             }
         }
     }
@@ -170,7 +170,7 @@ pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupE
     let metadata = walpb::Metadata { node_id: member.get(), cluster_id: cluster.get() };
     let disk = Arc::clone(&start.around.disk);
     let wal = Wal::create(Arc::clone(&disk), &start.layout.wal, metadata, start.wal_config())
-        .map_err(StartupError::log("make"))?;
+        .map_err(StartupError::log("create"))?;
     let opened = start.open_store(member, cluster)?;
     tracing::info!(%member, %cluster, "starting local member, joining a cluster");
     let durable = Durable {

@@ -33,7 +33,7 @@ impl Log {
             Wal::open(Arc::clone(disk), &start.layout.wal, &from, start.wal_config())
                 .map_err(StartupError::log("open"))?;
         if replay.repaired {
-            tracing::warn!("the log's end was torn by a crash and was repaired");
+            tracing::warn!("repaired a torn write at the end of the log");
         }
         let member = MemberId::new(replay.metadata.node_id);
         let cluster = ClusterId::new(replay.metadata.cluster_id);

@@ -19,7 +19,7 @@ pub(super) async fn restart(
     if is_unfilled(&log.replay, log.newest.as_ref())
         && bootstrap::begins(start, member, cluster, &log.replay.entries)
     {
-        tracing::info!("a first start was interrupted: its log is filled now");
+        tracing::info!("completing an interrupted first start");
         return bootstrap::fill(start, log.wal, start.open_store(member, cluster)?);
     }
     let lost = match start.recover_store(member, cluster, log.newest.as_ref())? {

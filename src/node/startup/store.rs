@@ -115,7 +115,7 @@ impl Start<'_> {
                 }
                 opened.backend.close().map_err(StartupError::Store)?;
                 let why = format!(
-                    "the store {store} has entries up to {consistent} but the log begins after {index}: what lies between is lost"
+                    "the store {store} has entries up to {consistent} but the log begins after {index}: the entries in between are lost"
                 );
                 (None, why)
             }
@@ -136,7 +136,7 @@ impl Start<'_> {
             if let Some(aside) = &aside {
                 self.set_aside(aside)?;
             }
-            tracing::warn!(%store, "there is no store: it is rebuilt from the log, which is complete");
+            tracing::warn!(%store, "the store is missing; it is rebuilt from the log, which is complete");
             return self.open_store(member, cluster).map(Ok);
         }
         let received = self.received(index);
@@ -144,7 +144,7 @@ impl Start<'_> {
         if exists.map_err(StartupError::disk("look for", &received))? {
             match self.take_received(member, cluster, index, aside.as_deref()) {
                 Err(StartupError::State(StateError::Damaged(what))) => {
-                    tracing::error!(what, file = %received.display(), "what was received is damaged");
+                    tracing::error!(what, file = %received.display(), "the received snapshot is damaged");
                 }
                 taken => return taken.map(Ok),
             }
@@ -160,7 +160,7 @@ impl Start<'_> {
         }
         if self.was_cut_off_reading()? {
             tracing::warn!(
-                "an earlier start ended while it read the key space: checking all of it"
+                "an earlier start crashed while reading the key space: checking every page"
             );
             // If this start is killed during the check, the next one does not repeat it.
             self.end_reading();
@@ -201,7 +201,7 @@ impl Start<'_> {
         aside: Option<&Path>,
     ) -> Result<Opened, StartupError> {
         let received = self.received(index);
-        tracing::info!(from = %received.display(), "taking the snapshot that was received");
+        tracing::info!(from = %received.display(), "installing the received snapshot");
         let disk = &self.around.disk;
         let incoming = self.layout.store.with_extension("incoming");
         import_snapshot_db(disk, &received, index, &incoming, self.store_options())?;

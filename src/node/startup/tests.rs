@@ -148,7 +148,7 @@ async fn a_go_etcd_s_dir_is_refused_and_left_alone() {
     let no_db = SimDisk::new();
     write(&no_db, "/data/member/wal/0000000000000000-0000000000000000.wal", &[0; 512]);
     let error = start_on(&no_db, &[]).await.unwrap_err();
-    assert!(error.to_string().contains("was not made by etcd-node"), "{error}");
+    assert!(error.to_string().contains("was not created by etcd-node"), "{error}");
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn a_store_that_does_not_fit_its_log_is_refused() {
     grow(&mut started, 5, true);
     end(started);
     let error = start_on(&behind, &[]).await.unwrap_err();
-    assert!(error.to_string().contains("what lies between is lost"), "{error}");
+    assert!(error.to_string().contains("the entries in between are lost"), "{error}");
     // R17: the log lost what had been acknowledged.
     let ahead = SimDisk::new();
     let mut started = start_on(&ahead, &[]).await.unwrap();

@@ -83,7 +83,7 @@ impl Exporter {
             Err(status) => {
                 if !std::mem::replace(&mut self.failing, true) {
                     let address = &self.config.address;
-                    tracing::warn!(address, %status, spans = count, "the collector takes no traces");
+                    tracing::warn!(address, %status, spans = count, "cannot send traces to the collector");
                 }
             }
         }

@@ -144,7 +144,7 @@ fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()>
     let managed = Managed::new(1, "[defaults.environment]\nEM_AWAITS_RESTORE = \"c0ffee\"\n")?;
     managed.ended(&["apply"], 0)?;
     let log = managed.ended(&["logs", "n1"], 0)?;
-    ensure!(log.contains("as a member of cluster c0ffee"), "{log}");
+    ensure!(log.contains("belongs to cluster c0ffee"), "{log}");
     put(&managed, 0..1)?;
     assert_eq!(kept(&managed)?, 1);
     Ok(())

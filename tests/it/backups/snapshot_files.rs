@@ -38,6 +38,7 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
         let said = managed.ended(&["restore", "--dry-run", "--from-snapshot", file], 2)?;
         ensure!(said.contains(advice), "{said}");
         let said = ours(&[path(file), format!("--data-dir={}", path("node"))])?;
+        let advice = if file == "short" { "is truncated" } else { advice };
         ensure!(said.code == 1 && said.err.contains(advice), "{said:?}");
         ensure!(!managed.root().join("node").exists());
     }

@@ -92,7 +92,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
 async fn kept(node: &Node) -> Result<usize> {
     let log = node.process.as_ref().map(Process::log).unwrap_or_default();
     // redb panics where it finds its own file in disorder.
-    if log.contains("this member does not run") || log.contains("panicked") {
+    if log.contains("failed to start the member") || log.contains("panicked") {
         return Ok(0);
     }
     let mut api = node.api()?;

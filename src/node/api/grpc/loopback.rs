@@ -211,7 +211,7 @@ impl Drop for QueueEntry {
         let revision = self.revision;
         runtime.spawn(async move {
             if let Err(error) = loopback.withdraw(key, revision).await {
-                tracing::warn!(%error, "could not delete an unused lock or election key; it stays until its lease ends");
+                tracing::warn!(%error, "could not delete an unused lock or election key; it remains until its lease expires");
             }
         });
     }

@@ -9,5 +9,5 @@ pub(super) fn refuse(error: &ApiError) -> Status {
 
 /// The status for a response whose type does not match its request, which is a bug.
 pub(super) fn mismatch() -> Status {
-    Status::internal("the state machine gave an answer of another kind")
+    Status::internal("the state machine returned a response of the wrong type")
 }

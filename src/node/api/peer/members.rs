@@ -141,7 +141,7 @@ async fn hash_kv(
             return (StatusCode::BAD_REQUEST, format!("{plain}\n")).into_response();
         }
         Err(error) => {
-            let text = format!("the hash was not finished: {error}\n");
+            let text = format!("failed to compute the hash: {error}\n");
             return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
         }
     };

@@ -81,7 +81,7 @@ fn unknown(server: &Server, id: &str) -> Response {
 
 /// API v2 hides the cause from the client, so it is logged.
 fn failed(server: &Server, error: &ApiError) -> Response {
-    tracing::warn!(%error, "a change of the members by API v2 was refused");
+    tracing::warn!(%error, "a membership change through API v2 failed");
     message(server, StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
 }
 
