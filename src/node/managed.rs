@@ -24,9 +24,7 @@ pub enum Forbidden {
     )]
     NoFence(String),
     /// The marker or the record is unusable, so the fence state is unknown (R13).
-    #[error(
-        "this data directory is managed, but its record is unusable; nothing was modified"
-    )]
+    #[error("this data directory is managed, but its record is unusable; nothing was modified")]
     Record(#[from] RecordError),
     /// The record shows that the member had a log, but there is none (R2, R17).
     #[error(

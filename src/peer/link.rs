@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use base::{Clock, ClusterId, MemberId};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use parking_lot::Mutex;

@@ -49,6 +49,7 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Handles requests that match no route. A gRPC call gets "unknown service". An HTTP request is
 /// redirected to its canonical path, or else gets Go's 404.
+#[expect(clippy::unused_async, reason = "axum handlers must be async")]
 pub async fn fallback(request: Request) -> Response {
     if is_grpc(request.headers()) {
         return unknown_service(&request);

@@ -14,7 +14,6 @@ use state::{Applied, Response, StateError};
 use wire::raftpb::{self, EntryType};
 
 use super::{
-    Server,
     applier::{Applier, Input},
     snapshot,
     stop::StopReason,

@@ -10,6 +10,8 @@ use std::{
 use base::{Clock, metrics::Counter};
 use wire::raftpb::{self, MessageType};
 
+use super::metrics::Metrics;
+
 /// The last heartbeat to each member.
 #[derive(Debug)]
 pub(super) struct Heartbeats {
@@ -21,8 +23,9 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn new(clock: Arc<dyn Clock>, late: Arc<Counter>, interval: Duration) -> Self {
-        Self { clock, late, interval, last: BTreeMap::new() }
+    pub(super) fn new(clock: &Arc<dyn Clock>, metrics: &Metrics, interval: Duration) -> Self {
+        let late = Arc::clone(&metrics.late_heartbeats);
+        Self { clock: Arc::clone(clock), late, interval, last: BTreeMap::new() }
     }
 
     /// Looks at what leaves now.

@@ -104,11 +104,7 @@ impl Server {
             apply: apply.clone(),
             reads: read_states,
             stop: stop.clone(),
-            heartbeats: Heartbeats::new(
-                Arc::clone(&parts.clock),
-                Arc::clone(&parts.metrics.late_heartbeats),
-                settings.heartbeat,
-            ),
+            heartbeats: Heartbeats::new(&parts.clock, &parts.metrics, settings.heartbeat),
             record_writer: parts.managed.as_ref().map(Managed::record_writer).transpose()?,
         };
         let (snapshot, applied) = (parts.durable.snapshot.clone(), parts.durable.applied.get());

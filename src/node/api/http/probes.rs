@@ -75,7 +75,7 @@ pub(super) async fn readyz(
 
 async fn answer(
     server: &Server,
-    kind: &str,
+    kind: &'static str,
     checks: &[Check],
     only: Option<&String>,
     method: &Method,
