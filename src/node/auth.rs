@@ -1,7 +1,8 @@
-//! Tokens and what calls carry of them: read from metadata ([`Credentials`]), given out after a login ([`Tokens`]), and
-//! set up by `--auth-token` ([`AuthSettings`]). Who may do what is `state::Auth`'s to say.
+//! Authentication tokens. [`Credentials`] reads them from request metadata, [`Tokens`] issues and
+//! verifies them, and [`AuthSettings`] holds the `--auth-token` configuration. Authorization is
+//! done by `state::Auth`.
 //!
-//! No token, password or key is ever shown: the types that hold one print as dots.
+//! Types that hold a token, password or key redact it in their `Debug` output.
 
 mod credentials;
 #[cfg(test)]
@@ -23,7 +24,7 @@ use state::{ApiError, Auth, AuthEvent, Identity};
 
 use self::{login::Hasher, simple::SimpleTokens};
 
-/// What the server needs for users: who they are, their tokens, and a place to hash their passwords.
+/// The server's authentication state: the auth store, the token provider and the password hasher.
 #[derive(Debug)]
 pub(crate) struct Accounts {
     pub(crate) auth: Arc<Auth>,
@@ -38,10 +39,10 @@ impl Accounts {
     }
 }
 
-/// The tokens of this member.
+/// This member's token provider.
 #[derive(Debug)]
 pub(crate) enum Tokens {
-    /// Nobody can log in; certificates may still say who asks.
+    /// Password login is disabled. Client certificates can still identify users.
     None,
     Simple(SimpleTokens),
     Jwt(Arc<Jwt>),
@@ -56,10 +57,10 @@ impl Tokens {
         }
     }
 
-    /// The random part of the next simple token, for the entry of a login.
+    /// Generates the random prefix of a simple token, for an Authenticate entry.
     ///
     /// # Errors
-    /// The system has no randomness.
+    /// The system's random number generator failed.
     pub(crate) fn prefix(&self) -> Result<String, ApiError> {
         match self {
             Self::Simple(_) => simple::prefix(),
@@ -67,7 +68,7 @@ impl Tokens {
         }
     }
 
-    /// Follows what was applied, before anybody is told of it.
+    /// Updates the tokens after an auth entry is applied, before the client gets its response.
     pub(crate) fn follow(&self, event: &AuthEvent, now: Instant) {
         match event {
             AuthEvent::Enabled => tracing::info!("enabled authentication"),
@@ -85,14 +86,15 @@ impl Tokens {
         }
     }
 
-    /// Forgets all: another state was taken over from the leader, and what happened to users meanwhile is not known.
+    /// Invalidates all simple tokens. Called after installing a leader's snapshot, which may hide
+    /// changes to users.
     pub(crate) fn clear(&self) {
         if let Self::Simple(tokens) = self {
             tokens.clear();
         }
     }
 
-    /// The index up to which a member must have applied the log to know this token.
+    /// The log index that a member must have applied before it can verify `token`.
     ///
     /// # Errors
     /// `InvalidAuthToken`.
@@ -104,7 +106,8 @@ impl Tokens {
         }
     }
 
-    /// Who has the token. `revision` is the auth revision, read before.
+    /// Verifies `token` and returns its user. `revision` is the auth revision, read before this
+    /// call.
     ///
     /// # Errors
     /// `InvalidAuthToken`.
@@ -125,7 +128,7 @@ impl Tokens {
     }
 }
 
-/// For salts and tokens.
+/// Cryptographically secure random bytes, for salts and tokens.
 fn random_bytes<const N: usize>() -> Result<[u8; N], ApiError> {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes)

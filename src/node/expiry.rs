@@ -1,6 +1,6 @@
-//! When leases end. Only the primary counts their time, in its memory: the member that leads, from when it has applied the
-//! first entry of its term. Each lease then has its whole time before it, or what the last checkpoint left of it.
-//! docs/decisions/0023-leases.md
+//! Lease expiry. Only the primary tracks lease deadlines, and only in memory. The leader becomes
+//! the primary when it has applied the first entry of its term. Each lease then restarts with its
+//! full TTL, or with the remaining TTL of its last checkpoint. See docs/decisions/0023-leases.md.
 //!
 //! ```text
 //!  apply thread ── granted, revoked, checkpointed ──> Expiry <── renew, remaining ── clients and other members
@@ -20,18 +20,18 @@ use state::{LeaseChange, Lessor};
 
 use self::schedule::Schedule;
 
-/// More leases than this do not end within one second after a change of leaders: their ends would pile up.
+/// After a leader change, deadlines are spread so that at most this many leases expire per second.
 const ENDS_PER_SECOND: usize = 750;
-/// Leases that have longer to live are noted in the log so often.
+/// Interval between checkpoints. Only leases with more time left than this are checkpointed.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Longer ones than etcd grants (285 years) may not fit into a clock.
+/// etcd's maximum TTL (285 years). Larger values could overflow an `Instant`.
 const SECONDS_MAX: i64 = 9_000_000_000;
 
-/// The time of leases, on every member; only one that leads is the primary.
+/// Lease deadlines. Every member has an instance, but it is active only on the primary.
 #[derive(Debug)]
 pub(crate) struct Expiry {
     lessor: Arc<Lessor>,
-    /// Whether the leader notes what time leases have left.
+    /// Whether the primary checkpoints remaining TTLs.
     checkpoints: bool,
     primary: Mutex<Option<Primary>>,
 }
@@ -43,16 +43,17 @@ struct Primary {
     checkpoints: Schedule,
 }
 
-/// What became of a request to renew a lease.
+/// The result of renewing a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// It has its whole time again, in seconds. The flag says that a checkpoint of it is to be taken back.
+    /// The lease has its full `ttl` again, in seconds. `noted` means that it has a checkpoint,
+    /// which must be cleared.
     Renewed { ttl: i64, noted: bool },
-    /// It has ended, and is about to be revoked.
+    /// The lease has expired and is about to be revoked.
     Ended,
-    /// There is none.
+    /// The lease does not exist.
     Unknown,
-    /// This member does not count leases' time.
+    /// This member is not the primary.
     NotPrimary,
 }
 
@@ -66,8 +67,9 @@ impl Expiry {
         self.primary.lock().as_ref().map(|primary| primary.term)
     }
 
-    /// Makes this member the primary, or no longer: `term` is the one in which this member leads and has applied the first
-    /// entry. `grace` is what leases get on top, because the old leader may have renewed them until it was deposed.
+    /// Promotes this member to primary, or demotes it. `term` returns the current term if this
+    /// member leads and has applied the term's first entry. `grace` is added to every lease,
+    /// because the old leader may have renewed leases until it was deposed.
     pub(crate) fn follow_leadership(
         &self,
         term: impl FnOnce() -> Option<u64>,
@@ -75,13 +77,15 @@ impl Expiry {
         grace: Duration,
     ) {
         let mut primary = self.primary.lock();
-        // Under the lock: of two who look at once the later one sees more.
+        // Read the term under the lock, so that the later of two concurrent callers sees the newer
+        // state.
         let term = term();
         if primary.as_ref().map(|primary| primary.term) == term {
             return;
         }
         *primary = term.map(|term| {
-            // Under the lock: what is applied from now on is told after it.
+            // List the leases under the lock, so that `follow` sees every change applied after the
+            // listing.
             let mut ends = Vec::new();
             let mut checkpoints = Schedule::default();
             for (id, terms) in self.lessor.list() {
@@ -94,7 +98,7 @@ impl Expiry {
         });
     }
 
-    /// Told by the apply thread what was done to a lease.
+    /// Updates the deadlines. The apply thread calls this for each lease change.
     pub(crate) fn follow(&self, change: LeaseChange, now: Instant) {
         let mut primary = self.primary.lock();
         let Some(primary) = primary.as_mut() else { return };
@@ -122,7 +126,7 @@ impl Expiry {
         }
     }
 
-    /// Gives a lease its whole time again.
+    /// Resets a lease to its full TTL.
     pub(crate) fn renew(&self, id: i64, now: Instant) -> Renewal {
         let mut primary = self.primary.lock();
         let Some(primary) = primary.as_mut() else { return Renewal::NotPrimary };
@@ -135,15 +139,15 @@ impl Expiry {
         Renewal::Renewed { ttl: terms.ttl, noted: terms.remaining_ttl > 0 }
     }
 
-    /// How long a lease still has; zero if it has ended and is about to be revoked, `Some(None)` if there is no such lease.
-    /// None if this member does not count leases' time.
+    /// The remaining TTL of a lease: zero if it has expired but is not revoked yet, and
+    /// `Some(None)` if it does not exist. Returns `None` if this member is not the primary.
     pub(crate) fn remaining(&self, id: i64, now: Instant) -> Option<Option<Duration>> {
         let primary = self.primary.lock();
         let end = primary.as_ref()?.ends.time_of(id);
         Some(end.filter(|_| self.lessor.lookup(id).is_some()).map(|end| left(end, now)))
     }
 
-    /// Up to `max` leases whose time is over, the oldest ends first.
+    /// Up to `max` expired leases, earliest deadline first.
     pub(crate) fn ended(&self, now: Instant, max: usize) -> Vec<i64> {
         let primary = self.primary.lock();
         primary
@@ -152,14 +156,14 @@ impl Expiry {
             .unwrap_or_default()
     }
 
-    /// Up to `max` leases whose time is to be noted now, and the seconds that they have left.
+    /// Up to `max` leases that are due for a checkpoint, with their remaining TTLs in seconds.
     pub(crate) fn checkpoints(&self, now: Instant, max: usize) -> Vec<(i64, i64)> {
         let mut primary = self.primary.lock();
         let Some(primary) = primary.as_mut() else { return Vec::new() };
         let due: Vec<i64> = primary.checkpoints.due(now).take(max).collect();
         let mut notes = Vec::new();
         for id in due {
-            // It comes up again if the note is lost.
+            // Reschedule now, in case the checkpoint proposal is lost.
             primary.checkpoints.set(id, now + CHECKPOINT_INTERVAL);
             let Some(end) = primary.ends.time_of(id) else { continue };
             let left = left(end, now);
@@ -182,7 +186,7 @@ fn seconds(count: i64) -> Duration {
     Duration::from_secs(u64::try_from(count.clamp(0, SECONDS_MAX)).unwrap_or(0))
 }
 
-/// Moves ends back so far that no more than [`ENDS_PER_SECOND`] come within a second.
+/// Postpones deadlines so that at most [`ENDS_PER_SECOND`] fall within any second.
 fn spread(mut ends: Vec<(Instant, i64)>) -> Schedule {
     ends.sort_unstable();
     for at in ENDS_PER_SECOND..ends.len() {

@@ -1,11 +1,11 @@
-//! The member's core: takes requests from the client port and messages from peers, moves them through raft and the
-//! state machine, and answers. The pieces, one a file:
+//! The core of a member. It receives client requests and peer messages, passes them through raft
+//! and the state machine, and responds. Each component has its own module:
 //!
 //! ```text
 //!   propose, read ──> consensus owner thread ──(host)──> apply thread ──> waiters
 //!   peers ───────────>        │                             │
 //!                             └──(host)──> transport        ├─> snapshot, compact
-//!   publish, version, corrupt, auto_compact: tasks that propose of their own accord
+//!   publish, version, corrupt, auto_compact: background tasks that make proposals
 //! ```
 
 mod applier;
@@ -75,7 +75,7 @@ use self::{ids::Ids, waiters::Waiters};
 pub(crate) use self::{leases::LeaseError, metrics::GrpcMetrics, start::connector};
 use crate::{auth::Accounts, expiry::Expiry, watch::Hub};
 
-/// One member of a cluster, shared by the ports and its own tasks.
+/// A cluster member, shared by the listeners and its own background tasks.
 pub struct Server {
     settings: Settings,
     member: MemberId,
@@ -83,7 +83,7 @@ pub struct Server {
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
     snap_dir: PathBuf,
-    /// Replaced when a snapshot from the leader is taken.
+    /// Replaced when a snapshot from the leader is installed.
     backend: ArcSwap<Backend>,
     kv: Arc<Kv>,
     membership: Arc<Membership>,
@@ -94,45 +94,45 @@ pub struct Server {
     quota: Quota,
     raft: Raft,
     raft_status: watch::Receiver<Status>,
-    /// Set once, right after the server exists.
+    /// Set once, right after the server is constructed.
     transport: Arc<OnceLock<Transport>>,
     fetcher: Fetcher,
     ids: Ids,
     waiters: Waiters,
     /// Readers that wait for the next read-index round.
     readers: mpsc::Sender<read::Waiting>,
-    /// Renewals that wait to be passed on to the leader.
+    /// Lease renewals waiting to be forwarded to the leader.
     renewals: mpsc::Sender<leases::batch::Waiting>,
-    /// Turns of single questions to the leader about a lease.
+    /// Limits unbatched lease requests to the leader.
     lease_questions: leases::forward::Turns,
     apply: Sender<applier::Input>,
     /// Written by the apply thread after each batch.
     applied: watch::Sender<u64>,
     /// Term of the last applied entry; written by the apply thread.
     applied_term: AtomicU64,
-    /// Index of the leader's snapshot taken last; written by the apply thread.
+    /// Index of the last leader snapshot installed; written by the apply thread.
     snapshot_taken: watch::Sender<u64>,
     watches: watchers::Watches,
     compaction_wanted: Sender<()>,
     /// Newest revision whose compaction is complete and durable.
     compaction_finished: watch::Sender<i64>,
-    /// When this member saw the present leader elected.
+    /// When this member first saw the current leader.
     leader_elected: Mutex<Option<Instant>>,
     raising_nospace: AtomicBool,
-    /// Defragmentations under way.
+    /// Number of defragmentations in progress.
     defragmenting: watch::Sender<usize>,
     /// Followers that are being sent a snapshot.
     catch_ups: Arc<catch_up::CatchUps>,
-    /// Turns of clients' backups.
+    /// Limits concurrent `Maintenance.Snapshot` streams.
     backups: Arc<Semaphore>,
-    /// Turns of reads that take long.
+    /// Limits concurrent large reads.
     large_reads: Arc<Semaphore>,
-    /// Turned true once this member is published: the client port may open.
+    /// Set once this member is published, after which the client port may open.
     ready: watch::Sender<bool>,
     stop: watch::Sender<Option<StopReason>>,
     metrics: Metrics,
     proposals_pending: AtomicU64,
-    /// Bytes of requests that may still wait for a leader.
+    /// Byte budget for requests that are waiting for a leader.
     leaderless: Semaphore,
     runtime: tokio::runtime::Handle,
 }
@@ -147,32 +147,29 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// What it was started with.
+    /// The settings that the server was started with.
     pub fn config(&self) -> &Settings {
         &self.settings
     }
 
-    /// This member.
     pub fn member_id(&self) -> MemberId {
         self.member
     }
 
-    /// Its cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Whether a backup is about to replace the key space, so that no client may see it or write to it.
+    /// Whether a restore is about to replace the key space. Clients must not read or write it until
+    /// then.
     pub fn awaits_restore(&self) -> bool {
         self.settings.awaits_restore == Some(self.cluster)
     }
 
-    /// The key space.
     pub fn kv(&self) -> &Arc<Kv> {
         &self.kv
     }
 
-    /// Who belongs to the cluster.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
@@ -182,17 +179,16 @@ impl Server {
         &self.alarms
     }
 
-    /// Leases and what is attached to them.
+    /// Leases and their attached keys.
     pub fn lessor(&self) -> &Arc<Lessor> {
         &self.lessor
     }
 
-    /// Who watches what.
     pub(crate) fn watches(&self) -> &Hub {
         &self.watches.hub
     }
 
-    /// The store under the state, as it is now.
+    /// The current backend. Installing a leader's snapshot replaces it.
     pub fn backend(&self) -> Arc<Backend> {
         self.backend.load_full()
     }
@@ -212,7 +208,7 @@ impl Server {
         Index::new(*self.applied.borrow())
     }
 
-    /// The routes of raft traffic, for the peer port.
+    /// The raft transport, whose routes the peer port serves.
     pub fn transport(&self) -> Option<&Transport> {
         self.transport.get()
     }
@@ -222,7 +218,7 @@ impl Server {
         self.ready.subscribe()
     }
 
-    /// The header of an answer given now.
+    /// A response header with the current revision and term.
     pub fn header(&self) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster.get(),
@@ -232,7 +228,8 @@ impl Server {
         }
     }
 
-    /// Completes the header of an answer of the state machine: the revision stays what it was at the apply.
+    /// Completes a response header from the state machine, keeping the revision at which the
+    /// request was applied.
     pub fn fill(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map(|header| header.revision);
         let mut filled = self.header();
@@ -247,12 +244,11 @@ impl Server {
         format!("{{\"etcdserver\":\"{}\",\"etcdcluster\":\"{cluster}\"}}", crate::VERSION)
     }
 
-    /// Whether this member leads now.
     pub fn is_leader(&self) -> bool {
         self.raft_status.borrow().leader == Some(self.member)
     }
 
-    /// Counts an answer of /health.
+    /// Counts a /health response.
     pub fn count_health(&self, ok: bool) {
         let counter = if ok { &self.metrics.health_success } else { &self.metrics.health_failures };
         counter.add(1);

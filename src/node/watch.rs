@@ -1,12 +1,13 @@
-//! Watches: who waits for changes of which keys, and how they get them. docs/decisions/0019-watchers-read-the-history.md
+//! Watches: registers watchers and delivers their events. See
+//! docs/decisions/0019-watchers-read-the-history.md.
 //!
 //! ```text
 //!  apply thread ── wakes ──> delivery thread ── reads pages of the history ──> groups ──> outbox of each stream ──> client
 //!  compaction worker ── delivers what is due before it removes rows ──┘
 //! ```
 //!
-//! Nothing is queued between the store and the watchers: the store's own rows are the queue. The apply thread does no more
-//! than wake the delivery thread, and that only if somebody watches.
+//! There is no event queue between the store and the watchers: delivery reads the store's own rows.
+//! The apply thread only wakes the delivery thread, and only if there are synced watchers.
 
 mod groups;
 mod intervals;
@@ -35,11 +36,11 @@ use self::{
     span::Span,
 };
 
-/// A stream of a client, as the hub knows it.
+/// The hub's handle to a client's watch stream.
 #[derive(Debug, Clone)]
 pub(crate) struct StreamHandle {
     number: u64,
-    /// What is to be sent.
+    /// Responses waiting to be sent.
     pub(crate) outbox: Arc<Outbox>,
 }
 
@@ -49,17 +50,17 @@ pub(crate) struct Hub {
     kv: Arc<Kv>,
     outbox_bytes: usize,
     groups: Mutex<Groups>,
-    /// Held by whoever moves the position: two threads that dispatch must not overtake each other.
+    /// Serializes dispatch, so that two threads cannot advance the position out of order.
     delivery: Mutex<()>,
     wake: Sender<()>,
     wakes: Receiver<()>,
-    /// Whether the delivery thread has to be told of what is applied.
+    /// Whether applying a batch must wake the delivery thread.
     listening: AtomicBool,
     tally: Arc<Tally>,
 }
 
 impl Hub {
-    /// `outbox_bytes` bounds what waits on each stream.
+    /// `outbox_bytes` bounds the queued responses of each stream.
     pub(crate) fn new(kv: Arc<Kv>, outbox_bytes: usize) -> Self {
         // One token is enough to wake the thread.
         let (wake, wakes) = bounded(1);
@@ -76,14 +77,15 @@ impl Hub {
         }
     }
 
-    /// What the delivery thread waits for: then [`Hub::run_round`] has work.
+    /// Signals the delivery thread that [`Hub::run_round`] has work.
     pub(crate) fn wakes(&self) -> &Receiver<()> {
         &self.wakes
     }
 
-    /// Told by the apply thread after each batch that readers see.
+    /// Called by the apply thread after it publishes a batch.
     pub(crate) fn applied(&self) {
-        // The new revision is visible before this looks; a watcher says that it listens before it looks at the revision.
+        // The revision is stored before `listening` is loaded here, and `create` does the reverse,
+        // so at least one side sees the other.
         fence(Ordering::SeqCst);
         if self.listening.load(Ordering::Relaxed) {
             self.wake_up();
@@ -91,11 +93,11 @@ impl Hub {
     }
 
     fn wake_up(&self) {
-        // If it is full the thread is about to look anyway.
+        // A full channel means that a wake-up is already pending.
         self.wake.try_send(()).unwrap_or_default();
     }
 
-    /// Begins a stream. Its watchers and the replies that wait are charged to the account.
+    /// Opens a stream. Its watchers and queued responses are charged to `account`.
     pub(crate) fn open(&self, account: Option<&Account>) -> StreamHandle {
         let charge = || Charge::new(account);
         let outbox = Arc::new(Outbox::new(self.outbox_bytes, Arc::clone(&self.tally), charge()));
@@ -103,12 +105,12 @@ impl Hub {
         StreamHandle { number, outbox }
     }
 
-    /// Forgets a stream and its watchers.
+    /// Removes a stream and its watchers.
     pub(crate) fn close(&self, stream: &StreamHandle) {
         self.groups.lock().close(stream.number);
     }
 
-    /// Makes a watcher; the answer comes by the stream, before its first event.
+    /// Creates a watcher. The response is queued on the stream before the first event.
     pub(crate) fn create(&self, stream: &StreamHandle, request: &WatchCreateRequest) {
         let filters = |filter: FilterType| request.filters.contains(&filter.into());
         let wanted = Wanted {
@@ -131,55 +133,57 @@ impl Hub {
         self.wake_up();
     }
 
-    /// Answers that a watcher was not made.
+    /// Rejects a create request.
     pub(crate) fn refuse(&self, stream: &StreamHandle, reason: &'static str) {
         stream.outbox.answer(Reply::Refused { reason, revision: self.kv.revision() });
     }
 
-    /// Ends a watcher; a known one is answered by the stream.
+    /// Cancels a watcher. The stream gets a response only if the watcher exists.
     pub(crate) fn cancel(&self, stream: &StreamHandle, id: i64) {
         self.groups.lock().cancel(stream.number, id, self.kv.revision());
     }
 
-    /// Asks for the progress of all watchers of a stream. It is answered once none of them lacks anything.
+    /// Requests a progress notification for a stream. It is sent once all of the stream's watchers
+    /// are synced.
     pub(crate) fn request_progress(&self, stream: &StreamHandle) {
         self.groups.lock().request_progress(stream.number);
         self.wake_up();
     }
 
-    /// Tells the watchers of a stream that want it how far they are.
+    /// Sends periodic progress notifications to the stream's watchers that requested them.
     pub(crate) fn report_progress(&self, stream: &StreamHandle) {
         self.groups.lock().report_progress(stream.number);
     }
 
-    /// A stream that turned events away has room again.
+    /// Reports that a full stream can accept events again.
     pub(crate) fn has_room(&self, stream: &StreamHandle) {
         self.groups.lock().retry(stream.number);
         self.wake_up();
     }
 
-    /// How many watch.
+    /// Counts streams and watchers.
     pub(crate) fn census(&self) -> Census {
         self.groups.lock().census()
     }
 
-    /// Events that wait to be sent, and events sent since the start.
+    /// The number of pending events, and of events sent since startup.
     pub(crate) fn events(&self) -> (u64, u64) {
         let (pending, sent) = (&self.tally.pending, &self.tally.sent);
         (pending.load(Ordering::Relaxed), sent.load(Ordering::Relaxed))
     }
 
-    /// Gives all synced watchers what happened up to now. Returns the revision up to which that is done.
+    /// Delivers all new events to the synced watchers. Returns the last revision delivered.
     ///
     /// # Errors
-    /// The history cannot be read: the node must stop.
+    /// The history cannot be read, and the node must stop.
     pub(crate) fn deliver(&self) -> Result<i64, StateError> {
         let _only = self.delivery.lock();
         loop {
             let (from, revision) = {
                 let mut groups = self.groups.lock();
                 self.listening.store(groups.is_listening(), Ordering::Relaxed);
-                // What is applied after this look wakes us again, if somebody listens.
+                // Any batch applied after this point wakes the thread again, if there are synced
+                // watchers.
                 fence(Ordering::SeqCst);
                 let revision = self.kv.revision();
                 groups.skip_to(revision);
@@ -192,14 +196,15 @@ impl Hub {
             match self.kv.events(from, revision) {
                 Ok(page) => self.groups.lock().dispatch(&page),
                 Err(EventsError::Removed) => self.groups.lock().lose_history(revision),
-                // The member ends.
+                // The member is stopping.
                 Err(EventsError::Closed) => return Ok(from - 1),
                 Err(EventsError::State(error)) => return Err(error),
             }
         }
     }
 
-    /// Delivers what is due, and reads a page of the past for those who lack it. True if there is more to do.
+    /// Delivers new events, then one page of history to unsynced watchers. Returns true if work
+    /// remains.
     ///
     /// # Errors
     /// As [`Hub::deliver`].
@@ -218,7 +223,7 @@ impl Hub {
         };
         match self.kv.events(from, to) {
             Ok(page) => while self.groups.lock().catch_up(&page, self.kv.revision()) {},
-            // The next round ends those whom it concerns.
+            // The next round cancels the affected watchers.
             Err(EventsError::Removed) => {}
             Err(EventsError::Closed) => return Ok(false),
             Err(EventsError::State(error)) => return Err(error),

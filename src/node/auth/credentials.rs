@@ -1,14 +1,14 @@
-//! What a call says of who makes it: a token in its metadata or HTTP headers, else the name in its certificate. The one
-//! entry point for gRPC, plain HTTP and the JSON gateway.
+//! Extracts a request's credentials: a token from its metadata or HTTP headers, and the common name
+//! of its client certificate. Shared by gRPC, plain HTTP and the JSON gateway.
 
 use std::{fmt, sync::Arc};
 
 use http::{Extensions, HeaderMap};
 use port::CertifiedName;
 
-/// Who calls, unchecked.
+/// A request's unverified credentials.
 pub(crate) struct Credentials {
-    /// What stands in `token` or `authorization`; not always text.
+    /// The `token` or `authorization` header. `Some(None)` if it is not valid text.
     token: Option<Option<String>>,
     certified: Option<Arc<str>>,
 }
@@ -24,8 +24,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads them off a call. A certificate's name does not count for what a gateway passes on: the certificate
-    /// is the gateway's own.
+    /// Reads the credentials of a request. The certificate is ignored if a gRPC gateway forwarded
+    /// the request, because it identifies the gateway and not the client.
     pub(crate) fn read(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let given = headers.get("token").or_else(|| headers.get("authorization"));
         let text = |value: &http::HeaderValue| {
@@ -37,7 +37,7 @@ impl Credentials {
         Self { token: given.map(text), certified: certified.filter(|_| !passed_on) }
     }
 
-    /// The token, if one was sent: none inside if it is no text.
+    /// The token, if one was sent. `Some(None)` if it is not valid text.
     pub(crate) fn token(&self) -> Option<Option<&str>> {
         self.token.as_ref().map(|token| token.as_deref())
     }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_stands_in_token_or_else_in_authorization() {
+    fn token_header_takes_precedence_over_authorization() {
         assert_eq!(read(&[("token", b"a.1")]).token(), Some(Some("a.1")));
         assert_eq!(read(&[("authorization", b"b.2")]).token(), Some(Some("b.2")));
         assert_eq!(read(&[("authorization", b"Bearer b.2")]).token(), Some(Some("b.2")));
@@ -75,13 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_s_certificate_is_not_its_callers() {
+    fn certificate_of_a_gateway_is_ignored() {
         assert_eq!(read(&[]).certified(), Some("cn"));
         assert_eq!(read(&[("grpcgateway-accept", b"*/*")]).certified(), None);
     }
 
     #[test]
-    fn a_token_is_not_shown() {
+    fn debug_output_redacts_the_token() {
         let shown = format!("{:?}", read(&[("token", b"secret.1")]));
         assert!(!shown.contains("secret") && shown.contains('…'), "{shown}");
     }

@@ -1,5 +1,6 @@
-//! JWT tokens (`--auth-token jwt,…`): signed by any member that has the private key, verified by all. Claims, as etcd
-//! writes them: `username`, `revision` (of the auth store, at the login) and `exp`.
+//! JWT tokens (`--auth-token jwt,…`). Any member with the private key signs them, and all members
+//! verify them. The claims are etcd's: `username`, `revision` (the auth revision at login) and
+//! `exp`.
 
 mod keys;
 
@@ -15,10 +16,10 @@ use state::{ApiError, Identity};
 use self::keys::Keys;
 pub(crate) use self::keys::Method;
 
-/// A longer one is none of ours.
+/// Longer tokens are rejected without being parsed.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
-/// How tokens are signed and verified.
+/// Signs and verifies tokens.
 pub struct Jwt {
     keys: Keys,
     ttl: Duration,
@@ -52,7 +53,7 @@ struct ClaimsOut<'a> {
     username: &'a str,
 }
 
-/// Numbers may be fractions, as in every JWT.
+/// JWT allows fractional numbers.
 #[derive(Deserialize)]
 struct ClaimsIn {
     username: String,
@@ -63,10 +64,10 @@ struct ClaimsIn {
 }
 
 impl Jwt {
-    /// With the contents of the key files.
+    /// Creates a provider from the contents of the key files.
     ///
     /// # Errors
-    /// What is wrong with the keys.
+    /// The keys are missing, malformed or mismatched.
     pub(super) fn new(
         method: Method,
         public: Option<&[u8]>,
@@ -76,10 +77,10 @@ impl Jwt {
         Ok(Self { keys: Keys::read(method, public, private)?, ttl })
     }
 
-    /// A token for a user who has logged in.
+    /// Issues a token for an authenticated user.
     ///
     /// # Errors
-    /// etcd's text where only a public key was given.
+    /// etcd's error if only a public key is configured.
     pub(crate) fn sign(
         &self,
         user: &str,
@@ -95,7 +96,8 @@ impl Jwt {
         Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Whose token it is; none if it was not signed for here, or is not valid now.
+    /// Returns the token's user, or `None` if the signature is invalid or the token is not valid at
+    /// `now`.
     pub(crate) fn verify(&self, token: &str, now: SystemTime) -> Option<Identity> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
@@ -103,7 +105,7 @@ impl Jwt {
         let (text, signature) = token.rsplit_once('.')?;
         let (header, claims) = text.split_once('.')?;
         let header: HeaderIn = serde_json::from_slice(&decode(header)?).ok()?;
-        // The token does not choose how it is verified.
+        // The token must not select the verification algorithm.
         if header.alg != self.keys.method().name() {
             return None;
         }
@@ -128,7 +130,7 @@ fn decode(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part).ok()
 }
 
-/// JSON's numbers are exact up to 2^53.
+/// Converts a JSON number to an integer. JSON numbers are exact up to 2^53.
 fn whole(number: f64) -> Option<u64> {
     let exact = (0.0..=9_007_199_254_740_992.0).contains(&number);
     exact.then(|| format!("{:.0}", number.trunc()).parse().ok())?

@@ -1,4 +1,4 @@
-//! Hashing and comparing passwords, beside the async workers: few at a time, and no more waiting than fits a limit.
+//! Hashes and compares passwords on blocking threads, with limits on concurrency and queue length.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use tokio::sync::Semaphore;
 
 use super::random_bytes;
 
-/// Logins that may be under way, those that wait included.
+/// Maximum number of running and queued logins.
 const LOGINS_MAX: usize = 1024;
 
-/// Runs what takes long. Half of the cores at most, so that logins cannot starve the member.
+/// Runs password hashing on at most half of the cores, so that logins cannot starve the member.
 #[derive(Debug)]
 pub(crate) struct Hasher {
     under_way: Semaphore,
@@ -26,10 +26,10 @@ impl Hasher {
         }
     }
 
-    /// Runs it on a thread of its own.
+    /// Runs `work` on a blocking thread.
     ///
     /// # Errors
-    /// `TooManyRequests`; that the work was lost.
+    /// `TooManyRequests` if the queue is full; `Other` if the task panicked or was cancelled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -38,7 +38,7 @@ impl Hasher {
         let turn = Arc::clone(&self.running).acquire_owned().await;
         let turn = turn.map_err(|_closed| ApiError::Stopped)?;
         let work = move || {
-            // Held to the end of the work, also when who asked has left.
+            // Hold the permit until the work finishes, even if the client disconnects.
             let _turn = turn;
             work()
         };
@@ -47,10 +47,10 @@ impl Hasher {
     }
 }
 
-/// A salt for bcrypt.
+/// Generates a bcrypt salt.
 ///
 /// # Errors
-/// The system has no randomness.
+/// The system's random number generator failed.
 pub(crate) fn salt() -> Result<[u8; 16], ApiError> {
     random_bytes()
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_work_s_result_comes_back_and_too_many_are_refused() {
+    async fn hasher_returns_results_and_rejects_when_full() {
         let hasher = Hasher { under_way: Semaphore::new(1), running: Arc::new(Semaphore::new(1)) };
         assert_eq!(hasher.run(|| 7).await, Ok(7));
         let place = hasher.under_way.acquire().await.unwrap();

@@ -1,4 +1,5 @@
-//! `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`, checked; keys are read here, before anything is touched.
+//! Validates `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`. Key files are read here,
+//! before the node changes anything on disk.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,7 +11,7 @@ const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 const COST_DEFAULT: u32 = 10;
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// How users are known.
+/// Authentication settings.
 #[derive(Debug, Clone)]
 pub struct AuthSettings {
     /// `--auth-token`.
@@ -19,7 +20,7 @@ pub struct AuthSettings {
     pub token_ttl: Duration,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
-    /// `--client-cert-auth`: a call without token is its certificate's.
+    /// `--client-cert-auth`: a request without a token runs as the user named by its certificate.
     pub certificates_name_users: bool,
 }
 
@@ -34,10 +35,10 @@ impl Default for AuthSettings {
     }
 }
 
-/// What a login gives.
+/// The kind of token that a login returns.
 #[derive(Debug, Clone)]
 pub enum TokenKind {
-    /// `""`: nothing.
+    /// `""`: password login is disabled.
     None,
     /// `simple`.
     Simple,
@@ -46,10 +47,11 @@ pub enum TokenKind {
 }
 
 impl AuthSettings {
-    /// From the flags' values. An unusable cost is the default, as in etcd; `notes` says so.
+    /// Builds the settings from flag values. As in etcd, an out-of-range cost falls back to the
+    /// default; a warning is added to `notes`.
     ///
     /// # Errors
-    /// etcd's text, with what is wrong.
+    /// etcd's error text, followed by the reason.
     pub fn build(
         token: &str,
         ttl_seconds: u64,
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kinds_of_tokens() {
+    fn auth_token_flag_is_parsed() {
         assert!(matches!(build("simple", 10).unwrap().0.tokens, TokenKind::Simple));
         assert!(matches!(build("", 10).unwrap().0.tokens, TokenKind::None));
         for (text, reason) in [
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cost_that_cannot_be_used_is_the_default_and_noted() {
+    fn invalid_cost_falls_back_to_the_default_with_a_warning() {
         for cost in [0, 3, 32, 1 << 40] {
             let (built, notes) = build("simple", cost).unwrap();
             assert!(built.bcrypt_cost == 10 && notes.len() == 1, "{notes:?}");

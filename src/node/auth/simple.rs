@@ -1,5 +1,6 @@
-//! Simple tokens: sixteen random letters, a dot, and a log index. Every member records a token when it applies the login's
-//! entry, in memory only. Each use extends its life. See docs/etcd-behaviour.md, "Users and roles".
+//! Simple tokens: sixteen random letters, a dot and a log index. Every member records a token in
+//! memory when it applies the Authenticate entry. Each use resets its TTL. See
+//! docs/etcd-behaviour.md, "Users and roles".
 
 use std::{
     collections::HashMap,
@@ -14,12 +15,13 @@ use super::random_bytes;
 
 const PREFIX_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-/// Random bytes from here on are thrown away, so that all letters are equally likely.
+/// Random bytes at or above this value are discarded, so that all letters are equally likely.
 const FAIR_BELOW: u8 = 208;
-/// From this version on, etcd ends a token with the index before the login's entry instead of the entry's own.
+/// From this version, etcd's tokens carry the index before the Authenticate entry instead of the
+/// entry's own index.
 const PREVIOUS_INDEX_SINCE: Version = Version::new(3, 5, 3);
 
-/// The valid tokens. How many there can be is bounded by what hashing passwords costs within their time to live.
+/// The valid tokens. The cost of password hashing bounds how many can be created within one TTL.
 #[derive(Debug)]
 pub(crate) struct SimpleTokens {
     ttl: Duration,
@@ -29,7 +31,7 @@ pub(crate) struct SimpleTokens {
 #[derive(Default)]
 struct Table {
     by_prefix: HashMap<String, Token>,
-    /// Those that ended are looked for when one is added, once per time to live.
+    /// Adding a token removes the expired ones, at most once per TTL.
     next_sweep: Option<Instant>,
 }
 
@@ -45,10 +47,10 @@ impl std::fmt::Debug for Table {
     }
 }
 
-/// The random part of a token.
+/// Generates the random part of a token.
 ///
 /// # Errors
-/// The system has no randomness.
+/// The system's random number generator failed.
 pub(super) fn prefix() -> Result<String, ApiError> {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
@@ -60,7 +62,7 @@ pub(super) fn prefix() -> Result<String, ApiError> {
     Ok(prefix)
 }
 
-/// The index in a token, if it is formed like one.
+/// The index in a token, or `None` if the token is malformed.
 pub(super) fn index_of(token: &str) -> Option<u64> {
     split(token).map(|(_, index)| index)
 }
@@ -78,7 +80,8 @@ impl SimpleTokens {
         Self { ttl, table: Mutex::default() }
     }
 
-    /// Notes a token. A login by way of a member without simple tokens has no prefix.
+    /// Records a token. The prefix is empty if the login went through a member that does not use
+    /// simple tokens.
     pub(super) fn add(&self, user: &str, prefix: &str, index: u64, now: Instant) {
         if prefix.is_empty() {
             return;
@@ -105,12 +108,12 @@ impl SimpleTokens {
         Some(known.user.clone())
     }
 
-    /// Ends a user's tokens.
+    /// Invalidates a user's tokens.
     pub(super) fn end_of(&self, user: &str) {
         self.table.lock().by_prefix.retain(|_, token| token.user != user);
     }
 
-    /// Ends all.
+    /// Invalidates all tokens.
     pub(super) fn clear(&self) {
         self.table.lock().by_prefix.clear();
     }
@@ -137,7 +140,7 @@ mod tests {
     const PREFIX: &str = "abcdefghijklmnop";
 
     #[test]
-    fn a_token_lives_on_with_each_use_and_ends_unused() {
+    fn each_use_extends_a_token_and_an_idle_token_expires() {
         let (tokens, start) = (SimpleTokens::new(TTL), SystemClock.now());
         tokens.add("ann", PREFIX, 7, start);
         let token = token(PREFIX, 7);
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_whole_token_is_one() {
+    fn prefix_and_index_must_both_match() {
         let (tokens, now) = (SimpleTokens::new(TTL), SystemClock.now());
         tokens.add("ann", PREFIX, 7, now);
         for (text, valid) in [
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_s_tokens_end_together_and_others_stay() {
+    fn invalidating_a_user_keeps_other_tokens() {
         let (tokens, now) = (SimpleTokens::new(TTL), SystemClock.now());
         let [one, two, three] = ["aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb", "cccccccccccccccc"];
         tokens.add("ann", one, 1, now);
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_tokens_are_forgotten_when_others_come() {
+    fn adding_tokens_removes_expired_ones() {
         let (tokens, start) = (SimpleTokens::new(TTL), SystemClock.now());
         for index in 0..100 {
             let at = start + Duration::from_secs(index * 10);

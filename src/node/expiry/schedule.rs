@@ -1,11 +1,11 @@
-//! A time for each of some leases, in order.
+//! An ordered set of lease deadlines.
 
 use std::{
     collections::{BTreeSet, HashMap},
     time::Instant,
 };
 
-/// One time a lease.
+/// Holds at most one deadline per lease.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     times: HashMap<i64, Instant>,
@@ -13,7 +13,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Sets a lease's time, whatever it was before.
+    /// Sets or replaces a lease's deadline.
     pub(super) fn set(&mut self, id: i64, time: Instant) {
         if let Some(before) = self.times.insert(id, time) {
             self.order.remove(&(before, id));
@@ -31,7 +31,7 @@ impl Schedule {
         self.times.get(&id).copied()
     }
 
-    /// Those whose time has come, the earliest first.
+    /// Leases whose deadline has passed, earliest first.
     pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = i64> {
         self.order.iter().take_while(move |(time, _)| *time <= now).map(|(_, id)| *id)
     }

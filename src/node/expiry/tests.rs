@@ -1,4 +1,4 @@
-//! Leases' time on a clock that the test turns.
+//! Tests of lease expiry with a simulated clock.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(1);
 
-/// A member that applies entries and tells its expiry of them.
+/// A member that applies entries and passes lease changes to its `Expiry`.
 struct World {
     machine: Machine,
     expiry: Expiry,
@@ -28,7 +28,7 @@ struct World {
     now: Instant,
 }
 
-/// A machine without any entry, on a disk in memory.
+/// An empty state machine on an in-memory disk.
 pub(crate) fn machine() -> Machine {
     let disk: Arc<dyn disk::Disk> = Arc::new(SimDisk::new());
     let options = Options { flush_interval: Duration::from_secs(3600), ..Options::default() };
@@ -43,7 +43,7 @@ pub(crate) fn machine() -> Machine {
     Machine::open(backend, options).unwrap()
 }
 
-/// The log's entry with a request.
+/// Wraps a request in a log entry.
 pub(crate) fn entry(index: u64, request: &InternalRaftRequest) -> Entry {
     let request = InternalRaftRequest { id: index, ..request.clone() };
     Entry { term: 1, index, data: Some(request.encode_to_vec().into()), ..Default::default() }
@@ -95,7 +95,7 @@ impl World {
 }
 
 #[test]
-fn a_lease_ends_after_its_time_and_a_renewal_gives_all_of_it_again() {
+fn lease_expires_after_its_ttl_and_renewal_resets_it() {
     let mut world = World::new(false);
     world.lead(1);
     world.grant(7, 10);
@@ -115,7 +115,7 @@ fn a_lease_ends_after_its_time_and_a_renewal_gives_all_of_it_again() {
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_its_whole_time_and_the_grace() {
+fn new_leader_resets_leases_to_ttl_plus_grace() {
     let mut world = World::new(false);
     world.grant(7, 10);
     assert_eq!(world.renew(7), Renewal::NotPrimary);
@@ -135,7 +135,7 @@ fn a_new_leader_gives_every_lease_its_whole_time_and_the_grace() {
 }
 
 #[test]
-fn checkpoints_tell_a_new_leader_what_was_left() {
+fn new_leader_resumes_from_checkpoints() {
     let mut world = World::new(true);
     world.lead(1);
     world.grant(7, 3600);
@@ -155,7 +155,7 @@ fn checkpoints_tell_a_new_leader_what_was_left() {
 }
 
 #[test]
-fn without_the_flag_nothing_is_noted() {
+fn no_checkpoints_without_the_flag() {
     let mut world = World::new(false);
     world.lead(1);
     world.grant(7, 3600);
@@ -164,7 +164,7 @@ fn without_the_flag_nothing_is_noted() {
 }
 
 #[test]
-fn ends_that_pile_up_are_spread_over_seconds_in_their_order() {
+fn simultaneous_expiries_are_spread_out() {
     let mut world = World::new(false);
     let count = i64::try_from(3 * ENDS_PER_SECOND).unwrap();
     for id in 1..=count {
@@ -185,7 +185,7 @@ fn ends_that_pile_up_are_spread_over_seconds_in_their_order() {
 }
 
 #[test]
-fn the_longest_lease_and_one_of_no_time_at_all_do_no_harm() {
+fn maximum_and_negative_ttls_are_handled() {
     let mut world = World::new(true);
     world.lead(1);
     world.grant(7, 9_000_000_000);

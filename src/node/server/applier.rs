@@ -12,18 +12,18 @@ use wire::raftpb;
 
 use super::Server;
 
-/// What reaches the thread.
+/// A message to the apply thread.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// From the raft owner.
+    /// Committed entries or a snapshot, from the raft owner thread.
     Work(Apply),
-    /// Give a cut of the state for a follower.
+    /// Requests a consistent view of the state, to send to a follower.
     Cut(oneshot::Sender<Result<MergedState, SnapshotError>>),
-    /// End; tells when done.
+    /// Stops the thread, which acknowledges on the channel.
     Stop(Sender<()>),
 }
 
-/// What only the apply thread knows.
+/// State owned by the apply thread.
 #[derive(Debug)]
 pub(super) struct Applier {
     pub(super) server: Arc<Server>,
@@ -33,15 +33,15 @@ pub(super) struct Applier {
     pub(super) conf_state: raftpb::ConfState,
     /// Index of the last .snap.
     pub(super) snapshot_index: u64,
-    /// The log in memory begins after this.
+    /// The in-memory log starts after this index.
     pub(super) compacted_log: u64,
-    /// The revision of the compaction seen last.
+    /// The last compaction revision seen.
     pub(super) compacted_revision: i64,
-    /// The cluster version that the log of this process told last.
+    /// The cluster version that this process last logged.
     pub(super) announced_version: Option<String>,
 }
 
-/// A cut of the whole state at one index.
+/// A consistent view of the whole state at one index.
 #[derive(Debug)]
 pub(super) struct MergedState {
     pub(super) v2: Vec<u8>,

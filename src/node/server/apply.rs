@@ -1,5 +1,6 @@
-//! The apply thread: the only one that changes the state. Takes batches of committed entries from the raft owner, applies
-//! them, makes them visible at once, and then answers the waiters.
+//! The apply thread, which is the only writer of the state machine. It receives batches of
+//! committed entries from the raft owner, applies them, publishes each batch atomically and then
+//! completes the waiters.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,7 +21,7 @@ use super::{
     waiters::Outcome,
 };
 
-/// Runs until told to stop, or until something fails.
+/// Runs until it is stopped or an entry cannot be applied.
 pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
     applier.announce_version(applier.server.membership.cluster_version());
     for input in inputs {
@@ -28,12 +29,12 @@ pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
             Input::Work(Apply::Entries(entries)) => applier.entries(&entries),
             Input::Work(Apply::Snapshot(snapshot)) => applier.take_snapshot(&snapshot),
             Input::Cut(reply) => {
-                // A sender that has left asks again.
+                // If the requester is gone, raft requests another snapshot later.
                 drop(reply.send(applier.cut()));
                 Ok(())
             }
             Input::Stop(done) => {
-                // Whoever stops us may have given up waiting.
+                // The caller may have timed out.
                 done.send(()).unwrap_or_default();
                 return;
             }
@@ -51,14 +52,14 @@ impl Applier {
         let mut answers = Vec::with_capacity(entries.len());
         let mut last = self.index;
         for entry in entries {
-            // After a snapshot overtook queued entries they are part of it already.
+            // Skip queued entries that an installed snapshot already covers.
             if entry.index <= self.index {
                 continue;
             }
             match EntryType::try_from(entry.r#type) {
                 Ok(EntryType::EntryNormal) => self.normal(entry, &mut answers)?,
                 Ok(EntryType::EntryConfChange) => {
-                    // Those before it must be visible when the members change.
+                    // Earlier entries must be visible before the membership changes.
                     self.machine.finish_batch()?;
                     self.conf_change(entry)?;
                 }
@@ -114,7 +115,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Logs a cluster version that has come into force, in etcd's words: tools wait for this line.
+    /// Logs a new cluster version with etcd's message, because tools wait for this line.
     pub(super) fn announce_version(&mut self, version: Option<String>) {
         if version != self.announced_version {
             tracing::info!(cluster_version = version, "enabled capabilities for version");
@@ -122,14 +123,15 @@ impl Applier {
         }
     }
 
-    /// With the first entry of its own term a leader has applied all that others acknowledged before.
+    /// Once a leader applies the first entry of its term, it has applied everything that earlier
+    /// leaders acknowledged.
     fn follow_term(&self) {
         if self.server.applied_term.swap(self.term, Ordering::AcqRel) != self.term {
             self.server.follow_leadership();
         }
     }
 
-    /// Counts how long a request took, and warns if that was long.
+    /// Records the apply duration, and warns if it was slow.
     fn measure(&self, applied: &Applied, took: Duration) {
         let Some((format, op)) = applied.op else { return };
         let (metrics, expected) =
@@ -141,19 +143,19 @@ impl Applier {
         }
     }
 
-    /// A .snap every `snapshot_count` entries; the log in memory keeps what slow followers may need.
+    /// Wakes the compaction worker, saves a .snap every `snapshot_count` entries, and trims the
+    /// in-memory log to the entries that slow followers may need.
     fn housekeeping(&mut self) -> Result<(), StateError> {
         let compacted = self.server.kv.compacted();
         if compacted != self.compacted_revision {
             self.compacted_revision = compacted;
-            // One token is enough to wake the worker.
-            // If it is full the worker is about to look anyway.
+            // A full channel means that a wake-up is already pending.
             self.server.compaction_wanted.try_send(()).unwrap_or_default();
         }
         if self.index - self.snapshot_index > self.server.settings.snapshot_count {
             snapshot::save(self)?;
         }
-        // None kept would cost a follower a snapshot for each message that was lost.
+        // Keep at least one entry, or every lost message would cost the follower a snapshot.
         let kept = self.server.settings.catch_up_entries.max(1);
         let entries = self.index - self.compacted_log;
         let catch_ups = &self.server.catch_ups;
@@ -167,7 +169,8 @@ impl Applier {
     }
 }
 
-/// Decodes the change of a type-1 entry; an empty one is a leader's replacement of a refused change.
+/// Decodes an `EntryConfChange` entry. An empty one is the leader's replacement for a rejected
+/// change.
 pub(super) fn decode_change(entry: &raftpb::Entry) -> Result<raftpb::ConfChange, StateError> {
     let bytes = entry.data.clone().unwrap_or_default();
     raftpb::ConfChange::decode(bytes).map_err(|error| StateError::Entry {

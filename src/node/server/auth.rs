@@ -1,5 +1,5 @@
-//! Who calls, logins, and requests in somebody's name. What anybody may do is asked of `state::Auth`: at the apply for
-//! what enters the log, at the call for what does not.
+//! Identifies callers, handles logins and hashes passwords. `state::Auth` checks permissions: at
+//! apply time for requests that go through the log, and at request time for the rest.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,21 +14,22 @@ use wire::etcdserverpb::{
 use super::{Server, propose::mismatch};
 use crate::auth::{self, Credentials, Tokens};
 
-/// Logins that are begun again because users changed meanwhile.
+/// Maximum attempts of a login that races with changes to users.
 const LOGIN_ROUNDS_MAX: usize = 8;
-/// Longest wait for a member that is asked whether it knows of users.
+/// Timeout for asking a peer whether it supports authentication.
 const KNOWS_USERS_MAX: Duration = Duration::from_secs(1);
-/// The same for `auth enable`, which needs every answer; shorter than the 5 s that etcdctl waits.
+/// The same timeout for `auth enable`, which needs a response from every peer. It is shorter than
+/// etcdctl's 5 s.
 const ENABLE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 impl Server {
-    /// Users, roles, and what they may do.
+    /// Users, roles and permissions.
     pub fn auth(&self) -> &Arc<Auth> {
         &self.accounts.auth
     }
 
-    /// Who calls: the token's holder, else whom the certificate names. None while auth is off, and for a call
-    /// with neither.
+    /// Identifies the caller by token, or else by client certificate. Returns `None` if auth is
+    /// disabled or the request has neither.
     ///
     /// # Errors
     /// `InvalidAuthToken`.
@@ -48,8 +49,10 @@ impl Server {
         Ok(named.map(|name| Identity { user: name.to_owned(), revision }))
     }
 
-    /// A member that lags behind waits for the login's entry, which is at the token's index or the next one. A token from before a
-    /// recovery or restore may name an index that never comes: a read-index barrier shows that before the client's deadline.
+    /// Resolves a token to its user. A lagging member first waits for the Authenticate entry, which
+    /// is at the token's index or the next one. A token from before a recovery or restore may name
+    /// an index that is never reached; a read-index barrier detects that before the client's
+    /// deadline.
     async fn holder(&self, token: &str) -> Result<Identity, ApiError> {
         let look_up = || {
             // Read first, so that a user who changes in between is identified with an old revision.
@@ -71,7 +74,7 @@ impl Server {
         look_up()
     }
 
-    /// Whose call it is, for calls that need somebody.
+    /// Identifies the caller of a request that requires a user.
     ///
     /// # Errors
     /// `InvalidAuthToken`, `UserEmpty`.
@@ -84,7 +87,7 @@ impl Server {
         Ok(who)
     }
 
-    /// Whose call it is, for calls that need an administrator.
+    /// Identifies the caller of a request that requires the root role.
     ///
     /// # Errors
     /// `InvalidAuthToken`, and as `Auth::is_admin`.
@@ -97,10 +100,11 @@ impl Server {
         Ok(who)
     }
 
-    /// Proposes of the member's own accord what users need permission for.
+    /// Proposes a request with the member's own identity, which passes permission checks.
     ///
     /// # Errors
-    /// As [`Server::propose`]; `AuthOldRevision` if users changed meanwhile: ask again.
+    /// As [`Server::propose`]. Retry on `AuthOldRevision`, which means that users changed
+    /// concurrently.
     pub async fn propose_as_member(
         &self,
         request: InternalRaftRequest,
@@ -110,8 +114,9 @@ impl Server {
         self.propose_as(own.as_ref(), request).await
     }
 
-    /// Whether the other members know of users: one of an earlier build would end at such an entry. If the entry `enables` auth, all
-    /// must answer: one that caught up by a snapshot later would serve everybody.
+    /// Checks that the other members support authentication, because an older build exits on an
+    /// auth entry. If the entry `enables` auth, every member must respond: an older build that
+    /// later caught up by snapshot would serve unauthenticated clients.
     ///
     /// # Errors
     /// `NotCapable`, `Unhealthy`.
@@ -142,10 +147,11 @@ impl Server {
         join_all(others.map(ask)).await.into_iter().collect()
     }
 
-    /// Checks a password and gives a token for it.
+    /// Verifies a password and issues a token.
     ///
     /// # Errors
-    /// `AuthNotEnabled`, `AuthFailed`, that the user has no password, `TooManyRequests`; as [`Server::propose`].
+    /// `AuthNotEnabled`, `AuthFailed`, `TooManyRequests`, or the user has no password; as
+    /// [`Server::propose`].
     pub(crate) async fn authenticate(
         &self,
         login: AuthenticateRequest,
@@ -247,8 +253,9 @@ impl Server {
         self.accounts.hasher.run(move || state::hash_password(&password, cost, salt)).await?
     }
 
-    /// A member of version 3.4 does not know the entry's field for the hash: it would store an empty password, and let
-    /// everybody in. In a cluster with such members the entry holds the password, as 3.4 itself does it.
+    /// Whether all members understand `hashed_password`. A 3.4 member ignores that field and would
+    /// store an empty password, letting anyone log in. With such members the entry carries the
+    /// plain password, as in 3.4 itself.
     fn members_take_hashes(&self) -> bool {
         let version = self.membership.cluster_version().and_then(|text| Version::parse(&text).ok());
         version.is_some_and(|version| version >= Version::new(3, 5, 0))

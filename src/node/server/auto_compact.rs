@@ -1,4 +1,4 @@
-//! `--auto-compaction-*`: the leader proposes compactions, after etcd's v3compactor.
+//! `--auto-compaction-*`: the leader proposes compactions, following etcd's v3compactor.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use wire::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 
 use super::{Server, settings::AutoCompaction};
 
-/// Revision mode looks this often.
+/// Check interval in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Periodic mode compacts at least this often.
 const PERIOD_MAX: Duration = Duration::from_secs(60 * 60);
@@ -47,7 +47,7 @@ async fn periodic(server: &Server, period: Duration) {
     let pause = interval / SAMPLES;
     let mut samples = Samples::new(period, pause);
     let mut last = 0;
-    // The first compaction comes after a whole period, the next ones after an interval each.
+    // The first compaction is due after a full period, and later ones after each interval.
     let mut due = period;
     let mut since = Duration::ZERO;
     loop {
@@ -66,7 +66,7 @@ async fn periodic(server: &Server, period: Duration) {
     }
 }
 
-/// The revisions of the last period, one a pause.
+/// Revisions sampled over the last period.
 #[derive(Debug)]
 struct Samples {
     revisions: VecDeque<i64>,
@@ -96,7 +96,7 @@ impl Samples {
     }
 }
 
-/// Whether the compaction was done, or had been done before.
+/// Proposes a compaction. Returns true if `revision` is now compacted.
 async fn propose(server: &Server, revision: i64) -> bool {
     if !server.is_leader() {
         return false;

@@ -1,5 +1,6 @@
-//! What `Maintenance.Snapshot` sends: a bbolt file of one cut of the store, made while it is sent, and its SHA-256.
-//! Nothing is written to the disk. The cut is walked twice: the first pages of the file name its last ones.
+//! `Maintenance.Snapshot`: streams a consistent view of the store as a bbolt file, followed by its
+//! SHA-256. The file is generated while it is sent and never written to disk. The view is scanned
+//! twice, because the file's first pages refer to its last ones.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -12,29 +13,29 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Server, stop::StopReason};
 
-/// A part of the stream.
+/// One message of the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// What comes after it, the hash not counted.
+    /// Bytes of the file after this part, excluding the hash.
     pub(crate) remaining_bytes: u64,
-    /// Of the file, or of the hash at the end.
+    /// A chunk of the file, or the hash in the last part.
     pub(crate) blob: Bytes,
 }
 
-/// The parts of a backup, as they are made; the last but for an error is the hash of all others.
+/// The parts of a backup. On success, the last part is the hash of all the others.
 pub(crate) type Parts = mpsc::Receiver<Result<Part, ApiError>>;
 
-/// As large as etcd's.
+/// The same chunk size as etcd's.
 const BLOB_BYTES: usize = 32 * 1024;
-/// Blobs made ahead of the client.
+/// Chunks buffered ahead of the client.
 const BLOBS_AHEAD: usize = 16;
-/// A client that takes nothing for so long is given up: its cut keeps space in the store.
+/// A client that reads nothing for this long is dropped, because its view pins space in the store.
 const STALL: Duration = Duration::from_secs(300);
-/// Backups made at once; others wait their turn.
+/// Maximum concurrent backups. Further requests wait.
 pub(super) const BACKUPS_MAX: usize = 4;
 
 impl Server {
-    /// Begins a backup of what is applied now. Writes go on meanwhile.
+    /// Starts a backup of the applied state. Writes continue meanwhile.
     ///
     /// # Errors
     /// `Stopped`; `Other` if the store cannot be read.
@@ -43,7 +44,7 @@ impl Server {
         let turn = turn.map_err(|_closed| ApiError::Stopped)?;
         let (sender, parts) = mpsc::channel(BLOBS_AHEAD);
         let server = Arc::clone(self);
-        // A thread of its own: the clients decide how long it takes.
+        // Use a dedicated thread, because a slow client can block it for a long time.
         let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             server.send_backup(&sender);
             drop(turn);
@@ -64,7 +65,7 @@ impl Server {
             Err(error) => {
                 let text = base::ErrorChain(&error).to_string();
                 tracing::warn!(error = text, "a database snapshot did not reach its client");
-                // Whoever has left needs no answer.
+                // The client may have disconnected.
                 drop(parts.try_send(Err(ApiError::Other(text))));
             }
         }
@@ -94,7 +95,7 @@ impl Server {
     }
 }
 
-/// Why a backup ended early.
+/// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
     #[error("read the store")]
@@ -103,12 +104,12 @@ enum BackupError {
     File(#[source] BoltError),
 }
 
-/// Cuts the file into blobs, hashes it, and ends with the hash.
+/// Splits the file into chunks, hashes them, and sends the hash last.
 struct Cutter {
     outlet: Outlet,
     hash: digest::Context,
     pending: BytesMut,
-    /// Bytes of the file that were not sent yet.
+    /// Bytes of the file not yet sent.
     remaining: u64,
 }
 
@@ -141,7 +142,7 @@ impl Cutter {
     }
 }
 
-/// The way to the client.
+/// The channel to the client.
 #[derive(Debug)]
 struct Outlet {
     parts: mpsc::Sender<Result<Part, ApiError>>,
@@ -150,7 +151,7 @@ struct Outlet {
 }
 
 impl Outlet {
-    /// Waits while the client is slow, but not for ever.
+    /// Sends a part, blocking for up to [`STALL`] if the client is slow.
     fn send(&mut self, part: Part) -> io::Result<()> {
         let part = match self.parts.try_send(Ok(part)) {
             Ok(()) => return Ok(()),

@@ -1,5 +1,6 @@
-//! Followers that are sent a snapshot want the entries after it next: as long as one is on its way, the log in memory keeps
-//! them. Under load the follower would else need another snapshot by then, and never catch up.
+//! Delays compaction of the in-memory log while a follower receives a snapshot. The follower needs
+//! the entries after the snapshot next. Under load they would otherwise be gone by then, and it
+//! would never catch up.
 
 use std::{
     sync::Arc,
@@ -9,23 +10,23 @@ use std::{
 use base::Clock;
 use parking_lot::Mutex;
 
-/// How long after the end of a snapshot its follower may ask for the entries behind it; as in etcd.
+/// How long entries are retained after a snapshot is sent, as in etcd.
 const AFTER_SENDING: Duration = Duration::from_secs(30);
-/// With more entries in memory nobody is waited for.
+/// At this many in-memory entries, the log is compacted regardless of followers.
 const ENTRIES_MAX: u64 = 1_000_000;
 
-/// Snapshots on their way to followers.
+/// Snapshots being sent to followers.
 #[derive(Debug, Default)]
 pub(super) struct CatchUps(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     sending: usize,
-    /// When the last one ended.
+    /// When the last transfer finished.
     ended: Option<Instant>,
 }
 
-/// A snapshot on its way.
+/// Guard for one snapshot transfer.
 #[derive(Debug)]
 pub(super) struct CatchUp {
     all: Arc<CatchUps>,
@@ -33,13 +34,13 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUps {
-    /// To be called before the state is cut.
+    /// Registers a transfer. Call this before taking the view of the state.
     pub(super) fn begin(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> CatchUp {
         self.0.lock().sending += 1;
         CatchUp { all: Arc::clone(self), clock: Arc::clone(clock) }
     }
 
-    /// Whether the log in memory, which has so many entries, may lose some.
+    /// Whether an in-memory log of `entries` entries may be compacted now.
     pub(super) fn permit_compaction(&self, entries: u64, now: Instant) -> bool {
         let state = self.0.lock();
         let is_recent = |ended| now.saturating_duration_since(ended) < AFTER_SENDING;
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_stay_until_a_while_after_the_last_snapshot() {
+    fn entries_are_retained_during_and_after_a_snapshot_transfer() {
         let clock: Arc<dyn Clock> = Arc::new(base::SystemClock);
         let all = Arc::new(CatchUps::default());
         let now = clock.now();

@@ -10,7 +10,7 @@ use state::{ApiError, CompactStep};
 
 use super::{Server, stop::StopReason};
 
-/// The worker looks for the server's end this often.
+/// How often the worker checks for shutdown.
 const LOOK: Duration = Duration::from_millis(500);
 
 impl Server {
@@ -32,7 +32,7 @@ impl Server {
 /// The worker thread.
 pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
     let housekeeping = server.settings.housekeeping;
-    // What a restart interrupted is resumed at once.
+    // Start by resuming any compaction that a restart interrupted.
     let mut work = true;
     let mut begun = server.clock.now();
     while server.stop.borrow().is_none() {
@@ -42,7 +42,7 @@ pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
             continue;
         }
         let started = server.clock.now();
-        // Watchers read the rows: they get what is due before any goes.
+        // Watchers read these rows, so deliver pending events before removing any.
         let step = server.watches().deliver().and_then(|delivered| {
             server.kv.compact_step(housekeeping.compaction_batch_rows, delivered)
         });
@@ -51,7 +51,7 @@ pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
             server.metrics.compaction_step.observe(took);
         }
         match step {
-            // Clients come first.
+            // Yield to client requests.
             Ok(CompactStep::More) => server.clock.sleep(housekeeping.compaction_pause),
             Ok(_) => {
                 work = false;
@@ -65,7 +65,7 @@ pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
     }
 }
 
-/// Makes the removal durable, then tells those who wait for it.
+/// Flushes a finished compaction, then notifies its waiters.
 fn announce(server: &Server, begun: Instant) {
     let finished = server.kv.compaction_finished();
     if finished <= *server.compaction_finished.borrow() {

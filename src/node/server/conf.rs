@@ -1,4 +1,5 @@
-//! Configuration changes at apply: judged against the membership, then raft, membership and peers follow, in this order.
+//! Applies configuration changes. A change is validated against the membership, and then updates
+//! raft, the membership and the transport, in that order.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,17 +8,17 @@ use wire::raftpb;
 
 use super::{applier::Applier, apply::decode_change, stop::StopReason, waiters::Outcome};
 
-/// A removed member stays this long, so that the others learn of the removal from it.
+/// A removed member keeps running this long, so that its peers can learn of the removal from it.
 const LINGER: Duration = Duration::from_secs(1);
 
 impl Applier {
-    /// Applies the change of a type-1 entry.
+    /// Applies an `EntryConfChange` entry.
     pub(super) fn conf_change(&mut self, entry: &raftpb::Entry) -> Result<(), StateError> {
         let change = decode_change(entry)?;
         let verdict = self.machine.validate_conf_change(&change);
         let accepted = verdict.is_ok().then(|| change.clone());
         let Ok(conf_state) = self.server.raft.conf_change_applied(accepted) else {
-            // The owner has stopped and said why.
+            // The raft owner has stopped and has reported the reason.
             return Ok(());
         };
         self.conf_state = conf_state;
@@ -29,7 +30,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The transport follows the membership.
+    /// Updates the transport after a membership change.
     fn follow(&self, event: &MemberEvent) {
         let server = &self.server;
         let Some(transport) = server.transport.get() else { return };
@@ -52,7 +53,7 @@ impl Applier {
         }
     }
 
-    /// After a snapshot replaced the membership: forget all peers, meet those of the new one.
+    /// Rebuilds the transport's peers after a snapshot replaced the membership.
     pub(super) fn follow_all(&self) {
         let Some(transport) = self.server.transport.get() else { return };
         transport.remove_all_peers();

@@ -1,4 +1,5 @@
-//! The members' cross-check of their data: at start against the peers, and every so often by the leader.
+//! Corruption checks, which compare key space hashes between members: once at startup, and
+//! periodically on the leader.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -12,7 +13,7 @@ use wire::etcdserverpb::{
 
 use super::{Parts, Server};
 
-/// One peer's answer may take this long.
+/// Timeout for one peer's response during the initial check.
 const LIMIT: Duration = Duration::from_secs(7);
 
 /// Why the initial corruption check keeps a member from starting.
@@ -21,7 +22,7 @@ pub enum InitialCheckError {
     /// Hashing the local data failed.
     #[error("{0}")]
     Hash(ApiError),
-    /// The manager recognises etcd's words for this.
+    /// The manager matches etcd's phrase "data inconsistency" in this message.
     #[error(
         "{member} found data inconsistency with peers: a majority of the voters has hash {theirs} at revision {revision}, \
          and this member has {ours}; replace this member"
@@ -41,9 +42,10 @@ pub enum InitialCheckError {
     Damaged(String),
 }
 
-/// `--experimental-initial-corrupt-check`. A differing hash does not show which side is wrong, so the member refuses to start
-/// only if its own checksums fail or a majority of all voters agrees on another hash. Peers that cannot be asked, or that
-/// compacted elsewhere, are logged.
+/// `--experimental-initial-corrupt-check`. A hash mismatch does not show which side is wrong, so
+/// the member refuses to start only if its own checksums fail or a majority of all voters agrees on
+/// another hash. Peers that are unreachable or have a different compaction revision are logged and
+/// skipped.
 ///
 /// # Errors
 /// See [`InitialCheckError`].
@@ -110,8 +112,8 @@ async fn ask(
     None
 }
 
-/// The leader's two checks: of what is current, and of what the last compaction left. Each has its flag, and zero
-/// switches it off.
+/// Runs the leader's two periodic checks: at the current revision, and at the last compaction. An
+/// interval of zero disables a check.
 pub(super) async fn run(server: Arc<Server>) {
     let every = server.settings.housekeeping;
     let mut stop = server.stop.subscribe();
@@ -148,17 +150,17 @@ async fn pause(every: Duration) {
     tokio::time::sleep(every).await;
 }
 
-/// What a peer answered to the leader's question.
+/// A peer's response to a hash request.
 #[derive(Debug, Clone, Copy)]
 struct Told {
     hash: u32,
     compact_revision: i64,
-    /// Its current revision.
+    /// The peer's current revision.
     revision: i64,
 }
 
-/// Hashes what is here, asks the peers, waits for what is committed, and hashes again: then nothing that is whole
-/// can be ahead of the leader.
+/// Hashes the local data, queries the peers, waits for a linearizable read and hashes again. No
+/// healthy peer can be ahead of the second hash.
 async fn check_current(server: &Server) -> Result<(), ApiError> {
     let first = server.hash_kv(0).await?;
     let mut answers = Vec::new();
@@ -187,7 +189,7 @@ async fn check_current(server: &Server) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Why a member's data cannot be what the leader has, if so.
+/// Returns the reason if a peer's data is inconsistent with the leader's.
 fn differs(first: &HashKv, second: &HashKv, told: &Told) -> Option<&'static str> {
     if told.revision > second.revision {
         Some("its revision is ahead of the leader's")
@@ -200,13 +202,14 @@ fn differs(first: &HashKv, second: &HashKv, told: &Told) -> Option<&'static str>
     }
 }
 
-/// Compares what the last compaction left, once per compaction; members that lag are asked again the next time.
+/// Compares hashes at the last compaction, once per compaction. If a member lags, the check is
+/// repeated at the next interval.
 async fn check_compacted(server: &Server, compared: &mut i64) {
     let revision = server.kv.compacted();
     if revision <= *compared || revision <= 0 {
         return;
     }
-    // Another compaction in between: the next look is about that one.
+    // A newer compaction intervened. The next check covers it.
     let Ok(local) = server.hash_kv(revision).await else { return };
     let mut complete = true;
     for peer in server.others() {
@@ -230,7 +233,7 @@ async fn check_compacted(server: &Server, compared: &mut i64) {
     }
 }
 
-/// Which of two members is wrong is not known, so the alarm names none, as in etcd.
+/// Raises the CORRUPT alarm. As in etcd it names no member, because the faulty side is unknown.
 async fn raise(server: &Server, member: MemberId, why: &str) -> Result<(), ApiError> {
     tracing::error!(%member, why, "members' data differ: raising the CORRUPT alarm");
     let alarm = AlarmRequest {
@@ -243,7 +246,7 @@ async fn raise(server: &Server, member: MemberId, why: &str) -> Result<(), ApiEr
 }
 
 impl Server {
-    /// Hashes the key space off the runtime; see [`Kv::hash_kv`].
+    /// Hashes the key space on a blocking thread; see [`Kv::hash_kv`].
     ///
     /// # Errors
     /// As [`Kv::hash_kv`].
@@ -251,7 +254,7 @@ impl Server {
         self.timed_hash(&self.metrics.hash_revision, move |kv| kv.hash_kv(revision)).await
     }
 
-    /// Hashes the whole store off the runtime.
+    /// Hashes the whole store on a blocking thread.
     ///
     /// # Errors
     /// As [`Kv::hash_all`].

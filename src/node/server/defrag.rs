@@ -1,4 +1,5 @@
-//! `Maintenance.Defragment`: the store is copied to a file without holes while reads go on, and writes until its buffer is full.
+//! `Maintenance.Defragment`: copies the store to a new file without free pages. Reads continue, and
+//! so do writes until the store's write buffer is full.
 
 use std::sync::Arc;
 
@@ -9,17 +10,17 @@ use tokio::sync::watch;
 use super::Server;
 
 impl Server {
-    /// Returns once the store is defragmented.
+    /// Defragments the store and waits for it to finish.
     ///
     /// # Errors
-    /// `Other`: the copy failed (no room on the disk, mostly), and the store is as it was.
+    /// `Other` if the copy failed, usually for lack of disk space. The store is then unchanged.
     pub async fn defragment(&self) -> Result<(), ApiError> {
         let (backend, clock) = (self.backend(), Arc::clone(&self.clock));
         let duration = Arc::clone(&self.metrics.defrag);
         let under_way = UnderWay::begin(&self.defragmenting);
         tracing::info!(before = ?backend.sizes(), "starting defragment");
         let copied = tokio::task::spawn_blocking(move || {
-            // It goes on if the client leaves.
+            // Defragmentation continues if the client disconnects.
             let _under_way = under_way;
             let started = clock.now();
             let copied = backend.defragment();
@@ -38,7 +39,7 @@ impl Server {
         Ok(())
     }
 
-    /// Whether `grpc.health.v1` calls this member serving, now and whenever it changes.
+    /// The `grpc.health.v1` serving status: the current value, then each change.
     pub fn serving(&self) -> impl Stream<Item = bool> + use<> {
         let never = !self.settings.housekeeping.not_serving_on_defrag;
         let serving = move |count: usize| never || count == 0;
@@ -52,13 +53,13 @@ impl Server {
         )
     }
 
-    /// The same, now.
+    /// The current `grpc.health.v1` serving status.
     pub fn is_serving(&self) -> bool {
         !self.settings.housekeeping.not_serving_on_defrag || *self.defragmenting.borrow() == 0
     }
 }
 
-/// Counts a defragmentation as long as it lives.
+/// Counts a defragmentation as in progress until dropped.
 struct UnderWay(watch::Sender<usize>);
 
 impl UnderWay {

@@ -1,5 +1,6 @@
-//! Downgrades of the cluster as etcd 3.5 knows them: a target one minor lower is announced through the log, and the
-//! announcement is taken back by a client, or by the leader once all members say they are there.
+//! Cluster downgrades, as in etcd 3.5. A target one minor version lower is recorded through the
+//! log. A client can cancel the downgrade, and the leader does so once all members report the
+//! target version.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,17 +10,19 @@ use wire::{etcdserverpb::InternalRaftRequest, membershippb::DowngradeInfoSetRequ
 
 use super::{Server, propose::mismatch};
 
-/// The first version whose members can read the announcement; older ones would never start again with it in their log.
+/// The first version that can decode a downgrade entry. An older member with one in its log could
+/// never start again.
 const FIRST_CAPABLE: Version = Version::new(3, 5, 0);
-/// One member's answer may take this long.
+/// Timeout for one member's response.
 const LIMIT: Duration = Duration::from_secs(4);
 
 impl Server {
-    /// Whether a downgrade to `target` could begin; the cluster's version.
+    /// Checks that a downgrade to `target` is possible. Returns the cluster version.
     ///
     /// # Errors
-    /// `WrongDowngradeFormat`, `InvalidDowngradeTarget`, `DowngradeInProgress`, `ClusterVersionUnavailable`;
-    /// `NotCapable` beside members of 3.4; what keeps a linearizable read from being served.
+    /// `WrongDowngradeFormat`, `InvalidDowngradeTarget`, `DowngradeInProgress`,
+    /// `ClusterVersionUnavailable`; `NotCapable` if the cluster has 3.4 members; as
+    /// [`Server::linearizable_read`].
     pub async fn validate_downgrade(&self, target: &str) -> Result<String, ApiError> {
         let target = parse_target(target)?;
         self.linearizable_read().await?;
@@ -39,7 +42,7 @@ impl Server {
         Ok(text)
     }
 
-    /// Announces a downgrade; the cluster's version, as it still is.
+    /// Enables a downgrade. Returns the cluster version, which has not changed yet.
     ///
     /// # Errors
     /// As [`Server::validate_downgrade`] and [`Server::propose`].
@@ -50,7 +53,7 @@ impl Server {
         Ok(version)
     }
 
-    /// Takes the announcement back; the cluster's version.
+    /// Cancels the downgrade. Returns the cluster version.
     ///
     /// # Errors
     /// `NoInflightDowngrade`; as [`Server::propose`].
@@ -73,7 +76,7 @@ impl Server {
         }
     }
 
-    /// Whether every member takes the cluster's version to be the target.
+    /// Whether every member reports `target` as the cluster version.
     async fn all_are_at(&self, target: &str) -> bool {
         if self.membership.cluster_version().as_deref() != Some(target) {
             return false;
@@ -96,14 +99,15 @@ impl Server {
     }
 }
 
-/// `major.minor`, with or without a patch level, which does not count.
+/// Parses `major.minor`. A patch level is accepted and ignored.
 fn parse_target(text: &str) -> Result<Version, ApiError> {
     let parsed = Version::parse(text).or_else(|_short| Version::parse(&format!("{text}.0")));
     let version = parsed.map_err(|_malformed| ApiError::WrongDowngradeFormat)?;
     Ok(Version::new(version.major, version.minor, 0))
 }
 
-/// The leader ends a downgrade that is done, every `--experimental-downgrade-check-time`; zero switches that off.
+/// On the leader, clears a completed downgrade. Checks every `--experimental-downgrade-check-time`;
+/// zero disables the check.
 pub(super) async fn run(server: Arc<Server>) {
     let every = server.settings.housekeeping.downgrade_check;
     if every.is_zero() {

@@ -1,5 +1,5 @@
-//! Evaluates reads of the key space: small ones at once, large ones on threads that may be busy for long, a few at a time
-//! and no longer than their client waits.
+//! Evaluates reads of the key space. Small reads run inline. Large reads run on blocking threads
+//! with limited concurrency, and are cancelled if the client disconnects.
 
 use std::sync::{
     Arc,
@@ -11,10 +11,10 @@ use wire::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 use super::Server;
 
-/// Keys that are read at once: some milliseconds.
+/// Reads of up to this many keys run inline. They take a few milliseconds.
 const KEYS_AT_ONCE: usize = 1000;
 
-/// Cancels a read when its client has left.
+/// Cancels a read when its client disconnects.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl Drop for CancelOnDrop {
@@ -24,7 +24,7 @@ impl Drop for CancelOnDrop {
 }
 
 impl Server {
-    /// Reads a range of what is applied here.
+    /// Reads a range from the locally applied state.
     ///
     /// # Errors
     /// `FutureRevision`, `Compacted`; `Other` if the backend fails.
@@ -42,7 +42,7 @@ impl Server {
         self.evaluate(width, move |kv, canceled| kv.txn_read_only(canceled, &request)).await
     }
 
-    /// Does a read that looks at about so many keys.
+    /// Runs a read that visits about `width` keys.
     async fn evaluate<T: Send + 'static>(
         &self,
         width: usize,
@@ -64,7 +64,7 @@ impl Server {
     }
 }
 
-/// Large reads at a time: as many as there are cores for them.
+/// Maximum number of concurrent large reads: one per core.
 pub(super) fn turns() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }

@@ -1,22 +1,22 @@
-//! Shortens the wait for the first leader after a start: once enough peers are connected and none of
-//! them speaks as leader, most of the election timeout may be taken as passed.
+//! Shortens the first election after startup. Once a quorum is connected and no leader is known,
+//! most of the election timeout is skipped.
 
 use std::{sync::Arc, time::Duration};
 
 use super::Server;
 
-/// Between two looks, and how long to look, as etcd.
+/// Poll interval and overall timeout, as in etcd.
 const LOOK: Duration = Duration::from_millis(50);
 const GIVE_UP: Duration = Duration::from_secs(5);
-/// Ticks left for a leader to be heard in before this member asks for votes.
+/// Ticks left for an existing leader to make contact before this member campaigns.
 const TICKS_LEFT: usize = 2;
 
-/// Ends when a leader is known, when the ticks were advanced, or after a while.
+/// Returns once a leader is known, the ticks were advanced, or the timeout expires.
 pub(super) async fn run(server: Arc<Server>, election_ticks: usize) {
     let mut status = server.raft_status.clone();
     let mut stop = server.stop.subscribe();
     let connected = async {
-        // A single voter needs nobody and elects itself at once.
+        // A single voter elects itself immediately.
         while server.membership.voters().len() < 2 || !server.reaches_quorum() {
             tokio::time::sleep(LOOK).await;
         }

@@ -1,5 +1,5 @@
-//! Notices heartbeats that leave late: the leader's disk or processor does not keep up, and the others may elect
-//! another one. Told by the owner thread of every message on its way out.
+//! Detects late heartbeats, which mean that the leader's disk or CPU is overloaded and followers
+//! may start an election. The raft owner thread passes every outgoing message through here.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ pub(super) struct Heartbeats {
     clock: Arc<dyn Clock>,
     late: Arc<Counter>,
     interval: Duration,
-    /// By member: the term, and when it left.
+    /// The term and send time, by member.
     last: BTreeMap<u64, (u64, Instant)>,
 }
 
@@ -28,7 +28,7 @@ impl Heartbeats {
         Self { clock: Arc::clone(clock), late, interval, last: BTreeMap::new() }
     }
 
-    /// Looks at what leaves now.
+    /// Checks a batch of outgoing messages.
     pub(super) fn look_at(&mut self, messages: &[raftpb::Message]) {
         let heartbeat = i32::from(MessageType::MsgHeartbeat);
         for message in messages.iter().filter(|message| message.r#type == heartbeat) {
@@ -38,7 +38,7 @@ impl Heartbeats {
 
     fn left(&mut self, message: &raftpb::Message, now: Instant) {
         let last = self.last.insert(message.to, (message.term, now));
-        // A leader of another term began anew.
+        // Intervals are only comparable within one term.
         let Some((_, last)) = last.filter(|(term, _)| *term == message.term) else { return };
         let took = now.saturating_duration_since(last);
         let limit = 2 * self.interval;

@@ -1,5 +1,6 @@
-//! The raft owner's way out: messages to the transport, committed entries to the apply thread, read answers to the
-//! read loop. Runs on the owner thread, so nothing here may wait, save for room in the apply queue.
+//! The raft owner's outputs: messages go to the transport, committed entries to the apply thread,
+//! and read states to the read loop. This code runs on the owner thread, so it must not block,
+//! except on a full apply queue.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +14,7 @@ use wire::raftpb;
 use super::{applier::Input, heartbeats::Heartbeats, stop::StopReason};
 use crate::managed::RecordWriter;
 
-/// What the owner thread holds of the server.
+/// The parts of the server that the owner thread uses.
 #[derive(Debug)]
 pub(super) struct Outlets {
     pub(super) transport: Arc<OnceLock<Transport>>,
@@ -21,7 +22,7 @@ pub(super) struct Outlets {
     pub(super) reads: mpsc::Sender<ReadState>,
     pub(super) stop: watch::Sender<Option<StopReason>>,
     pub(super) heartbeats: Heartbeats,
-    /// Of a managed dir: notes what is to be acknowledged.
+    /// In a managed data directory, records log positions before they are acknowledged.
     pub(super) record_writer: Option<RecordWriter>,
 }
 
@@ -52,7 +53,7 @@ impl Host for Outlets {
 
     fn reads(&mut self, reads: Vec<ReadState>) {
         for read in reads {
-            // A full queue means that the loop gave those rounds up; it asks again.
+            // A full queue means that the read loop abandoned those rounds. It retries.
             drop(self.reads.try_send(read));
         }
     }

@@ -1,9 +1,10 @@
-//! Request ids that no two members share. Format: etcd's pkg/idutil: 16 bits of the member, 40 bits of the
-//! start time in ms, 8 bits of a counter that overflows upwards.
+//! Request IDs that are unique across members. The format is that of etcd's pkg/idutil: 16 bits of
+//! the member ID, 40 bits of the start time in ms, and an 8-bit counter that overflows into the
+//! time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Gives out ids.
+/// A request ID generator.
 #[derive(Debug)]
 pub(super) struct Ids {
     prefix: u64,
@@ -11,13 +12,13 @@ pub(super) struct Ids {
 }
 
 impl Ids {
-    /// For a member started at this time (ms since 1970).
+    /// `start_ms` is the member's start time in milliseconds since the Unix epoch.
     pub(super) fn new(member: u64, start_ms: u64) -> Self {
         let suffix = (start_ms & ((1 << 40) - 1)) << 8;
         Self { prefix: member << 48, suffix: AtomicU64::new(suffix) }
     }
 
-    /// One that was not given out before; never zero.
+    /// Returns a new ID, which is never zero.
     pub(super) fn next(&self) -> u64 {
         let suffix = self.suffix.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         self.prefix | (suffix & ((1 << 48) - 1))

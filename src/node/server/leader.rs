@@ -1,4 +1,4 @@
-//! Who leads: moving leadership, and remembering since when.
+//! Leadership transfer and tracking of leader changes.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use state::ApiError;
 use super::Server;
 
 impl Server {
-    /// Moves leadership to a voter and waits for it. Raft gives a transfer up after an election timeout; the voter may
-    /// have been about to be elected then.
+    /// Transfers leadership to a voter and waits for it. The wait is two election timeouts: raft
+    /// abandons a transfer after one, but the target's election may be under way by then.
     ///
     /// # Errors
     /// `NotLeader`, `BadLeaderTransferee`, `TimeoutLeaderTransfer`.
@@ -32,7 +32,7 @@ impl Server {
     }
 }
 
-/// Notes when a leader appears, counts changes, and has the version looked at once this member leads.
+/// Logs and counts leader changes, and records when the current leader appeared.
 pub(super) async fn watch(server: Arc<Server>) {
     let mut status = server.raft_status.clone();
     let mut leader = None;

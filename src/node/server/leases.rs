@@ -1,5 +1,5 @@
-//! Leases: granted and revoked through the log, renewed by the member that leads, and ended by it. Other members pass
-//! questions about a lease's time on to it ([`forward`], [`batch`]).
+//! Lease requests. Grants and revocations go through the log. The leader renews and expires leases,
+//! so other members forward keep-alive and time-to-live requests to it ([`forward`], [`batch`]).
 
 pub(super) mod batch;
 pub(super) mod forward;
@@ -21,24 +21,24 @@ use wire::etcdserverpb::{
 use super::{Server, propose::mismatch};
 use crate::expiry::Renewal;
 
-/// Between two looks for leases that have ended, as in etcd.
+/// Interval between checks for expired leases, as in etcd.
 const LOOK: Duration = Duration::from_millis(500);
-/// Leases ended in one look, and at a time.
+/// Maximum leases revoked per check, and concurrently.
 const ENDS_PER_LOOK: usize = 500;
 const ENDS_AT_A_TIME: usize = 16;
-/// Leases noted in one entry.
+/// Maximum leases in one checkpoint entry.
 const CHECKPOINTS_PER_LOOK: usize = 500;
 
-/// Why the leader does not tell a lease's time, or renew it.
+/// Why this member cannot renew a lease or report its TTL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeaseError {
-    /// It is not, or not yet, or no longer the leader.
+    /// This member is not the leader, or has not applied the first entry of its term.
     #[error("not a primary lessor")]
     NotPrimary,
-    /// There is no such lease.
+    /// The lease does not exist.
     #[error("lease not found")]
     NotFound,
-    /// It lags behind what is committed, or has no quorum.
+    /// This member lags behind the commit index, or has no quorum.
     #[error("waiting for node to catch up its applied index has timed out")]
     Behind,
 }
@@ -67,7 +67,7 @@ impl Server {
         }
     }
 
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
     /// `LeaseNotFound`, `PermissionDenied` (for one of its keys); as [`Server::propose`].
@@ -85,7 +85,7 @@ impl Server {
         }
     }
 
-    /// Gives a lease its whole time again, if this member leads. Waits for the end of one whose time is over.
+    /// Renews a lease on the leader. If the lease has expired, waits for its revocation.
     pub(crate) async fn renew_as_leader(&self, id: i64) -> Result<i64, LeaseError> {
         let term = self.confirm_primary().await?;
         loop {
@@ -107,8 +107,8 @@ impl Server {
         }
     }
 
-    /// Renews many leases, if this member leads. One that does not exist has the time 0. One whose time is over is left out:
-    /// the others do not wait for its end.
+    /// Renews a batch of leases on the leader. An unknown lease gets TTL 0. An expired lease is
+    /// omitted, so that the others do not wait for its revocation.
     pub(crate) async fn renew_all_as_leader(
         &self,
         ids: &[i64],
@@ -137,7 +137,7 @@ impl Server {
         Ok(answers)
     }
 
-    /// What is known of a lease's time, if this member leads. The header is the caller's to fill.
+    /// Serves `LeaseTimeToLive` on the leader. The caller fills in the header.
     pub(crate) async fn time_to_live_as_leader(
         &self,
         id: i64,
@@ -156,8 +156,8 @@ impl Server {
         })
     }
 
-    /// Makes sure that this member leads, and that no other has begun to: one that was frozen does not know what has
-    /// become of its leases meanwhile. Returns the term in which it is the primary.
+    /// Confirms with a quorum that this member is still the leader: one that was paused has stale
+    /// lease deadlines. Returns the term in which it is the primary.
     async fn confirm_primary(&self) -> Result<u64, LeaseError> {
         let term = self.expiry.term().ok_or(LeaseError::NotPrimary)?;
         if !self.is_leader() {
@@ -185,7 +185,8 @@ impl Server {
         ended.await.map_err(|_elapsed| LeaseError::Behind)
     }
 
-    /// Makes this member the primary of the leases, or no longer: by who leads, and by the term of what is applied.
+    /// Promotes or demotes this member as the lease primary, based on the current leader and the
+    /// applied term.
     pub(super) fn follow_leadership(&self) {
         let term = || {
             let applied = self.applied_term.load(Ordering::Acquire);
@@ -194,7 +195,7 @@ impl Server {
         self.expiry.follow_leadership(term, self.now(), self.settings.election);
     }
 
-    /// Told by the apply thread of each change.
+    /// Updates metrics and deadlines. The apply thread calls this for each lease change.
     pub(super) fn follow_lease(&self, change: LeaseChange) {
         let counts = &self.metrics.leases;
         match change {
@@ -211,7 +212,7 @@ impl Server {
     async fn end_lease(&self, id: i64) {
         match self.propose_as_member(revocation(id)).await {
             Ok(_) => self.metrics.leases.expired.add(1),
-            // A client was faster.
+            // A client revoked it first.
             Err(ApiError::LeaseNotFound) => {}
             Err(error) => {
                 let lease = format!("{id:x}");
@@ -220,7 +221,7 @@ impl Server {
         }
     }
 
-    /// Notes what time leases have left; zero takes the note back.
+    /// Proposes a checkpoint of remaining TTLs. Zero clears a lease's checkpoint.
     async fn note(&self, left: Vec<(i64, i64)>) {
         let checkpoints =
             left.into_iter().map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl });
@@ -237,7 +238,7 @@ fn revocation(id: i64) -> InternalRaftRequest {
     InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() }
 }
 
-/// Ends leases and notes their time, as long as this member leads.
+/// Revokes expired leases and proposes checkpoints while this member leads.
 pub(super) async fn run(server: Arc<Server>) {
     let mut looks = tokio::time::interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -260,7 +261,8 @@ pub(super) async fn run(server: Arc<Server>) {
     }
 }
 
-/// Looks at who leads; the apply thread looks when the first entry of a term is applied.
+/// Follows leader changes. The apply thread does the same when it applies the first entry of a
+/// term.
 pub(super) async fn watch_for_leadership(server: Arc<Server>) {
     let mut status = server.raft_status.clone();
     while status.changed().await.is_ok() {

@@ -11,7 +11,7 @@ use super::{Server, stop::StopReason};
 
 const MARK_EVERY: Duration = Duration::from_secs(1);
 
-/// Keeps the mark up to date until the member ends. A record that cannot be written ends the member.
+/// Updates the mark until the member stops. A write failure stops the member.
 pub(super) async fn run(server: Arc<Server>, record: Arc<Record>) {
     let mut written = HighWater::default();
     let mut pace = tokio::time::interval(MARK_EVERY);
@@ -30,14 +30,15 @@ pub(super) async fn run(server: Arc<Server>, record: Arc<Record>) {
                 let text = format!("the record cannot be written any more: {text}");
                 return StopReason::failed(&server.stop, text);
             }
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => return,
         }
     }
 }
 
-/// A status is published between steps of raft, so all of it is in the log and synced. What a follower holds beyond the
-/// commit index may still be replaced within its term, so it is no mark; a leader's log is never cut in its term.
+/// Derives the mark from raft's status. A status is published between raft steps, so everything in
+/// it is synced to the log. A follower's entries beyond the commit index may still be replaced
+/// within its term, so they are excluded. A leader never truncates its log during its term.
 fn mark(status: &Status, revision: Revision) -> HighWater {
     let commit = status.commit.min(status.last_index);
     let acknowledged: Index = match status.role {
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_s_tail_is_no_mark() {
+    fn mark_excludes_uncommitted_entries_of_a_follower() {
         let mut status = Status {
             term: Term::new(3),
             commit: Index::new(7),

@@ -1,5 +1,5 @@
-//! Changes of the membership as clients ask for them: judged beforehand as etcd's strict check does, then proposed.
-//! What is judged again when their turn comes in the log is `state`'s. Facts: docs/etcd-behaviour.md, "Members".
+//! Membership requests from clients. Each is validated like etcd's strict reconfiguration check and
+//! then proposed. `state` validates it again at apply time. See docs/etcd-behaviour.md, "Members".
 
 mod promote;
 mod rules;
@@ -11,19 +11,19 @@ use wire::raftpb::{ConfChange, ConfChangeType};
 use self::rules::HEALTH_INTERVAL;
 use super::Server;
 
-/// With or without a vote.
+/// Whether a new member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Votes from the start.
+    /// Votes immediately.
     Voter,
-    /// Follows only, until it is promoted.
+    /// Replicates the log without voting until it is promoted.
     Learner,
 }
 
-/// Peer URLs that a member may have: sorted, without space around them.
+/// Validates, trims and sorts a member's peer URLs.
 ///
 /// # Errors
-/// What is wrong with them, in etcd's words.
+/// etcd's error text for an empty list or an invalid URL.
 pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, String> {
     if urls.is_empty() {
         return Err("no valid URLs given".to_owned());
@@ -38,10 +38,11 @@ pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, String> {
 }
 
 impl Server {
-    /// Adds a member with these URLs (see [`parse_peer_urls`]). Returns it, and all members after it.
+    /// Adds a member with these URLs (see [`parse_peer_urls`]). Returns it and the new member list.
     ///
     /// # Errors
-    /// `NotEnoughStarted`, `Unhealthy`; `MemberExists`, `PeerUrlExists`, `TooManyLearners`; as [`Server::propose`].
+    /// `NotEnoughStarted`, `Unhealthy`; `MemberExists`, `PeerUrlExists`, `TooManyLearners`; as
+    /// [`Server::propose`].
     pub async fn add_member(
         &self,
         peer_urls: &[String],
@@ -77,7 +78,7 @@ impl Server {
         }
     }
 
-    /// Removes a member for good; its id is never used again. Returns the members left.
+    /// Removes a member permanently; its ID is never reused. Returns the remaining members.
     ///
     /// # Errors
     /// `NotEnoughStarted`, `Unhealthy`; `MemberNotFound`; as [`Server::propose`].
@@ -98,7 +99,7 @@ impl Server {
         }
         let transport = self.transport.get();
         let active = transport.and_then(|transport| transport.active_since(id));
-        // A member that is down is no part of the quorum that works.
+        // Removing a member that is down cannot break the active quorum.
         if id != self.member && active.is_none() {
             return Ok(());
         }
@@ -109,7 +110,7 @@ impl Server {
         }
     }
 
-    /// Gives a member other peer URLs (see [`parse_peer_urls`]). Returns the members after it.
+    /// Changes a member's peer URLs (see [`parse_peer_urls`]). Returns the new member list.
     ///
     /// # Errors
     /// `MemberNotFound`, `PeerUrlExists`; as [`Server::propose`].
@@ -118,7 +119,7 @@ impl Server {
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<Member>, ApiError> {
-        // Whoever applies this takes the learner flag from it, too.
+        // Applying an update also overwrites the learner flag, so preserve it.
         let is_learner = self.membership.is_learner(id);
         let member = Member { id, peer_urls, is_learner, ..Member::default() };
         self.change(ConfChangeType::ConfChangeUpdateNode, id, Some(member.to_json())).await
@@ -142,7 +143,7 @@ impl Server {
         Ok(members)
     }
 
-    /// How many of these members, this one among them, have been connected for [`HEALTH_INTERVAL`].
+    /// Counts the `members` that have been connected for [`HEALTH_INTERVAL`], including this one.
     fn connected_long_enough(&self, members: &[Member]) -> usize {
         let Some(since) = self.clock.now().checked_sub(HEALTH_INTERVAL) else { return 0 };
         let connected =
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_urls_are_trimmed_sorted_and_checked_with_etcds_words() {
+    fn peer_urls_are_trimmed_sorted_and_validated_like_etcd() {
         let parse = |urls: &[&str]| {
             parse_peer_urls(&urls.iter().map(|&url| url.to_owned()).collect::<Vec<_>>())
         };

@@ -1,4 +1,4 @@
-//! What /metrics shows, under upstream's names and types. Facts: docs/etcd-behaviour.md, "Metrics".
+//! The /metrics page, with etcd's metric names and types. See docs/etcd-behaviour.md, "Metrics".
 
 mod applied;
 mod grpc;
@@ -25,7 +25,8 @@ use super::Server;
 /// Buckets of disk latencies: 1 ms to 8.192 s.
 pub type DiskHistogram = Histogram<14>;
 
-/// Counters of the core. The disk's histograms are shared with the log and the store, which feed them.
+/// The server's metrics. The disk histograms are shared with the WAL and the backend, which update
+/// them.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     /// `etcd_disk_wal_fsync_duration_seconds`.
@@ -46,14 +47,14 @@ pub struct Metrics {
     /// `etcd_debugging_mvcc_db_compaction_*`: whole compactions from 100 ms, their steps from 1 ms.
     pub(super) compaction: Arc<Histogram<14>>,
     pub(super) compaction_step: Arc<Histogram<13>>,
-    /// When the last compaction ended, in seconds since 1970.
+    /// When the last compaction finished, in Unix seconds.
     pub(super) compaction_last: Arc<Gauge>,
     pub(super) snap_fsync: Arc<DiskHistogram>,
-    /// Heartbeats that left late.
+    /// Heartbeats sent late.
     pub(super) late_heartbeats: Arc<Counter>,
-    /// Files of leaders' snapshots that were received.
+    /// Timings of snapshot files received from leaders.
     pub(crate) received_files: Arc<ReceivedFiles>,
-    /// Whether a leader's snapshot is being taken.
+    /// Whether a leader's snapshot is being installed.
     pub(super) taking_snapshot: Arc<Gauge>,
     pub(super) applied: Arc<AppliedRequests>,
     pub(super) slow_apply: Arc<Counter>,
@@ -69,11 +70,11 @@ pub struct Metrics {
     pub(super) promotions: Arc<Promotions>,
 }
 
-/// What became of learners' promotions.
+/// Outcomes of learner promotions.
 #[derive(Debug, Default)]
 pub(super) struct Promotions {
     succeeded: Counter,
-    /// By the error's text.
+    /// Failures by error text.
     failed: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -130,7 +131,7 @@ impl Default for Metrics {
 }
 
 impl Server {
-    /// The page of /metrics, in Prometheus' text format.
+    /// Renders /metrics in the Prometheus text format.
     pub fn metrics_text(&self) -> String {
         let mut page = Page::default();
         self.server_metrics(&mut page);
@@ -150,7 +151,7 @@ impl Server {
         self.metrics.probes.count(probe, check, ok);
     }
 
-    /// What /debug/vars shows, as JSON.
+    /// Renders /debug/vars as JSON.
     pub(crate) fn variables_json(&self) -> String {
         let status = self.raft_status();
         let role = if self.is_leader() { "StateLeader" } else { "StateFollower" };
@@ -208,7 +209,8 @@ impl Server {
         metrics.promotions.show(page);
     }
 
-    /// The quota in force, in bytes. Negative if it is switched off, as in etcd: its alert divides by this.
+    /// The effective quota in bytes. As in etcd it is negative if disabled; etcd's quota alert
+    /// divides by this value.
     fn quota_bytes(&self) -> i64 {
         match self.settings.quota_backend_bytes {
             0 => limits::QUOTA_BACKEND_BYTES_DEFAULT,
@@ -248,7 +250,7 @@ impl Server {
         self.debugging_metrics(page);
     }
 
-    /// Those that etcd calls debugging ones.
+    /// Adds the `etcd_debugging_*` metrics of the store.
     fn debugging_metrics(&self, page: &mut Page) {
         let (metrics, counts) = (&self.metrics, self.kv.counts());
         let (whole, step) = (metrics.compaction.read(), metrics.compaction_step.read());

@@ -1,4 +1,4 @@
-//! What the transport asks of the server.
+//! The server's implementation of the transport's callbacks.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -16,7 +16,7 @@ pub(super) struct Events(pub(super) Arc<Server>);
 impl PeerEvents for Events {
     fn step(&self, message: raftpb::Message) {
         if let Err(busy) = self.0.raft.step(message) {
-            // Raft sends again.
+            // Raft retransmits dropped messages.
             tracing::debug!(%busy, "a peer's message was dropped");
         }
     }
@@ -50,7 +50,7 @@ impl PeerEvents for Events {
         message: raftpb::Message,
         _db: PathBuf,
     ) -> BoxFuture<'static, Result<(), SnapshotError>> {
-        // The file lies where the apply thread will look for it by the message's index.
+        // The apply thread finds the database file by the snapshot's index.
         let stepped = self.0.raft.step(message);
         Box::pin(async move {
             stepped.map_err(|busy| SnapshotError::new(format!("raft did not take it: {busy}")))

@@ -1,4 +1,4 @@
-//! Requests through the log: admission, id, size, the wait for the apply, and the words of a timeout.
+//! Proposals: admission checks, request IDs, waiting for the apply, and choosing the timeout error.
 
 use std::{
     sync::atomic::Ordering,
@@ -19,15 +19,15 @@ use wire::{
 
 use super::{Server, waiters::Outcome};
 
-/// What requests that wait for a leader may hold together.
+/// Total size of the requests that may wait for a leader.
 pub(super) const WAITING_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Each counts as so large at least: 16,384 may wait.
+/// Minimum size charged per request, which limits the waiting requests to 16,384.
 const WAITING_BYTES_LEAST: usize = 8 * 1024;
-/// Between two tries to hand a request to a raft thread that has too much to do.
+/// Retry delay when the raft thread's inbox is full.
 const INBOX_PAUSE: Duration = Duration::from_millis(5);
 
-/// Counts a proposal as under way while it lives, and then as failed unless it was applied. So one that is dropped
-/// because its client has left counts as failed, as in etcd.
+/// Counts a proposal as pending until dropped, and then as failed unless it was applied. As in
+/// etcd, a proposal whose client disconnects counts as failed.
 struct Pending<'a> {
     server: &'a Server,
     is_applied: bool,
@@ -53,7 +53,8 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// While this lives no other alarm is proposed. It also ends when the client leaves whose call raises the alarm.
+/// Prevents concurrent alarm proposals. A guard is needed because the future is dropped if the
+/// client that triggered the alarm disconnects.
 struct Raising<'a>(&'a Server);
 
 impl Drop for Raising<'_> {
@@ -62,17 +63,17 @@ impl Drop for Raising<'_> {
     }
 }
 
-/// An answer of another kind than the request's: a bug, told as such.
+/// The error for a response that does not match its request type, which is a bug.
 pub(super) fn mismatch() -> ApiError {
     ApiError::Other("the state machine gave an answer of another kind".to_owned())
 }
 
 impl Server {
-    /// Puts a request into the log, in nobody's name, and waits until this member has applied it.
+    /// Proposes a request without a user, and waits until this member has applied it.
     ///
     /// # Errors
-    /// The state machine's refusal; `RequestTooLarge`, `TooManyRequests`, one of the timeouts (then it may still be
-    /// applied later), `Stopped`.
+    /// The state machine's error; `RequestTooLarge`, `TooManyRequests`, `Stopped`; or a timeout,
+    /// after which the request may still be applied.
     pub fn propose(
         &self,
         request: InternalRaftRequest,
@@ -80,8 +81,9 @@ impl Server {
         self.propose_as(None, request)
     }
 
-    /// The same in somebody's name: what it may do is judged at the apply. The request is encoded at once: decoded, it
-    /// would take a kilobyte in every future that waits for this one.
+    /// Proposes a request as `who`, whose permissions are checked at apply time. The request is
+    /// encoded immediately, because the decoded form would add a kilobyte to every future that
+    /// awaits this one.
     ///
     /// # Errors
     /// As [`Server::propose`].
@@ -108,7 +110,8 @@ impl Server {
         }
     }
 
-    /// Puts a request of API v2 into the log, as etcd does for its own attributes and the cluster version.
+    /// Proposes a v2 request, which is how etcd publishes member attributes and the cluster
+    /// version.
     ///
     /// # Errors
     /// As [`Server::propose`].
@@ -124,10 +127,10 @@ impl Server {
         }
     }
 
-    /// Puts a configuration change into the log and waits until it is applied; its id is set here.
+    /// Assigns an ID to a configuration change, proposes it and waits until it is applied.
     ///
     /// # Errors
-    /// Its refusal at apply, or as [`Server::propose`].
+    /// The reason it was rejected at apply time, or as [`Server::propose`].
     pub async fn propose_conf_change(
         &self,
         mut change: raftpb::ConfChange,
@@ -141,7 +144,7 @@ impl Server {
         }
     }
 
-    /// Proposes what has this id and size, and waits for its outcome.
+    /// Submits a proposal with the given ID and size, and waits for its outcome.
     async fn through_the_log(
         &self,
         id: u64,
@@ -172,8 +175,8 @@ impl Server {
         waited.unwrap_or_else(|_elapsed| Err(self.timeout_since(start)))
     }
 
-    /// Nothing is proposed before there is a leader: were it in raft's queue, it would be done later though its client has
-    /// left, perhaps over what that wrote since.
+    /// Holds a request back until there is a leader. In raft's queue it could be applied after its
+    /// client has given up, and overwrite a newer write by that client.
     async fn wait_for_leader(&self, bytes: usize) -> Result<(), ApiError> {
         let bytes = bytes.clamp(WAITING_BYTES_LEAST, WAITING_BYTES_MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -184,7 +187,7 @@ impl Server {
         known.map(|_status| ()).map_err(|_gone| ApiError::Stopped)
     }
 
-    /// Refuses when too much is committed and not applied, or the server is stopping.
+    /// Rejects proposals if too many committed entries are unapplied, or the server is stopping.
     fn admit(&self) -> Result<(), ApiError> {
         let commit = self.raft.commit().get();
         if commit.saturating_sub(*self.applied.borrow()) > limits::UNAPPLIED_ENTRIES_MAX {
@@ -193,7 +196,8 @@ impl Server {
         if self.stop.borrow().is_some() { Err(ApiError::Stopped) } else { Ok(()) }
     }
 
-    /// The space check of the API: without room for `cost_bytes` the alarm is raised and the request refused.
+    /// Checks the backend quota. If `cost_bytes` does not fit, raises the NOSPACE alarm and rejects
+    /// the request.
     ///
     /// # Errors
     /// `NoSpace`.
@@ -206,7 +210,7 @@ impl Server {
         Err(ApiError::NoSpace)
     }
 
-    /// Raises an alarm of this member in the whole cluster, unless that is under way or done.
+    /// Raises a cluster-wide alarm for this member, unless it is already active or being proposed.
     pub(super) async fn raise_alarm(&self, kind: AlarmType) {
         let mine = self.member.get();
         let raised = |server: &Self| {
@@ -232,7 +236,7 @@ impl Server {
         }
     }
 
-    /// Which of etcd's three texts a timeout gets (docs/etcd-behaviour.md, "Errors").
+    /// Chooses among etcd's three timeout errors (docs/etcd-behaviour.md, "Errors").
     fn timeout_since(&self, start: Instant) -> ApiError {
         let elected = *self.leader_elected.lock();
         if let Some(elected) = elected {

@@ -1,4 +1,5 @@
-//! Tells the cluster this member's name and client URLs, through the log; only then the client port opens.
+//! Publishes this member's name and client URLs through the log. The client port opens only
+//! afterwards.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,10 +7,9 @@ use state::membership::Attributes;
 
 use super::Server;
 
-/// Between two tries.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Publishes until it worked, or until the server stops.
+/// Retries until the member is published or the server stops.
 pub(super) async fn run(server: Arc<Server>) {
     let attributes = Attributes {
         name: server.settings.name.clone(),
@@ -39,8 +39,9 @@ pub(super) async fn run(server: Arc<Server>) {
     server.ready.send_replace(true);
 }
 
-/// Resolves when a snapshot of the leader, taken since this was asked, holds these attributes. Then the proposal's own
-/// entry is within the snapshot, and nobody will hear of it: the rule for a member that joins a cluster with a short log.
+/// Resolves when a newly installed leader snapshot contains these attributes. The snapshot then
+/// covers the proposal's entry, so its waiter never completes. This is common when a member joins a
+/// cluster with a short log.
 async fn published_by_snapshot(server: &Server, attributes: &Attributes) {
     let mut taken = server.snapshot_taken.subscribe();
     while taken.changed().await.is_ok() {

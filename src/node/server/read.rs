@@ -1,4 +1,5 @@
-//! Linearizable reads: one read-index round at a time serves all readers that waited for it.
+//! Linearizable reads. One read-index round runs at a time, and serves all readers that queued
+//! before it started.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,14 +10,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Server;
 
-/// One reader; it is told the index its read may not lag behind.
+/// A queued reader. It receives the index that must be applied before it reads.
 pub(super) type Waiting = oneshot::Sender<Result<u64, ApiError>>;
 
 /// Readers that may queue for the next round.
 pub(super) const READERS_MAX: usize = 65_536;
-/// Answers of rounds that may wait for the loop; stale ones are dropped there.
+/// Capacity of the read state queue. The round loop discards stale states.
 pub(super) const READ_STATES_MAX: usize = 64;
-/// A round without an answer is asked again after this (the leader drops it before its first commit).
+/// An unanswered round is retried after this long. A leader drops the request until its first
+/// commit.
 const RETRY: Duration = Duration::from_millis(500);
 
 impl Server {
@@ -51,7 +53,8 @@ impl Server {
     }
 }
 
-/// The round loop: collects whoever waits, asks raft once, answers all.
+/// The round loop: collects the queued readers, requests one read index and sends it to all of
+/// them.
 pub(super) async fn run(
     server: Arc<Server>,
     mut readers: mpsc::Receiver<Waiting>,
@@ -67,7 +70,7 @@ pub(super) async fn run(
         let stopped = matches!(round, Some(Err(_)));
         if let Some(result) = round {
             for waiting in batch.drain(..) {
-                // A reader that has left needs no answer.
+                // The reader may have disconnected.
                 drop(waiting.send(result.clone()));
             }
         }
@@ -78,7 +81,7 @@ pub(super) async fn run(
     }
 }
 
-/// Asks until an answer comes; nothing if all readers have left meanwhile.
+/// Requests a read index until one arrives. Returns `None` if all readers have disconnected.
 async fn round(
     server: &Server,
     answers: &mut mpsc::Receiver<ReadState>,
@@ -95,14 +98,14 @@ async fn round(
         }
         match tokio::time::timeout(RETRY, answer(answers, &context, &mut leader)).await {
             Ok(Some(index)) => return Some(Ok(index)),
-            // Another leader: what was asked of the old one is gone, so ask at once.
+            // The leader changed and the request is lost, so retry immediately.
             Ok(None) => tokio::task::yield_now().await,
             Err(_) => server.metrics.slow_read_indexes.add(1),
         }
     }
 }
 
-/// The index for this context, or nothing when the leader changes first.
+/// Waits for the index for `context`. Returns `None` if the leader changes first.
 async fn answer(
     answers: &mut mpsc::Receiver<ReadState>,
     context: &Bytes,
@@ -118,7 +121,7 @@ async fn answer(
             state = answers.recv() => match state {
                 Some(state) if state.context == *context => return Some(state.index.get()),
                 Some(_) => {}
-                // The owner has stopped: the round loop ends with the server's stop.
+                // The raft owner has stopped. The round loop exits when the server stops.
                 None => return None,
             },
             () = changed => return None,

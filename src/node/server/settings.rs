@@ -1,4 +1,4 @@
-//! What the core needs to know of the flags, checked and in its own types.
+//! The server's settings, as validated values derived from the flags.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use peer::Timeouts;
 
 use crate::auth::AuthSettings;
 
-/// When the leader compacts of its own accord.
+/// The automatic compaction policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Never.
+    /// Disabled.
     Off,
-    /// Keep what changed within this time.
+    /// Keep this much history.
     Periodic(Duration),
     /// Keep this many revisions.
     Revisions(i64),
 }
 
-/// How often the member looks after itself, and how much at a time.
+/// Intervals and batch sizes of background maintenance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Housekeeping {
     /// `--experimental-compaction-batch-limit`: rows.
@@ -26,7 +26,7 @@ pub struct Housekeeping {
     pub compaction_pause: Duration,
     /// `--experimental-corrupt-check-time`; zero is off.
     pub corrupt_check: Duration,
-    /// `--experimental-compact-hash-check-time`; zero where `…-enabled` is off.
+    /// `--experimental-compact-hash-check-time`; zero if `…-enabled` is off.
     pub compact_hash_check: Duration,
     /// `EM_SCRUB_INTERVAL`: between two scrubs of the store. Zero also disables the check after an unclean stop.
     pub scrub: Duration,
@@ -34,16 +34,17 @@ pub struct Housekeeping {
     pub downgrade_check: Duration,
     /// `--experimental-warning-apply-duration`: slower requests are logged.
     pub slow_apply: Duration,
-    /// `--experimental-stop-grpc-service-on-defrag`: `grpc.health.v1` says so while defragmenting.
+    /// `--experimental-stop-grpc-service-on-defrag`: `grpc.health.v1` reports `NOT_SERVING` during
+    /// defragmentation.
     pub not_serving_on_defrag: bool,
 }
 
-/// Notes in the log of the time that leases have left, so that a change of leaders does not give them all of it again.
+/// Lease checkpoints record remaining TTLs in the log, so that a leader change does not reset them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseCheckpoints {
-    /// `--experimental-enable-lease-checkpoint`: a leader makes them.
+    /// `--experimental-enable-lease-checkpoint`: the leader proposes checkpoints.
     pub made: bool,
-    /// `--experimental-enable-lease-checkpoint-persist`: they survive a restart.
+    /// `--experimental-enable-lease-checkpoint-persist`: checkpoints survive a restart.
     pub kept: bool,
 }
 
@@ -77,9 +78,9 @@ pub struct Settings {
     pub quota_backend_bytes: i64,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
-    /// `--metrics extensive`: how long gRPC calls took, too.
+    /// `--metrics extensive`: also export gRPC latency histograms.
     pub extensive_metrics: bool,
-    /// Whether the leader notes what time leases have left.
+    /// Whether remaining lease TTLs are checkpointed.
     pub lease_checkpoints: LeaseCheckpoints,
     /// Compaction and checks.
     pub housekeeping: Housekeeping,
@@ -91,10 +92,10 @@ pub struct Settings {
     pub auth: AuthSettings,
     /// `--raft-read-timeout`, `--raft-write-timeout`.
     pub peer_timeouts: Timeouts,
-    /// TLS towards peers with `https` URLs.
+    /// TLS for peers with `https` URLs.
     pub peer_tls: Option<tls::ClientTls>,
-    /// Single renewals, and as many questions about a lease's time, that may be under way to the leader: each takes a
-    /// connection.
+    /// Maximum in-flight requests to the leader, separately for unbatched renewals and time-to-live
+    /// requests. Each uses a connection.
     pub lease_questions: usize,
     /// [`base::flags::AWAITS_RESTORE`].
     pub awaits_restore: Option<base::ClusterId>,

@@ -1,4 +1,5 @@
-//! Snapshots: our own .snap files, what a follower is sent, and what a leader sent us.
+//! Raft snapshots: saving .snap files, building a snapshot for a follower, and installing one from
+//! the leader.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -26,8 +27,8 @@ impl Applier {
         }
     }
 
-    /// A cut of the state as it is now, for a follower. After a start the store is ahead of what is applied anew: until that
-    /// has caught up, the two do not fit together.
+    /// Takes a consistent view of the state for a follower. Fails while the log is being replayed
+    /// after a restart, because the store is then ahead of the applied index.
     pub(super) fn cut(&self) -> Result<MergedState, SnapshotError> {
         let stored = self.machine.consistent_index();
         if stored > Index::new(self.index) {
@@ -40,7 +41,8 @@ impl Applier {
         Ok(MergedState { v2, metadata: self.metadata(), view })
     }
 
-    /// A snapshot of the leader replaces the whole state. Its `.snap` and the log's mark are durable already.
+    /// Replaces the whole state with a leader's snapshot. Its `.snap` file and WAL marker are
+    /// already durable.
     pub(super) fn take_snapshot(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), StateError> {
         let index = snapshot.metadata.index;
         if index <= self.index {
@@ -52,11 +54,12 @@ impl Applier {
         tracing::info!(index, "taking the leader's snapshot");
         let received = server.snap_dir.join(format!("{index:016x}.snap.db"));
         let store = server.kv_path();
-        // The old store goes last: until the new one has its name, a restart finds one or the other.
+        // Import under a temporary name, so that a restart always finds either the old store or the
+        // new one.
         let incoming = store.with_extension("incoming");
         let options = server.settings.backend.clone();
         import_snapshot_db(&server.disk, &received, index, &incoming, options.clone())?;
-        // Clients read the old one until the new one is indexed.
+        // Clients read the old store until the new one is indexed.
         server.backend.load().retire()?;
         server.disk.rename(&incoming, &store).map_err(|error| replace_failed(&error))?;
         let backend = Backend::open(Arc::clone(&server.disk), &store, options)?;
@@ -81,7 +84,8 @@ impl Applier {
     }
 }
 
-/// Removes databases that leaders sent with snapshots up to this index: taken, or overtaken by the log.
+/// Removes received snapshot databases up to index `up_to`. They are installed already, or
+/// superseded by the log.
 fn remove_received(disk: &dyn Disk, folder: &Path, up_to: u64) {
     let files = disk.list(folder).unwrap_or_default();
     for file in files {
@@ -93,8 +97,8 @@ fn remove_received(disk: &dyn Disk, folder: &Path, up_to: u64) {
     }
 }
 
-/// Writes a `.snap` at the applied index. The backend is flushed up to it first, so that nothing the log may then
-/// forget is missing from the store.
+/// Writes a `.snap` at the applied index. The backend is flushed first, so that the store contains
+/// every entry that the log may then discard.
 pub(super) fn save(applier: &mut Applier) -> Result<(), StateError> {
     let server = Arc::clone(&applier.server);
     server.backend.load().flush()?;
@@ -114,13 +118,13 @@ pub(super) fn save(applier: &mut Applier) -> Result<(), StateError> {
     applier.snapshot_index = mark.index;
     tracing::info!(index = mark.index, "saved a snapshot");
     remove_received(server.disk.as_ref(), &server.snap_dir, mark.index);
-    // The owner marks it in the log first, then lets go of older files.
+    // The raft owner writes the WAL marker first, and then releases older files.
     server.raft.snapshot_saved(mark);
     Ok(())
 }
 
-/// Builds what a follower is sent: the message with the v2 store, and a bbolt file of the same cut, which is made while it
-/// is sent.
+/// Builds a snapshot for a follower: a message with the v2 store, and a bbolt file at the same
+/// index, which is generated while it is sent.
 pub(super) async fn outgoing(
     server: Arc<Server>,
     mut request: raftpb::Message,

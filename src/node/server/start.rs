@@ -1,4 +1,5 @@
-//! Puts the parts together: owner thread, apply thread, transport, tasks.
+//! Starts the server: the raft owner thread, the apply thread, the transport and the background
+//! tasks.
 
 use std::{
     path::PathBuf,
@@ -40,45 +41,44 @@ use crate::{
     managed::{Forbidden, Managed},
 };
 
-/// What the start-up found or made.
+/// The components that startup opened or created.
 #[derive(Debug)]
 pub struct Parts {
-    /// The disk all is on.
+    /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// This member and its cluster, as the log's metadata says.
+    /// The member ID from the WAL metadata.
     pub member: MemberId,
-    /// See `member`.
+    /// The cluster ID from the WAL metadata.
     pub cluster: ClusterId,
     /// `DATA/member/snap`.
     pub snap_dir: PathBuf,
     /// The opened store.
     pub backend: Backend,
-    /// The state over it, restored from the newest `.snap`.
+    /// The state machine, restored from the newest `.snap`.
     pub machine: Machine,
     /// The log.
     pub durable: Durable,
-    /// How raft is to run.
+    /// The raft configuration.
     pub raft: Config,
-    /// Members to call at once though the log does not name them yet (joining): id and peer URLs.
+    /// IDs and peer URLs of members that a joining member must contact before its log lists them.
     pub remotes: Vec<(MemberId, Vec<String>)>,
-    /// The record of a managed dir.
+    /// The member record, if the data directory is managed.
     pub managed: Option<Managed>,
-    /// Fed by the log and the store, read by /metrics.
+    /// Updated by the WAL and the backend, and read by /metrics.
     pub metrics: Metrics,
 }
 
 /// Why a member could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Raft refused what the disk says.
+    /// Raft rejected the state on disk.
     #[error("start raft")]
     Raft(#[source] ConsensusError),
-    /// One of our own peer URLs cannot be used.
+    /// One of this member's peer URLs is invalid.
     #[error("start the peer transport")]
     Transport(#[source] PeerUrlError),
-    /// The record of a managed dir is of no use.
+    /// The member record of a managed data directory is unusable.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
     /// No thread could be started.
@@ -87,7 +87,8 @@ pub enum StartError {
 }
 
 impl Server {
-    /// Starts the member. The peer port may be served from now on, the client port once [`Server::ready`].
+    /// Starts the member. The peer port may be served immediately, and the client port once
+    /// [`Server::ready`].
     ///
     /// # Errors
     /// See [`StartError`].
@@ -164,7 +165,8 @@ impl Server {
         Ok(server)
     }
 
-    /// `snapshot` is the newest `.snap`; what is applied is that index, or what the store holds beyond it.
+    /// Starts the apply thread. `snapshot` is the newest `.snap`. `applied` is its index, or the
+    /// store's index if that is later.
     fn spawn_applier(
         self: &Arc<Self>,
         machine: Machine,
@@ -219,7 +221,7 @@ impl Server {
                 transport.add_peer(member.id, &member.peer_urls);
             }
         }
-        // Nobody else sets it.
+        // This is the only writer, so it cannot fail.
         drop(self.transport.set(transport));
         Ok(())
     }
@@ -244,7 +246,8 @@ impl Server {
         tokio::spawn(downgrade::run(Arc::clone(self)));
     }
 
-    /// Tasks that not every member has: marks of a managed dir, a first election.
+    /// Starts the optional tasks: high-water marks for a managed data directory, and the fast first
+    /// election.
     fn spawn_for_some(self: &Arc<Self>, managed: Option<&Managed>, first_election: Option<usize>) {
         if let Some(managed) = managed {
             tokio::spawn(marks::run(Arc::clone(self), managed.record()));
@@ -254,19 +257,19 @@ impl Server {
         }
     }
 
-    /// Where the store is: `DATA/member/kv/state.redb`.
+    /// The path of the store: `DATA/member/kv/state.redb`.
     pub(super) fn kv_path(&self) -> PathBuf {
         self.snap_dir.with_file_name("kv").join("state.redb")
     }
 }
 
-/// Since 1970.
+/// Milliseconds since the Unix epoch.
 fn milliseconds(clock: &dyn Clock) -> u64 {
     let since = clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(0)
 }
 
-/// As long as etcd waits for a peer's connection.
+/// Creates the peer connector, with etcd's dial timeout.
 pub(crate) fn connector(settings: &Settings) -> Connector {
     let dial_timeout = std::time::Duration::from_secs(1) + settings.election;
     Connector::new(dial_timeout, settings.peer_tls.clone())

@@ -1,4 +1,4 @@
-//! Why and how a member stops.
+//! Stop reasons and the shutdown sequence.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,19 +7,19 @@ use tokio::sync::watch;
 
 use super::{Server, applier::Input};
 
-/// Why it stops. The first reason stays.
+/// Why the member stops. Only the first reason is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopReason {
-    /// A signal asked for it.
+    /// A signal requested the stop.
     Asked,
-    /// This member was removed from the cluster for good.
+    /// This member was permanently removed from the cluster.
     Removed,
-    /// Going on could lose or fork data.
+    /// Continuing could lose or fork data.
     Failed(String),
 }
 
 impl StopReason {
-    /// Sets a reason unless there is one.
+    /// Sets the reason, unless one is already set.
     pub(super) fn set(self, stop: &watch::Sender<Option<Self>>) {
         stop.send_if_modified(|reason| {
             let first = reason.is_none();
@@ -30,16 +30,16 @@ impl StopReason {
         });
     }
 
-    /// A failure, which is also logged: a human must look.
+    /// Logs a fatal error and stops the member.
     pub(super) fn failed(stop: &watch::Sender<Option<Self>>, text: String) {
         tracing::error!(reason = %text, "this member stops");
         Self::Failed(text).set(stop);
     }
 }
 
-/// How long the apply thread may take for what is queued.
+/// How long the apply thread may take to drain its queue.
 const APPLY_END: Duration = Duration::from_secs(10);
-/// Between two looks at who is connected.
+/// Poll interval for peer connectivity.
 const LOOK: Duration = Duration::from_millis(50);
 
 impl Server {
@@ -52,8 +52,8 @@ impl Server {
         }
     }
 
-    /// Ends the member: raft, peers, apply thread and backend in this order. Requests that wait for an entry that is not
-    /// applied by then are told that the server has stopped.
+    /// Shuts down raft, the transport, the apply thread and the backend, in that order. Requests
+    /// still waiting for an entry fail with `Stopped`.
     pub async fn shut_down(self: &Arc<Self>, reason: StopReason) {
         reason.set(&self.stop);
         self.end_streams();
@@ -65,7 +65,7 @@ impl Server {
         let ended = tokio::task::spawn_blocking(move || {
             let (done, ends) = crossbeam_channel::bounded(1);
             if server.apply.send_timeout(Input::Stop(done), APPLY_END).is_ok() {
-                // A thread that hangs must not keep the process.
+                // A hung apply thread must not prevent exit.
                 ends.recv_timeout(APPLY_END).unwrap_or_default();
             }
             server.backend.load().close()
@@ -79,8 +79,8 @@ impl Server {
         }
     }
 
-    /// A leader of several voters moves leadership to the voter it has been connected to longest: for a stop that was
-    /// merely asked for, before the client ports close.
+    /// If this member leads, transfers leadership to the voter that has been connected longest.
+    /// Called on a graceful stop, before the client ports close.
     pub async fn hand_over(&self) {
         if !self.is_leader() {
             return;
@@ -92,15 +92,15 @@ impl Server {
         }
     }
 
-    /// Resolves once this member and those it is connected with are no majority of the voters: what waits for an
-    /// agreement then waits in vain, or at least longer than a stop should take.
+    /// Resolves once this member and its connected peers are not a majority of the voters. Pending
+    /// proposals then cannot commit soon, so shutdown need not wait for them.
     pub async fn quorum_lost(&self) {
         while self.reaches_quorum() {
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// Whether this member and those it is connected with are more than half of the voters.
+    /// Whether this member and its connected peers are a majority of the voters.
     pub(super) fn reaches_quorum(&self) -> bool {
         let Some(transport) = self.transport.get() else { return false };
         let voters = self.membership.voters();

@@ -1,4 +1,4 @@
-//! The cluster version: the leader asks all members for theirs and puts the lowest minor into the log.
+//! The cluster version. The leader polls all members and proposes the lowest minor version.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,12 +6,12 @@ use semver::Version;
 
 use super::Server;
 
-/// Between two looks, as in etcd.
+/// Poll interval, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// What is decided while not all members can be asked.
+/// The initial cluster version if some member is unreachable.
 const LOWEST: Version = Version::new(3, 0, 0);
 
-/// Looks every 4 s, and as soon as this member begins to lead.
+/// Checks the version every 4 s, and whenever this member becomes leader.
 pub(super) async fn run(server: Arc<Server>) {
     let mut status = server.raft_status.clone();
     let mut stop = server.stop.subscribe();
@@ -29,7 +29,7 @@ pub(super) async fn run(server: Arc<Server>) {
     }
 }
 
-/// The version to set, if another one than the present.
+/// The new cluster version, if it should change.
 async fn decide(server: &Server) -> Option<Version> {
     let current = server.membership.cluster_version().and_then(|text| Version::parse(&text).ok());
     let lowest = lowest_of_members(server).await;
@@ -40,13 +40,13 @@ async fn decide(server: &Server) -> Option<Version> {
     }
 }
 
-/// Upwards, or down by exactly one minor (etcd 3.5's rule).
+/// etcd 3.5's rule: any upgrade, or a downgrade by exactly one minor version.
 fn is_valid_change(from: &Version, to: &Version) -> bool {
     let up = (from.major, from.minor) < (to.major, to.minor);
     up || (from.major == to.major && from.minor == to.minor + 1)
 }
 
-/// The lowest `major.minor.0` of all members; nothing if one cannot be asked.
+/// The lowest `major.minor.0` of all members, or `None` if one is unreachable.
 async fn lowest_of_members(server: &Server) -> Option<Version> {
     let own = Version::parse(crate::VERSION).ok()?;
     let mut lowest = Version::new(own.major, own.minor, 0);
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_rises_at_will_and_falls_by_one_minor() {
+    fn version_rises_freely_and_falls_by_one_minor() {
         let v = Version::new;
         assert!(is_valid_change(&v(3, 0, 0), &v(3, 5, 0)));
         assert!(is_valid_change(&v(3, 5, 0), &v(3, 4, 0)));

@@ -1,4 +1,4 @@
-//! Who waits for which request id to be applied.
+//! Tracks the requests that are waiting for their entries to be applied.
 
 use std::collections::HashMap;
 
@@ -6,16 +6,16 @@ use parking_lot::Mutex;
 use state::{ApiError, Response, membership::Member};
 use tokio::sync::oneshot;
 
-/// What a waiter gets.
+/// The result delivered to a waiter.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// A request was applied.
     Applied(Result<Response, ApiError>),
-    /// A configuration change was applied; the members after it.
+    /// A configuration change was applied. Holds the new member list.
     Members(Result<Vec<Member>, ApiError>),
 }
 
-/// Requests under way, by id. Split into shards so that many clients do not queue for one lock.
+/// Pending requests by ID, sharded to reduce lock contention.
 #[derive(Debug)]
 pub(super) struct Waiters {
     shards: [Mutex<HashMap<u64, oneshot::Sender<Outcome>>>; SHARDS],
@@ -23,7 +23,7 @@ pub(super) struct Waiters {
 
 const SHARDS: usize = 16;
 
-/// A place in the table, given up when dropped.
+/// A registered waiter. Dropping it unregisters the waiter.
 #[derive(Debug)]
 pub(super) struct Ticket<'a> {
     waiters: &'a Waiters,
@@ -41,30 +41,30 @@ impl Waiters {
         &self.shards[usize::try_from(id % 16).unwrap_or(0)]
     }
 
-    /// Starts to wait for an id.
+    /// Registers a waiter for `id`.
     pub(super) fn register(&self, id: u64) -> Ticket<'_> {
         let (sender, outcome) = oneshot::channel();
         self.shard(id).lock().insert(id, sender);
         Ticket { waiters: self, id, outcome }
     }
 
-    /// Whether a client waits for it.
+    /// Whether a client is waiting for `id`.
     pub(super) fn is_waiting(&self, id: u64) -> bool {
         self.shard(id).lock().contains_key(&id)
     }
 
-    /// Nothing is applied any more: all who wait are told that the server has stopped.
+    /// Drops all waiters on shutdown. Their requests fail with `Stopped`.
     pub(super) fn abandon(&self) {
         for shard in &self.shards {
             drop(std::mem::take(&mut *shard.lock()));
         }
     }
 
-    /// Hands the outcome to whoever waits.
+    /// Delivers the outcome to the waiter for `id`, if any.
     pub(super) fn complete(&self, id: u64, outcome: Outcome) {
         let waiter = self.shard(id).lock().remove(&id);
         if let Some(waiter) = waiter {
-            // A client that has left needs no answer.
+            // The client may have disconnected.
             drop(waiter.send(outcome));
         }
     }

@@ -1,4 +1,5 @@
-//! The delivery thread of watches, and the look at how long no leader has been known.
+//! The watch delivery thread, and the signals that close client streams on shutdown or loss of the
+//! leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,18 +10,19 @@ use tokio::sync::watch;
 use super::{Server, stop::StopReason};
 use crate::watch::Hub;
 
-/// The thread looks for the server's end this often.
+/// How often the thread checks for shutdown.
 const LOOK: Duration = Duration::from_millis(500);
-/// Streams that want a leader end after so many looks without one, an election timeout each, as in etcd.
+/// As in etcd, streams that require a leader are closed after this many election timeouts without
+/// one.
 const LOOKS_WITHOUT_LEADER: u32 = 3;
 
-/// The watches of a member, and what ends their streams, which would go on for ever.
+/// A member's watch hub, and the signals that close its streams.
 #[derive(Debug)]
 pub(super) struct Watches {
     pub(super) hub: Hub,
-    /// Turned true when the member stops.
+    /// Set when the member stops.
     member_stops: watch::Sender<bool>,
-    /// True while no leader has been known for so long that streams which want one end.
+    /// True while the leader has been missing long enough to close streams that require one.
     leader_lost: watch::Sender<bool>,
 }
 
@@ -39,9 +41,9 @@ pub(super) fn run(server: &Arc<Server>) {
     while server.stop.borrow().is_none() {
         match server.watches().run_round() {
             Ok(true) => {}
-            // Woken or not: a look costs nothing.
+            // A timeout is harmless, because an idle round is cheap.
             Ok(false) => server.watches().wakes().recv_timeout(LOOK).unwrap_or_default(),
-            // A store that was closed for the end of the member is no failure.
+            // The store is closed during shutdown, so errors are expected.
             Err(_) if server.stop.borrow().is_some() => {}
             Err(error) => {
                 let text = base::ErrorChain(&error).to_string();
@@ -51,7 +53,7 @@ pub(super) fn run(server: &Arc<Server>) {
     }
 }
 
-/// Notes when no leader has been known for too long.
+/// Detects a prolonged absence of a leader.
 pub(super) async fn watch_for_leader(server: Arc<Server>) {
     let mut without = 0;
     let mut looks = tokio::time::interval(server.settings.election);
@@ -69,17 +71,17 @@ pub(super) async fn watch_for_leader(server: Arc<Server>) {
 }
 
 impl Server {
-    /// Ends the streams of clients, which would go on for ever: the clients resume at other members.
+    /// Closes all client streams, so that clients resume on other members.
     pub fn end_streams(&self) {
         self.watches.member_stops.send_replace(true);
     }
 
-    /// Whether streams have to end: none is begun any more.
+    /// Whether streams are being closed. New streams are then rejected.
     pub(crate) fn is_ending(&self) -> bool {
         *self.watches.member_stops.borrow()
     }
 
-    /// Resolves when streams have to end.
+    /// Resolves when streams must close.
     pub(crate) async fn streams_end(&self) {
         let mut end = self.watches.member_stops.subscribe();
         // The sender lives as long as the server.

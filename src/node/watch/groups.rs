@@ -1,16 +1,18 @@
-//! All watchers and where each stands. Pure: who reads the history and who sends is elsewhere.
+//! Tracks every watcher and its state. This module does no I/O: callers read the history and send
+//! the responses.
 //!
 //! ```text
 //!             start in the past            history read up to the position
 //!   create ──────────────────> unsynced ────────────────────────────────────> synced
 //!     │                         ▲    │ stream full        stream full │         ▲
 //!     │                         │    └──────────> blocked <───────────┘         │
-//!     │                         └── room again ──────┘                          │
+//!     │                         └── has space ───────┘                          │
 //!     └─────────────────────────── start now or later ──────────────────────────┘
 //! ```
 //!
-//! A synced watcher has been given all that happened up to `position`; the next page is dispatched to the synced ones
-//! by key. The others know from which revision on they lack events. Nothing is kept for a slow watcher but that number.
+//! A synced watcher has received all events up to `position`, and each new page is dispatched to
+//! synced watchers by key. Every other watcher stores the first revision that it lacks. No events
+//! are buffered for a slow watcher.
 
 mod progress;
 mod rounds;
@@ -31,34 +33,34 @@ use super::{
     span::Span,
 };
 
-/// About what a watcher takes in all tables, besides its keys.
+/// Approximate memory per watcher across all tables, excluding its keys.
 const WATCHER_BYTES: usize = 512;
 
-/// How many there are, for metrics.
+/// Counts for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Census {
     pub(crate) streams: usize,
     pub(crate) watchers: usize,
-    /// Those that lack events.
+    /// Unsynced and blocked watchers.
     pub(crate) slow: usize,
 }
 
-/// The groups. One lock guards them.
+/// The watcher groups, guarded by a single lock.
 #[derive(Debug)]
 pub(super) struct Groups {
     watchers: HashMap<Number, Watcher>,
     streams: HashMap<Number, Stream>,
     synced: KeyIndex,
     unsynced: BTreeSet<(i64, Number)>,
-    /// All synced watchers have been given what happened up to here.
+    /// All synced watchers have received the events up to this revision.
     position: i64,
-    /// Catching up goes round: from here to the newest, then from the oldest again.
+    /// Catch-up is round-robin: from this revision to the newest, then from the oldest again.
     cursor: i64,
     last_number: Number,
     slow: usize,
-    /// Streams with requests for progress.
+    /// Streams with pending progress requests.
     asking: BTreeSet<Number>,
-    /// Streams with blocked watchers and room for their events.
+    /// Streams that have blocked watchers and can accept events again.
     retrying: BTreeSet<Number>,
 }
 
@@ -86,7 +88,7 @@ impl Groups {
         self.position
     }
 
-    /// Whether somebody waits for the next event.
+    /// Whether any watcher is synced and waiting for the next event.
     pub(super) fn is_listening(&self) -> bool {
         !self.synced.is_empty()
     }
@@ -112,8 +114,8 @@ impl Groups {
         self.retrying.remove(&stream);
     }
 
-    /// Makes a watcher and answers its client. `revision` is the store's, `start` the first revision wanted; zero is the
-    /// next.
+    /// Creates a watcher and queues the response. `revision` is the store's current revision. A
+    /// start revision of zero means the next revision.
     pub(super) fn create(&mut self, stream: Number, wanted: Wanted, revision: i64) {
         let number = self.number();
         let Some(entry) = self.streams.get_mut(&stream) else { return };
@@ -131,7 +133,7 @@ impl Groups {
         entry.outbox.answer(Reply::Created { watch_id: id, revision });
         let next = if wanted.start == 0 { revision + 1 } else { wanted.start };
         if !self.is_listening() {
-            // Nobody waits for what lies between.
+            // No watcher is synced, so the position can skip ahead.
             self.position = self.position.max(revision);
         }
         let watcher = Watcher {
@@ -147,7 +149,7 @@ impl Groups {
         self.settle(number);
     }
 
-    /// Ends a watcher for its client; an unknown id gets no answer, as upstream.
+    /// Cancels a watcher. As in etcd, an unknown ID gets no response.
     pub(super) fn cancel(&mut self, stream: Number, id: i64, revision: i64) {
         let Some(entry) = self.streams.get_mut(&stream) else { return };
         let Some(number) = entry.ids.remove(&id) else { return };
@@ -164,14 +166,15 @@ impl Groups {
         }
     }
 
-    /// Puts a watcher where its next revision belongs.
+    /// Moves a watcher to the synced or unsynced group, according to its next revision.
     fn settle(&mut self, number: Number) {
         let Some(watcher) = self.watchers.get(&number) else { return };
         let place = if watcher.next > self.position { Place::Synced } else { Place::Unsynced };
         self.place(number, place);
     }
 
-    /// The only way from one group to another. `next` may change only while the watcher is in none.
+    /// Moves a watcher between groups; all moves go through here. `next` may change only while the
+    /// watcher is in no group.
     fn place(&mut self, number: Number, place: Place) {
         let Some(watcher) = self.watchers.get_mut(&number) else { return };
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
@@ -180,7 +183,7 @@ impl Groups {
             Place::Unsynced => {
                 self.unsynced.remove(&(watcher.next, number));
             }
-            // It is passed over when its turn comes.
+            // Stale entries in the blocked queue are skipped when they are dequeued.
             Place::Blocked | Place::Ended => {}
         }
         let lacks = |place| matches!(place, Place::Unsynced | Place::Blocked);
@@ -203,14 +206,14 @@ impl Groups {
         watcher.place = place;
     }
 
-    /// With nobody listening the position is where the store is.
+    /// Advances the position to `revision` if no watcher is synced.
     pub(super) fn skip_to(&mut self, revision: i64) {
         if !self.is_listening() {
             self.position = self.position.max(revision);
         }
     }
 
-    /// Notes that a watcher lacks nothing before a revision, and puts it where that belongs.
+    /// Records that a watcher has all events before `next`, and regroups it.
     fn advance(&mut self, number: Number, next: i64) {
         self.place(number, Place::Ended);
         if let Some(watcher) = self.watchers.get_mut(&number) {
@@ -219,7 +222,7 @@ impl Groups {
         self.settle(number);
     }
 
-    /// Sets a watcher aside whose stream turned its events away; the stream tells when there is room.
+    /// Blocks a watcher whose stream is full, until the stream reports free space.
     fn block(&mut self, number: Number, next: i64) {
         self.place(number, Place::Ended);
         let Some(watcher) = self.watchers.get_mut(&number) else { return };
@@ -228,17 +231,17 @@ impl Groups {
     }
 }
 
-/// A watcher as its client asks for it.
+/// The parameters of a create request.
 #[derive(Debug)]
 pub(super) struct Wanted {
     /// Zero lets the server choose.
     pub(super) id: i64,
-    /// None if no key can lie in it.
+    /// `None` if the range is empty.
     pub(super) span: Option<Span>,
     pub(super) start: i64,
     pub(super) options: WatchOptions,
 }
 
-/// Upstream's texts.
+/// etcd's error texts.
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";

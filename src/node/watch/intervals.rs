@@ -1,5 +1,6 @@
-//! A map from ranges of keys to values that finds all ranges round a key: a treap ordered by where the ranges begin,
-//! in which each node knows the farthest end below it. Looking up costs the logarithm of the ranges, and the hits.
+//! An interval tree that finds all ranges containing a key. It is a treap ordered by range start,
+//! in which each node stores the maximum range end of its subtree. A lookup costs O(log n) plus the
+//! number of matches.
 
 use std::{
     cmp::Ordering,
@@ -9,11 +10,11 @@ use std::{
 
 use super::span::{End, Span};
 
-/// The map. Equal ranges share one value.
+/// A map from key ranges to values. Equal ranges share one value.
 #[derive(Debug)]
 pub(super) struct Intervals<V> {
     root: Link<V>,
-    /// Seeded anew in each process: nobody outside can choose ranges that unbalance the tree.
+    /// Randomly seeded, so that clients cannot choose ranges that unbalance the tree.
     priorities: RandomState,
 }
 
@@ -23,7 +24,7 @@ type Link<V> = Option<Box<Node<V>>>;
 struct Node<V> {
     span: Span,
     value: V,
-    /// The farthest end in this subtree.
+    /// The maximum range end in this subtree.
     farthest: End,
     priority: u64,
     left: Link<V>,
@@ -37,7 +38,7 @@ impl<V> Default for Intervals<V> {
 }
 
 impl<V: Default> Intervals<V> {
-    /// The value of a range; made if there is none.
+    /// Returns the value of a range, inserting a default if it is absent.
     pub(super) fn entry(&mut self, span: &Span) -> &mut V {
         if self.get_mut(span).is_none() {
             let node = Box::new(Node {
@@ -66,7 +67,6 @@ impl<V: Default> Intervals<V> {
         None
     }
 
-    /// Takes a range out.
     pub(super) fn remove(&mut self, span: &Span) {
         remove(&mut self.root, span);
     }
@@ -112,7 +112,7 @@ fn insert<V>(link: &mut Link<V>, mut new: Box<Node<V>>) {
     }
 }
 
-/// Parts a tree into what comes before a range and what comes after it.
+/// Splits a tree into the ranges ordered before `span` and the rest.
 fn split<V>(link: Link<V>, span: &Span) -> (Link<V>, Link<V>) {
     let Some(mut node) = link else { return (None, None) };
     if node.span < *span {
@@ -188,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_looking_at_every_range_finds(
+        fn lookup_matches_a_linear_scan(
             steps in prop::collection::vec((any::<bool>(), 1_u8..40, 2_u8..=41), 1..200),
         ) {
             let mut map = Intervals::<u32>::default();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_come_in_order_do_not_make_a_list() {
+    fn sorted_insertion_keeps_the_tree_balanced() {
         let mut map = Intervals::<()>::default();
         for at in 0..10_000_u32 {
             let span = Span::new(&at.to_be_bytes(), &(at + 1).to_be_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! Finds the watchers of a key: single keys by hashing, ranges in a tree. The cost does not grow with watchers elsewhere.
+//! Finds the watchers of a key, using a hash map for single keys and an interval tree for ranges.
+//! Lookups do not scan unrelated watchers.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -10,10 +11,10 @@ use super::{
     span::{End, Span},
 };
 
-/// A watcher's number, never used twice.
+/// The internal ID of a watcher or stream. Never reused.
 pub(super) type Number = u64;
 
-/// Watchers of one key or one range. Mostly there is one.
+/// The watchers of one key or range. Usually there is only one.
 #[derive(Debug, Default)]
 enum Numbers {
     #[default]
@@ -33,7 +34,7 @@ impl Numbers {
         }
     }
 
-    /// True if nobody is left.
+    /// Returns true if the set is now empty.
     fn remove(&mut self, number: Number) -> bool {
         match self {
             Self::Many(all) => {
@@ -58,7 +59,7 @@ impl Numbers {
     }
 }
 
-/// Watchers by what they watch.
+/// Watchers indexed by key or range.
 #[derive(Debug, Default)]
 pub(super) struct KeyIndex {
     points: HashMap<Arc<[u8]>, Numbers>,
@@ -67,7 +68,7 @@ pub(super) struct KeyIndex {
 }
 
 impl KeyIndex {
-    /// Adds a watcher that is not in it.
+    /// Adds a watcher, which must not be in the index.
     pub(super) fn insert(&mut self, span: &Span, number: Number) {
         self.count += 1;
         if span.end == End::Point {
@@ -77,7 +78,7 @@ impl KeyIndex {
         }
     }
 
-    /// Takes out a watcher that is in it.
+    /// Removes a watcher, which must be in the index.
     pub(super) fn remove(&mut self, span: &Span, number: Number) {
         self.count -= 1;
         if span.end == End::Point {

@@ -1,5 +1,5 @@
-//! What waits to be sent on one stream. Bounded: a stream that is full takes no events, and its watchers read the
-//! history again once there is room.
+//! The bounded response queue of one watch stream. A full queue rejects events, and the affected
+//! watchers reread them from the history once it drains.
 
 use std::{
     collections::VecDeque,
@@ -17,23 +17,23 @@ use state::ApiError;
 use tokio::sync::Notify;
 use wire::mvccpb::Event;
 
-/// Counted for each reply and event, whatever is in it.
+/// Fixed size charged for each reply and each event.
 const OVERHEAD_BYTES: usize = 128;
 
-/// One message to the client, before it has a header.
+/// A response to the client, without its header.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Reply {
-    /// A watcher was made, at this revision.
+    /// A watcher was created at this revision.
     Created { watch_id: i64, revision: i64 },
-    /// A watcher was not made.
+    /// A create request was rejected.
     Refused { reason: &'static str, revision: i64 },
-    /// A watcher was ended by its client.
+    /// The client cancelled a watcher.
     Canceled { watch_id: i64, revision: i64 },
-    /// A watcher was ended because what it wants is compacted.
+    /// A watcher was cancelled because its next revision is compacted.
     Compacted { watch_id: i64, compact_revision: i64 },
-    /// Everything up to the revision has been sent; -1 speaks of all watchers of the stream.
+    /// All events up to the revision have been sent. ID -1 means all watchers of the stream.
     Progress { watch_id: i64, revision: i64 },
-    /// Something happened.
+    /// Events for a watcher.
     Events(Events),
 }
 
@@ -43,13 +43,13 @@ pub(crate) struct Events {
     pub(crate) watch_id: i64,
     pub(crate) revision: i64,
     pub(crate) events: Vec<Event>,
-    /// Whether the client wants previous values: they are read when this is sent.
+    /// Whether the client requested previous values. They are read at send time.
     pub(crate) prev_kv: bool,
-    /// Whether the client takes it in parts.
+    /// Whether the client accepts fragmented responses.
     pub(crate) fragment: bool,
 }
 
-/// Events that wait, and events that were taken to be sent, in the whole process.
+/// Process-wide counts of queued and sent events.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) pending: AtomicU64,
@@ -60,10 +60,10 @@ pub(super) struct Tally {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     inner: Mutex<Inner>,
-    /// With this much waiting it takes no more events. One reply may go beyond it: the events of a revision are never
-    /// split here.
+    /// At this size the queue rejects events. One reply may exceed it, because the events of a
+    /// revision are never split here.
     bytes_max: usize,
-    /// Told when there is room again.
+    /// Notified when the queue is no longer full.
     room: Notify,
     tally: Arc<Tally>,
 }
@@ -72,20 +72,21 @@ pub(crate) struct Outbox {
 struct Inner {
     replies: VecDeque<Reply>,
     bytes: usize,
-    /// For the replies, up to the limit: the events of one large revision are shared among streams.
+    /// Memory charged for the replies. It is capped at the limit, because streams share the events
+    /// of a large revision.
     charge: Charge,
-    /// Events were turned away since there was room.
+    /// Events were rejected, and the blocked watchers have not been retried yet.
     stalled: bool,
     ended: Option<End>,
     waker: Option<Waker>,
 }
 
-/// How a stream ends.
+/// Why a stream was closed.
 #[derive(Debug, Clone)]
 pub(crate) enum End {
-    /// With one of etcd's errors.
+    /// An etcd API error.
     Api(ApiError),
-    /// As the connection says.
+    /// A gRPC status from the connection.
     Status(tonic::Status),
 }
 
@@ -95,7 +96,8 @@ impl Outbox {
         Self { inner, bytes_max, room: Notify::new(), tally }
     }
 
-    /// Takes a reply unless it is full. Then [`Outbox::pop`] will tell when there is room.
+    /// Queues a reply unless the queue is full. After a rejection, [`Outbox::pop`] reports when
+    /// there is space.
     #[must_use]
     pub(super) fn offer(&self, reply: Reply) -> bool {
         let mut inner = self.inner.lock();
@@ -107,7 +109,8 @@ impl Outbox {
         true
     }
 
-    /// Takes a reply to a request; whoever reads requests waits for [`Outbox::room`] before the next.
+    /// Queues a response to a request, even if the queue is full. The request reader must await
+    /// [`Outbox::room`] before reading the next request.
     pub(super) fn answer(&self, reply: Reply) {
         self.push(&mut self.inner.lock(), reply);
     }
@@ -129,14 +132,14 @@ impl Outbox {
         inner.charge.set(bytes.min(self.bytes_max));
     }
 
-    /// Whether it takes no events now; then [`Outbox::pop`] will tell when there is room.
+    /// Whether the queue is rejecting events. If so, [`Outbox::pop`] reports when there is space.
     pub(super) fn is_full(&self) -> bool {
         let mut inner = self.inner.lock();
         inner.stalled |= inner.bytes >= self.bytes_max;
         inner.stalled
     }
 
-    /// Resolves when there is room.
+    /// Resolves when the queue is not full.
     pub(crate) async fn room(&self) {
         loop {
             let told = self.room.notified();
@@ -147,7 +150,8 @@ impl Outbox {
         }
     }
 
-    /// The next reply. The flag says that events were turned away and there is room for them now.
+    /// Dequeues the next reply. The flag is true if events were rejected earlier and there is now
+    /// space for them.
     pub(crate) fn pop(&self, context: &mut Context<'_>) -> Poll<Option<(Reply, bool)>> {
         let mut inner = self.inner.lock();
         let Some(reply) = inner.replies.pop_front() else {
@@ -160,7 +164,8 @@ impl Outbox {
         let was_full = inner.bytes >= self.bytes_max;
         let left = inner.bytes - size_of(&reply);
         self.set_bytes(&mut inner, left);
-        // Half of it free: telling earlier would read the history for a few events each time.
+        // Wait until half is free. Retrying earlier would reread the history for only a few events
+        // each time.
         let freed = inner.stalled && left <= self.bytes_max / 2;
         if freed {
             inner.stalled = false;
@@ -174,7 +179,7 @@ impl Outbox {
         Poll::Ready(Some((reply, freed)))
     }
 
-    /// Ends the stream so; what waits is not sent any more. The first end stays.
+    /// Closes the stream and discards queued replies. Only the first reason is kept.
     pub(crate) fn end(&self, end: End) {
         let mut inner = self.inner.lock();
         if inner.ended.is_some() {
@@ -190,7 +195,7 @@ impl Outbox {
         }
     }
 
-    /// How it ended.
+    /// Why the stream was closed, if it was.
     pub(crate) fn ended(&self) -> Option<End> {
         self.inner.lock().ended.clone()
     }

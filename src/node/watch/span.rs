@@ -1,19 +1,20 @@
-//! What a watcher watches: a key, a range, or all keys from one on. Facts: docs/etcd-behaviour.md, "Watch".
+//! The keys that a watcher covers: one key, a range, or all keys from a start key. See
+//! docs/etcd-behaviour.md, "Watch".
 
 use std::sync::Arc;
 
-/// The end of a watched range; the order is that of how far it reaches.
+/// The end of a watched range. A larger value extends further.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum End {
-    /// The one key.
+    /// Only the start key.
     Point,
-    /// Keys before this one.
+    /// An exclusive upper bound.
     Before(Arc<[u8]>),
-    /// All keys that follow.
+    /// No upper bound.
     Unbounded,
 }
 
-/// A watched part of the key space. Never empty. Ordered by where it begins.
+/// A non-empty part of the key space, ordered by start key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Span {
     pub(super) from: Arc<[u8]>,
@@ -21,9 +22,9 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Reads a request's key and range end as etcd does; none if no key can lie between.
+    /// Interprets a request's key and range end as etcd does. Returns `None` if the range is empty.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Option<Self> {
-        // The smallest key there is.
+        // An empty key means the smallest possible key.
         let key = if key.is_empty() { &[0] } else { key };
         let end = match range_end {
             [] => End::Point,
@@ -34,7 +35,7 @@ impl Span {
         Some(Self { from: Arc::from(key), end })
     }
 
-    /// The length of its keys.
+    /// The total length of the bounds.
     pub(super) fn bytes(&self) -> usize {
         match &self.end {
             End::Before(end) => self.from.len() + end.len(),
@@ -42,7 +43,6 @@ impl Span {
         }
     }
 
-    /// Whether a key lies in it.
     #[cfg(test)]
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
@@ -54,7 +54,7 @@ impl Span {
 }
 
 impl End {
-    /// Whether keys from `key` on lie behind it.
+    /// Whether the range ends at or before `key`.
     pub(super) fn is_before(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => **end <= *key,

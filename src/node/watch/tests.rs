@@ -1,4 +1,5 @@
-//! Random writes, compactions and watchers on a real store: what each watcher got equals the history.
+//! Runs random writes, compactions and watchers on a real store, and compares each watcher's events
+//! with the history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,14 +23,14 @@ const KEYS: [&str; 5] = ["a", "ab", "b", "c", "d"];
 const ENDS: [&str; 6] = ["", "", "\0", "b", "c", "e"];
 const STREAMS: usize = 2;
 
-/// A store, a hub over it, and what the machine was told to do.
+/// A state machine, its watch hub, and a model of the expected history.
 struct Bench {
     machine: Machine,
     hub: Hub,
     index: u64,
     /// Keys that exist, as of the last entry.
     existing: BTreeSet<String>,
-    /// All that happened: revision, whether it is a put, key, value.
+    /// Every event so far: revision, whether it is a put, key and value.
     history: Vec<(i64, bool, String, String)>,
     revision: i64,
     streams: Vec<StreamHandle>,
@@ -265,7 +266,7 @@ impl Bench {
         self.watchers.get_mut(&(stream, id)).expect("a known watcher")
     }
 
-    /// Lets everything run out: nothing is left to deliver or to read.
+    /// Runs rounds and reads replies until nothing is pending.
     fn settle(&mut self) {
         self.machine.finish_batch().unwrap();
         loop {
@@ -302,7 +303,8 @@ impl Seen {
         assert!(self.events.last().is_some_and(|(last, ..)| *last <= events.revision));
     }
 
-    /// All that lies in its keys from its start on, or the beginning of it if it was ended.
+    /// Checks that the watcher received every matching event since its start, or a prefix of them
+    /// if it was cancelled.
     fn check(&self, history: &[(i64, bool, String, String)], name: &str) {
         let span = Span::new(&self.request.key, &self.request.range_end).unwrap();
         let start = self.start.expect("every watcher was created");
@@ -357,7 +359,7 @@ fn a_synced_watcher_loses_nothing_to_a_compaction() {
 }
 
 #[test]
-fn a_watcher_from_before_the_compaction_is_created_and_then_ended_with_its_revision() {
+fn compacted_watcher_is_created_then_cancelled_with_the_compact_revision() {
     let mut bench = Bench::new(1_000_000);
     for value in 0..20 {
         bench.step(&Step::Put("a", value));
@@ -377,7 +379,7 @@ fn a_watcher_from_before_the_compaction_is_created_and_then_ended_with_its_revis
 }
 
 #[test]
-fn a_stream_that_nobody_reads_holds_a_bounded_amount() {
+fn unread_stream_uses_bounded_memory() {
     let mut bench = Bench::new(4000);
     bench.watch(0, "a", "\0", 0, 0);
     bench.watch(1, "a", "\0", 0, 0);
@@ -395,7 +397,7 @@ fn a_stream_that_nobody_reads_holds_a_bounded_amount() {
 }
 
 #[test]
-fn progress_is_told_once_nothing_is_lacking() {
+fn progress_is_sent_once_all_watchers_are_synced() {
     let mut bench = Bench::new(1_000_000);
     bench.hub.request_progress(&bench.streams[0]);
     bench.put("a", "1");

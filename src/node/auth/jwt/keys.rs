@@ -1,5 +1,5 @@
-//! The keys of JWT and what is done with them, by aws-lc. Which signature methods there are is golang-jwt's list, with
-//! EdDSA, which etcd has from 3.6 on.
+//! JWT keys, signing and verification, using aws-lc. The signing methods are those of golang-jwt,
+//! including EdDSA, which etcd supports from 3.6.
 
 use aws_lc_rs::{
     hmac,
@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, 
 use state::ApiError;
 use tls::Certificate;
 
-/// A signature method, by its name in a token's header.
+/// A signing method, named as in a token's `alg` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Method(&'static str);
 
@@ -34,7 +34,6 @@ const METHODS: [Method; 13] = [
 ];
 
 impl Method {
-    /// The method of that name.
     pub(crate) fn find(name: &str) -> Option<Self> {
         METHODS.into_iter().find(|method| method.0 == name)
     }
@@ -86,7 +85,7 @@ impl Method {
     }
 }
 
-/// What signs.
+/// A private key.
 enum Private {
     Rsa(Box<RsaKeyPair>),
     Ecdsa(Box<EcdsaKeyPair>),
@@ -105,10 +104,10 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// From the files' contents: PEM, or for HS the secret as it stands in the private key's file.
+    /// Parses the key files: PEM, or the raw secret in the private key file for the HS methods.
     ///
     /// # Errors
-    /// What is wrong, in etcd's words where it has some.
+    /// The keys are missing, malformed or mismatched. The text is etcd's where etcd has one.
     pub(super) fn read(
         method: Method,
         public: Option<&[u8]>,
@@ -130,7 +129,7 @@ impl Keys {
         Ok(keys)
     }
 
-    /// What the one signs the other must know.
+    /// Checks that the public key verifies a signature made with the private key.
     fn fit_together(&self) -> Result<(), String> {
         if matches!(self.material, Material::Pair { private: None, .. }) {
             return Ok(());
@@ -217,7 +216,7 @@ fn read_private(method: Method, file: &[u8]) -> Result<Private, String> {
     }
 }
 
-/// A public key, or a certificate that holds it, as etcd's library takes them.
+/// Parses a public key or a certificate. etcd's JWT library accepts both.
 fn read_public(file: &[u8]) -> Result<Vec<u8>, String> {
     if let Ok(certificate) = CertificateDer::from_pem_slice(file) {
         return Certificate::public_key(&certificate)

@@ -1,4 +1,4 @@
-//! Tokens of every method, and what is not accepted as one. Keys are made for the test by aws-lc.
+//! Tests of every signing method and of invalid tokens. aws-lc generates the keys.
 
 use aws_lc_rs::{
     encoding::{AsDer, PublicKeyX509Der},
@@ -18,7 +18,7 @@ fn pem(label: &str, der: &[u8]) -> Vec<u8> {
         .into_bytes()
 }
 
-/// A fresh key for the method: private and public file.
+/// Generates the private and public key files for `method`.
 fn keys(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
     let spki = |der: PublicKeyX509Der<'_>| Some(pem("PUBLIC KEY", der.as_ref()));
     match method.name().get(..2) {
@@ -62,14 +62,15 @@ const NAMES: [&str; 13] = [
 ];
 
 #[test]
-fn each_method_knows_its_own_tokens_with_either_key() {
+fn each_method_verifies_its_tokens_with_either_key() {
     for name in NAMES {
         let (private, public) = keys(method(name));
         let signer = Jwt::new(method(name), public.as_deref(), Some(&private), TTL).unwrap();
         let token = signer.sign("ann", 7, NOW).unwrap();
         let ann = Identity { user: "ann".to_owned(), revision: 7 };
         assert_eq!(signer.verify(&token, NOW), Some(ann.clone()), "{name}");
-        // Another's key; those of RSA take long to make.
+        // A different key must not verify the token. RSA key generation is slow, so test one method
+        // per key type.
         if matches!(name, "RS256" | "ES256" | "EdDSA") {
             assert_eq!(jwt(name).verify(&token, NOW), None, "{name}");
         }
@@ -82,7 +83,7 @@ fn each_method_knows_its_own_tokens_with_either_key() {
 }
 
 #[test]
-fn a_certificate_will_do_as_public_key() {
+fn certificate_is_accepted_as_public_key() {
     let folder = tempfile::tempdir().unwrap();
     let hosts = ["localhost".to_owned()];
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
@@ -95,7 +96,7 @@ fn a_certificate_will_do_as_public_key() {
 }
 
 #[test]
-fn keys_that_do_not_fit_are_refused() {
+fn mismatched_keys_are_rejected() {
     for name in ["RS256", "ES256", "EdDSA"] {
         let ((private, _), (_, public)) = (keys(method(name)), keys(method(name)));
         let error = Jwt::new(method(name), public.as_deref(), Some(&private), TTL).unwrap_err();
@@ -112,7 +113,7 @@ fn keys_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn a_token_ends_with_its_time() {
+fn token_expires_after_its_ttl() {
     let signer = jwt("HS256");
     let token = signer.sign("ann", 7, NOW).unwrap();
     assert!(signer.verify(&token, NOW + Duration::from_secs(299)).is_some());
@@ -128,7 +129,7 @@ fn forged(header: &str, claims: &str) -> String {
 }
 
 #[test]
-fn a_token_neither_chooses_its_method_nor_lacks_a_claim() {
+fn wrong_algorithm_and_invalid_claims_are_rejected() {
     let signer = jwt("HS256");
     let header = r#"{"alg":"HS256","typ":"JWT"}"#;
     let claims = r#"{"username":"ann","revision":7,"exp":100}"#;
@@ -163,6 +164,6 @@ fn a_token_neither_chooses_its_method_nor_lacks_a_claim() {
 }
 
 #[test]
-fn neither_keys_nor_tokens_are_shown() {
+fn debug_output_redacts_keys() {
     assert_eq!(format!("{:?}", jwt("HS256")), r#"Jwt { method: "HS256", ttl: 300s, .. }"#);
 }

@@ -1,5 +1,6 @@
-//! A follower's renewals, passed on to the leader many at a time: one request is under way, and all that come meanwhile go
-//! with the next. Only leaders of ours know that request; [`super::forward`] asks for what it leaves open.
+//! Forwards a follower's lease renewals to the leader in batches. One request is in flight at a
+//! time, and renewals that arrive meanwhile join the next. Only etcd-node leaders support batches;
+//! [`super::forward`] sends unanswered renewals individually.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,22 +13,23 @@ use crate::server::Server;
 
 /// Renewals that may wait for the next request.
 pub(in crate::server) const WAITING_MAX: usize = 65_536;
-/// Renewals in one request: 10 bytes each at most, which the leader's limit of 16 KiB allows.
+/// Maximum renewals per request. At up to 10 bytes each, they fit the leader's 16 KiB limit.
 const BATCH_MAX: usize = 1000;
 
-/// A lease to be renewed, and who waits for its time.
+/// A queued renewal and its response channel.
 #[derive(Debug)]
 pub(in crate::server) struct Waiting {
     id: i64,
     ttl: oneshot::Sender<i64>,
 }
 
-/// The leader does not take batches.
+/// The leader does not support batches.
 #[derive(Debug)]
 struct Unsupported;
 
 impl Server {
-    /// The time that the leader has given a lease, 0 if there is no such lease; none if it has to be asked for by itself.
+    /// Returns the renewed TTL, or 0 if the lease does not exist. `None` means that the renewal
+    /// must be sent individually.
     pub(super) async fn renew_in_batch(&self, id: i64) -> Option<i64> {
         let (ttl, told) = oneshot::channel();
         self.renewals.send(Waiting { id, ttl }).await.ok()?;
@@ -35,10 +37,10 @@ impl Server {
     }
 }
 
-/// Passes renewals on until the member stops.
+/// Forwards renewals until the member stops.
 pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut stop = server.stop.subscribe();
-    // The term of a leader that does not know the request: a Go member, or one of an earlier build.
+    // The term of a leader without batch support: stock etcd or an older etcd-node.
     let mut unsupported_in_term: Option<Term> = None;
     let mut batch = Vec::new();
     loop {
@@ -46,7 +48,7 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
             _ = waiting.recv_many(&mut batch, BATCH_MAX) => {}
             _ = stop.wait_for(Option::is_some) => return,
         }
-        // A client that has left keeps no lease alive.
+        // A disconnected client must not keep its lease alive.
         batch.retain(|renewal| !renewal.ttl.is_closed());
         let term = server.raft_status.borrow().term;
         if batch.is_empty() || unsupported_in_term == Some(term) {
@@ -66,7 +68,8 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
     }
 }
 
-/// The times that the leader tells within an election timeout, by lease; empty if it tells none.
+/// Sends a batch and returns the TTLs by lease. The map is empty if the leader does not respond
+/// within an election timeout.
 async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, Unsupported> {
     let mut status = server.raft_status.clone();
     let leader = status.borrow().leader;

@@ -1,5 +1,5 @@
-//! Questions about a lease's time, asked of the member that leads: by etcd's own paths on the peer port, so that Go
-//! members and ours ask each other.
+//! Forwards keep-alive and time-to-live requests to the leader. It uses etcd's own peer endpoints,
+//! so mixed clusters work in both directions.
 
 use std::time::Duration;
 
@@ -11,19 +11,20 @@ use wire::etcdserverpb::LeaseTimeToLiveResponse;
 use super::LeaseError;
 use crate::server::Server;
 
-/// Before the leader is looked for again.
+/// Delay before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What is asked about a lease.
+/// A lease request that only the leader can serve.
 #[derive(Debug, Clone, Copy)]
 enum Question {
-    /// To be given its whole time again; the answer's `ttl` is that.
+    /// Resets the TTL, which the response returns in `ttl`.
     Renew,
-    /// What is known of it.
+    /// Reads the remaining TTL, and optionally the attached keys.
     TimeToLive { keys: bool },
 }
 
-/// Limits the questions that are under way to the leader. Renewals do not wait behind the others.
+/// Limits in-flight requests to the leader. Renewals have their own limit, so that they never queue
+/// behind time-to-live requests.
 #[derive(Debug)]
 pub(in crate::server) struct Turns {
     renew: Semaphore,
@@ -44,7 +45,7 @@ impl Turns {
 }
 
 impl Server {
-    /// Gives a lease its whole time again, wherever the leader is. Returns that time in seconds.
+    /// Renews a lease through the leader. Returns the TTL in seconds.
     ///
     /// # Errors
     /// `LeaseNotFound`, `Timeout`.
@@ -52,7 +53,7 @@ impl Server {
         self.by_the_leader(id, Question::Renew).await.map(|answer| answer.ttl)
     }
 
-    /// What is known of a lease's time, wherever the leader is.
+    /// Gets a lease's remaining TTL from the leader.
     ///
     /// # Errors
     /// `LeaseNotFound`, `Timeout`.
@@ -64,7 +65,7 @@ impl Server {
         self.by_the_leader(id, Question::TimeToLive { keys }).await
     }
 
-    /// Asks whoever leads, until it answers or the time is over.
+    /// Retries against the current leader until it responds or the request times out.
     async fn by_the_leader(
         &self,
         id: i64,
@@ -103,7 +104,7 @@ impl Server {
         }
     }
 
-    /// Asks another member that leads; gives up when it leads no longer.
+    /// Sends the request to a remote leader. Gives up if the leader changes.
     async fn ask_leader(
         &self,
         id: i64,
@@ -124,7 +125,7 @@ impl Server {
             for url in &member.peer_urls {
                 match self.ask_at(url, id, question).await {
                     Ok(answer) => return Ok(answer),
-                    // Without a text it is the path that is not found: a member of an earlier build leads.
+                    // A 404 with an empty body means an unknown path: the leader is an older build.
                     Err(FetchError::Status { status, text, .. })
                         if status == 404 && !text.is_empty() =>
                     {

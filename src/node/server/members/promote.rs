@@ -1,4 +1,5 @@
-//! Promotion of a learner: only the leader knows how far its log is, so any other member asks the leader.
+//! Learner promotion. Only the leader knows a learner's replication progress, so other members
+//! forward the request to it.
 
 use std::time::Duration;
 
@@ -11,16 +12,17 @@ use wire::raftpb::ConfChangeType;
 use super::rules;
 use crate::server::Server;
 
-/// How long the leader may take to apply what is committed before it looks at the learner.
+/// How long the leader may take to apply committed entries before it checks the learner.
 const APPLY_LIMIT: Duration = Duration::from_secs(1);
-/// Between two tries to find a leader that answers.
+/// Delay between attempts to reach the leader.
 const RETRY: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// Gives a learner its vote, wherever the leader is. Returns the members after it.
+    /// Promotes a learner through the leader. Returns the new member list.
     ///
     /// # Errors
-    /// `MemberNotFound`, `MemberNotLearner`, `LearnerNotReady`, `NotEnoughStarted`; `NoLeader`; as [`Server::propose`].
+    /// `MemberNotFound`, `MemberNotLearner`, `LearnerNotReady`, `NotEnoughStarted`; `NoLeader`; as
+    /// [`Server::propose`].
     pub async fn promote_member(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
         let result = match self.promote_as_leader(id).await {
             Err(ApiError::NotLeader) => {
@@ -37,7 +39,7 @@ impl Server {
         result
     }
 
-    /// The same on the leader; what a member that does not lead asks it by `POST /members/promote/ID`.
+    /// Promotes a learner on the leader. Followers call this through `POST /members/promote/ID`.
     ///
     /// # Errors
     /// `NotLeader`; as [`Server::promote_member`].
@@ -56,7 +58,7 @@ impl Server {
         self.wait_until_applied().await?;
         let (learner, leader) = self.positions(id).await?;
         let Some(learner) = learner else {
-            // Raft's positions are a tick old: one that was added since has nothing yet.
+            // Raft's progress is up to a tick old, so a newly added member may be missing from it.
             let known = self.membership.member(id).is_some();
             return Err(if known { ApiError::LearnerNotReady } else { ApiError::MemberNotFound });
         };
@@ -79,10 +81,10 @@ impl Server {
         }
     }
 
-    /// How far the logs of that member and of this leader are, as raft knows it.
+    /// The match indexes of member `id` and of this leader.
     async fn positions(&self, id: MemberId) -> Result<(Option<Index>, Index), ApiError> {
         let mut status = self.raft_status.clone();
-        // A leader that has just been elected shows them with its next tick.
+        // A new leader publishes progress on its next tick.
         let known = |status: &consensus::Status| {
             status.leader != Some(self.member) || !status.progress.is_empty()
         };
@@ -98,7 +100,7 @@ impl Server {
         }
     }
 
-    /// Asks whoever leads until there is an answer that counts.
+    /// Retries against the current leader until it gives a final response.
     async fn promote_by_leader(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
         loop {
             let leader = self.raft_status.borrow().leader;
@@ -121,7 +123,7 @@ impl Server {
         }
     }
 
-    /// The leader's answer; nothing if it should be asked again.
+    /// Forwards the promotion to `url`. Returns `None` if the request should be retried.
     async fn ask_to_promote(
         &self,
         url: &str,
@@ -133,7 +135,7 @@ impl Server {
             Err(error) => error,
         };
         let refusal = refusal(&error).or_else(|| {
-            // A leader says of this check no more than 500.
+            // A leader reports a failed strict check only as HTTP 500, so repeat the check locally.
             let refused =
                 matches!(&error, FetchError::Status { status, .. } if status.is_server_error());
             let strict = self.settings.strict_reconfig;
@@ -148,7 +150,7 @@ impl Server {
     }
 }
 
-/// What the leader says of the learner: asking again would not help.
+/// Maps the leader's response to a permanent error, if it is one.
 fn refusal(error: &FetchError) -> Option<ApiError> {
     let FetchError::Status { status, text, .. } = error else { return None };
     match *status {
@@ -173,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leaders_refusals_are_told_apart_by_status_and_text() {
+    fn leader_errors_are_classified_by_status_and_text() {
         let of = |status: u16, text: &str| {
             refusal(&FetchError::Status {
                 url: String::new(),

@@ -1,13 +1,14 @@
-//! The arithmetic of etcd's strict reconfiguration check: which change leaves a quorum of started members. Pure.
+//! Pure functions for etcd's strict reconfiguration check, which requires a change to leave a
+//! quorum of started members.
 
 use std::time::Duration;
 
 use base::{Index, MemberId};
 use state::membership::Member;
 
-/// For so long the voters must have been connected before one is added or a healthy one removed.
+/// How long the voters must have been connected before a member is added or a healthy one removed.
 pub(super) const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-/// The part of the leader's log that a learner must have, in percent.
+/// The percentage of the leader's log that a learner needs for promotion.
 const READY_PERCENT: u128 = 90;
 
 fn quorum(voters: usize) -> usize {
@@ -18,30 +19,30 @@ fn started<'a>(members: impl IntoIterator<Item = &'a Member>) -> usize {
     members.into_iter().filter(|member| member.is_started()).count()
 }
 
-/// Whether one more voter, not started yet, leaves a quorum of started ones. A single member may always get a
-/// second one: that is how a restored cluster grows.
+/// Whether adding an unstarted voter leaves a quorum of started voters. A single member may always
+/// add a second, so that a restored cluster can grow.
 pub(super) fn may_add_voter(voters: &[Member]) -> bool {
     let (started, after) = (started(voters), voters.len() + 1);
     (started == 1 && after == 2) || started >= quorum(after)
 }
 
-/// Whether the voters without this one have a quorum of started ones.
+/// Whether removing `id` leaves a quorum of started voters.
 pub(super) fn may_remove_voter(voters: &[Member], id: MemberId) -> bool {
     let others = || voters.iter().filter(|member| member.id != id);
     started(others()) >= quorum(others().count())
 }
 
-/// Whether the voters together with a learner that runs have a quorum of started ones.
+/// Whether promoting a running learner leaves a quorum of started voters.
 pub(super) fn may_promote(voters: &[Member]) -> bool {
     started(voters) + 1 >= quorum(voters.len() + 1)
 }
 
-/// Whether a quorum of those left stays connected when a connected one of `voters` goes.
+/// Whether removing a connected voter leaves a connected quorum.
 pub(super) fn leaves_quorum(voters: usize, connected: usize) -> bool {
     connected.saturating_sub(1) >= quorum(voters.saturating_sub(1))
 }
 
-/// Whether a learner that has the log up to `learner` may vote beside a leader that has it up to `leader`.
+/// Whether a learner's log is close enough to the leader's for promotion.
 pub(super) fn is_in_sync(learner: Index, leader: Index) -> bool {
     u128::from(learner.get()) * 100 >= u128::from(leader.get()) * READY_PERCENT
 }
@@ -50,7 +51,7 @@ pub(super) fn is_in_sync(learner: Index, leader: Index) -> bool {
 mod tests {
     use super::*;
 
-    /// Voters 1, 2, … of which the first ones have started.
+    /// Voters 1 to `all`, of which the first `started` have started.
     fn voters(all: u64, started: u64) -> Vec<Member> {
         let name = |id| if id <= started { "started".to_owned() } else { String::new() };
         (1..=all)
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connected_voter_goes_only_if_the_rest_keeps_its_quorum() {
+    fn connected_voter_is_removed_only_if_a_quorum_remains() {
         for (all, connected, allowed) in
             [(3, 3, true), (3, 2, false), (2, 2, true), (2, 1, false), (5, 4, true), (5, 3, false)]
         {
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_in_sync_from_nine_tenths_on() {
+    fn learner_is_in_sync_at_ninety_percent() {
         let of = |learner, leader| is_in_sync(Index::new(learner), Index::new(leader));
         assert!(of(90, 100) && of(100, 100) && of(1_000_000, 100));
         assert!(!of(89, 100) && !of(0, 1));

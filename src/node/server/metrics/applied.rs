@@ -1,4 +1,4 @@
-//! How long requests took to apply, by format, name and outcome.
+//! Apply durations by API version, operation and outcome.
 
 use std::{collections::BTreeMap, time::Duration};
 

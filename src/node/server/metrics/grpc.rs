@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::page::Page;
 
-/// Services, methods and kinds that are shown from the start.
+/// Service, method and type of every RPC. All are exported from startup.
 const METHODS: &[(&str, &str, &str)] = &[
     ("etcdserverpb.Auth", "AuthDisable", "unary"),
     ("etcdserverpb.Auth", "AuthEnable", "unary"),
@@ -86,15 +86,15 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Upper bounds of the latencies' buckets, in microseconds.
+/// Upper bounds of the latency buckets, in microseconds.
 const BOUNDS_MICROS: [u64; 11] = [
     5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,
 ];
-/// Versions that clients may claim before the rest is counted together.
+/// Maximum distinct client versions. Further ones are counted as `unknown`.
 const VERSIONS_MAX: usize = 32;
 
-/// The calls of one method.
+/// Counters for one method.
 #[derive(Debug, Default)]
 pub(crate) struct MethodCounts {
     pub(crate) started: Counter,
@@ -117,7 +117,7 @@ pub(crate) struct GrpcMetrics {
     methods: Vec<MethodCounts>,
     pub(crate) received_bytes: Counter,
     pub(crate) sent_bytes: Counter,
-    /// By kind and the version that the client claims.
+    /// Request counts by call type and reported client version.
     clients: Mutex<BTreeMap<(&'static str, String), u64>>,
 }
 
@@ -133,18 +133,18 @@ impl Default for GrpcMetrics {
 }
 
 impl GrpcMetrics {
-    /// Where a method stands, by its path: `/etcdserverpb.KV/Put`.
+    /// The index of a method, given a path such as `/etcdserverpb.KV/Put`.
     pub(crate) fn place(path: &str) -> Option<usize> {
         let (service, method) = path.trim_start_matches('/').split_once('/')?;
         METHODS.iter().position(|(known, name, _)| *known == service && *name == method)
     }
 
-    /// The counts of a place.
+    /// The counters of the method at index `place`.
     pub(crate) fn method(&self, place: usize) -> Option<&MethodCounts> {
         self.methods.get(place)
     }
 
-    /// Counts a request under the version that its client claims.
+    /// Counts a request under the version that its client reports.
     pub(crate) fn client(&self, place: usize, version: Option<&str>) {
         let Some((_, _, kind)) = METHODS.get(place) else { return };
         let kind = if *kind == "unary" { "unary" } else { "stream" };
@@ -183,9 +183,9 @@ impl GrpcMetrics {
 }
 
 impl MethodCounts {
-    /// Counts a call that ended with a code.
+    /// Counts a finished call by status code.
     pub(crate) fn handled(&self, code: usize, took: Duration) {
-        // A code that gRPC does not know is Unknown.
+        // Count an invalid code as `Unknown`.
         if let Some(counter) = self.handled.get(code).or_else(|| self.handled.get(2)) {
             counter.add(1);
         }
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_that_clients_make_up_do_not_fill_the_memory() {
+    fn client_version_labels_are_bounded() {
         let metrics = GrpcMetrics::default();
         let put = GrpcMetrics::place("/etcdserverpb.KV/Put").unwrap();
         for number in 0..1000 {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_methods_have_no_place_and_unknown_codes_are_unknown() {
+    fn unknown_methods_are_ignored_and_invalid_codes_count_as_unknown() {
         assert_eq!(GrpcMetrics::place("/etcdserverpb.KV/Nothing"), None);
         let counts = MethodCounts::default();
         counts.handled(99, Duration::from_millis(7));

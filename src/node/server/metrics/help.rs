@@ -1,6 +1,6 @@
-//! One line of help for each metric, as etcd words them: they are part of what dashboards and people read.
+//! The help text of each metric, copied from etcd.
 
-/// Names in order, and their help.
+/// Sorted by metric name.
 const HELP: &[(&str, &str)] = &[
     (
         "etcd_cluster_version",
@@ -234,7 +234,6 @@ const HELP: &[(&str, &str)] = &[
     ("process_virtual_memory_max_bytes", "Maximum amount of virtual memory available in bytes."),
 ];
 
-/// The help of a metric.
 pub(super) fn of(name: &str) -> Option<&'static str> {
     let place = HELP.binary_search_by_key(&name, |(known, _)| known).ok()?;
     HELP.get(place).map(|(_, help)| *help)

@@ -1,4 +1,4 @@
-//! Counts of leases.
+//! Lease metrics.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use base::metrics::{Counter, Histogram};
 
 use super::page::Page;
 
-/// What was done to leases since the start.
+/// Lease counters since startup.
 #[derive(Debug)]
 pub(in crate::server) struct LeaseCounts {
     pub(in crate::server) granted: Counter,
     pub(in crate::server) revoked: Counter,
-    /// By this member as the leader.
+    /// Renewals that this member served as leader.
     pub(in crate::server) renewed: Counter,
-    /// Those revoked by this member because their time was over.
+    /// Expired leases that this member revoked.
     pub(in crate::server) expired: Counter,
     /// Times to live: 1 s to 97 days.
     pub(in crate::server) ttl: Histogram<24>,

@@ -24,7 +24,7 @@ impl Page {
         self.section(name, "counter").sample(name, &[], seconds);
     }
 
-    /// A gauge that is 1 and says something in its label.
+    /// An info gauge: its value is 1, and the label carries the information.
     pub(super) fn labelled_gauge(&mut self, name: &str, label: &str, text: &str) {
         self.gauge_of(name, &[(label, text)], 1);
     }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn series_of_one_name_stand_together_under_one_type_line() {
+    fn series_of_one_metric_share_a_type_line() {
         let mut page = Page::default();
         page.counter_of("b_total", &[("To", "1")], 3);
         page.gauge("a", 1);

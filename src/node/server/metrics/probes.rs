@@ -1,4 +1,4 @@
-//! What the checks of /livez and /readyz came to.
+//! Metrics for the results of /livez and /readyz checks.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ struct Outcomes {
     last_succeeded: bool,
 }
 
-/// By probe and check.
+/// Outcomes by probe and check.
 #[derive(Debug, Default)]
 pub(super) struct Probes(Mutex<BTreeMap<(&'static str, &'static str), Outcomes>>);
 

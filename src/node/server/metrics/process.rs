@@ -1,10 +1,11 @@
-//! What the kernel says of this process: memory, files, start time, CPU. From /proc; what cannot be read is left out.
+//! Process metrics from /proc: memory, file descriptors, start time and CPU. Unreadable values are
+//! omitted.
 
 use std::fs;
 
 use super::page::Page;
 
-/// Kernel clock ticks a second, as /proc counts them on Linux.
+/// The unit of times in /proc on Linux (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Adds the `process_*` metrics.
@@ -49,7 +50,7 @@ fn address_space_max() -> Option<u64> {
     soft_limit(&fs::read_to_string("/proc/self/limits").ok()?, "Max address space")
 }
 
-/// What is unlimited counts as the largest number, as Go's client does it.
+/// Parses a soft limit. As in the Go Prometheus client, "unlimited" becomes the maximum value.
 fn soft_limit(limits: &str, name: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     match line.split_whitespace().next()? {
@@ -63,7 +64,7 @@ fn kib_of(status: &str, field: &str) -> Option<u64> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Start in seconds since 1970, and seconds of CPU.
+/// The start time in Unix seconds, and the CPU time in seconds.
 fn times(own: &str, machine: &str) -> Option<(f64, f64)> {
     let fields: Vec<&str> = own.rsplit_once(") ")?.1.split(' ').collect();
     let number = |at: usize| fields.get(at)?.parse::<f64>().ok();
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_words_are_read() {
+    fn proc_files_are_parsed() {
         let limits = "Limit  Soft\nMax open files            1024                 4096  files\nMax address space         unlimited            unlimited            bytes\n";
         assert_eq!(soft_limit(limits, "Max open files"), Some(1024));
         assert_eq!(soft_limit(limits, "Max address space"), Some(u64::MAX));

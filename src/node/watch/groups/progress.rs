@@ -1,4 +1,4 @@
-//! Tells clients how far their watchers are: when asked, and from time to time.
+//! Progress notifications, both requested and periodic.
 
 use super::{Groups, watcher::Place};
 use crate::watch::{keys::Number, outbox::Reply};
@@ -11,13 +11,13 @@ impl Groups {
         }
     }
 
-    /// Answers requests for progress of streams that lack nothing.
+    /// Answers the progress requests of streams whose watchers are all synced.
     pub(in crate::watch) fn answer_progress(&mut self) {
         let (streams, position) = (&mut self.streams, self.position);
         self.asking.retain(|key| {
             let Some(stream) = streams.get_mut(key) else { return false };
             if stream.ids.is_empty() {
-                // Nobody to tell: no answer, as upstream.
+                // As in etcd, a stream without watchers gets no response.
                 stream.progress_requests = 0;
             }
             let progress = || Reply::Progress { watch_id: -1, revision: position };
@@ -31,7 +31,8 @@ impl Groups {
         });
     }
 
-    /// Tells the watchers of a stream that want it how far they are, unless they were sent something since the last time.
+    /// Notifies the stream's watchers that requested progress and have received no events since the
+    /// last call.
     pub(in crate::watch) fn report_progress(&mut self, stream: Number) {
         let Some(stream) = self.streams.get(&stream) else { return };
         for number in &stream.reporting {

@@ -1,4 +1,5 @@
-//! The moves of the delivery thread: a new page for the synced, the past for the others, and another turn for the blocked.
+//! The steps of a delivery round: dispatch new events to synced watchers, catch up unsynced
+//! watchers, and retry blocked ones.
 
 use state::EventPage;
 
@@ -11,13 +12,14 @@ use crate::watch::{
     outbox::Reply,
 };
 
-/// Watchers caught up with one page, between which others get a turn.
+/// Maximum watchers caught up per acquisition of the lock.
 const CATCH_UP_WATCHERS: usize = 512;
-/// Blocked watchers of one stream that try again at a time.
+/// Maximum blocked watchers retried per stream and round.
 const RETRY_WATCHERS: usize = 1024;
 
 impl Groups {
-    /// Gives the synced watchers a page that begins behind the position. Another is left alone.
+    /// Dispatches a page to the synced watchers. Ignores a page that does not start right after the
+    /// position.
     pub(in crate::watch) fn dispatch(&mut self, page: &EventPage) {
         if page.from != self.position + 1 {
             return;
@@ -32,7 +34,8 @@ impl Groups {
         self.position = page.next - 1;
     }
 
-    /// The rows behind the position are gone (a leader's snapshot took their place): every watcher goes on by itself.
+    /// Handles a gap after the position, left by a leader's snapshot. Synced watchers become
+    /// unsynced and catch up individually.
     pub(in crate::watch) fn lose_history(&mut self, revision: i64) {
         let synced = self.watchers.iter().filter(|(_, watcher)| watcher.place == Place::Synced);
         let synced: Vec<Number> = synced.map(|(number, _)| *number).collect();
@@ -43,24 +46,24 @@ impl Groups {
         }
     }
 
-    /// A stream that turned events away has room.
+    /// Schedules a retry of a stream's blocked watchers.
     pub(in crate::watch) fn retry(&mut self, stream: Number) {
         if self.streams.contains_key(&stream) {
             self.retrying.insert(stream);
         }
     }
 
-    /// Whether blocked watchers have another turn at once.
+    /// Whether any blocked watchers are ready for a retry.
     pub(in crate::watch) fn is_retrying(&self) -> bool {
         !self.retrying.is_empty()
     }
 
-    /// Lets blocked watchers of streams with room read the history.
+    /// Unblocks the watchers of streams that can accept events again.
     pub(in crate::watch) fn unblock(&mut self) {
         for key in std::mem::take(&mut self.retrying) {
             let Some(stream) = self.streams.get_mut(&key) else { continue };
             if stream.outbox.is_full() {
-                // It tells when there is room.
+                // The stream reports when it has space.
                 continue;
             }
             let count = stream.blocked.len().min(RETRY_WATCHERS);
@@ -77,7 +80,8 @@ impl Groups {
         }
     }
 
-    /// Ends up to some hundred unsynced watchers that want what is compacted. True if there may be more.
+    /// Cancels a batch of unsynced watchers whose next revision is compacted. Returns true if there
+    /// may be more.
     pub(in crate::watch) fn end_compacted(&mut self, compacted: i64) -> bool {
         let ended = self.unsynced.range(..(compacted, 0)).take(CATCH_UP_WATCHERS);
         let ended: Vec<Number> = ended.map(|(_, number)| *number).collect();
@@ -96,7 +100,8 @@ impl Groups {
         ended.len() == CATCH_UP_WATCHERS
     }
 
-    /// Where to read for the unsynced: the oldest revision wanted from the cursor on.
+    /// The next revision to read for unsynced watchers: the oldest one needed at or after the
+    /// cursor, wrapping around.
     pub(in crate::watch) fn catch_up_from(&mut self) -> Option<i64> {
         let ahead = self.unsynced.range((self.cursor, 0)..).next();
         let (from, _) = ahead.or_else(|| self.unsynced.first())?;
@@ -104,7 +109,8 @@ impl Groups {
         Some(*from)
     }
 
-    /// Gives a page of the past to unsynced watchers that want something of it. True if there are more of them.
+    /// Sends a page of history to a batch of the unsynced watchers that need it. Returns true if
+    /// there may be more.
     pub(in crate::watch) fn catch_up(&mut self, page: &EventPage, revision: i64) -> bool {
         let turn = self.unsynced.range((self.cursor, 0)..(page.next, 0)).take(CATCH_UP_WATCHERS);
         let turn: Vec<Number> = turn.map(|(_, number)| *number).collect();

@@ -1,4 +1,4 @@
-//! One watcher and one stream, as the groups know them.
+//! The state of one watcher and one stream.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -15,7 +15,7 @@ use crate::watch::{
     span::Span,
 };
 
-/// What a client wants of a watcher beside the keys.
+/// A watcher's options, apart from its key range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the request has as many")]
 pub(crate) struct WatchOptions {
@@ -32,7 +32,8 @@ pub(super) enum Place {
     Synced,
     Unsynced,
     Blocked,
-    /// What it wants is compacted. Its id stays taken until the client cancels it, as upstream.
+    /// The watcher's next revision was compacted. As in etcd, its ID stays reserved until the
+    /// client cancels it.
     Ended,
 }
 
@@ -42,10 +43,11 @@ pub(super) struct Watcher {
     pub(super) id: i64,
     pub(super) span: Span,
     pub(super) options: WatchOptions,
-    /// Events below this are not for it, or it has them. For a synced watcher the position may be further.
+    /// The first revision that the watcher still needs. For a synced watcher, the groups' position
+    /// may be later.
     pub(super) next: i64,
     pub(super) place: Place,
-    /// Nothing was sent to it since the last tick of its stream.
+    /// No events were sent since the stream's last progress tick.
     pub(super) quiet: bool,
 }
 
@@ -54,15 +56,15 @@ pub(super) struct Stream {
     pub(super) outbox: Arc<Outbox>,
     pub(super) ids: HashMap<i64, Number>,
     pub(super) next_id: i64,
-    /// In the order in which they were turned away. Some may have left since.
+    /// Blocked watchers, oldest first. May contain stale entries.
     pub(super) blocked: VecDeque<Number>,
-    /// Watchers that lack events.
+    /// Number of unsynced and blocked watchers.
     pub(super) behind: usize,
-    /// Requests for progress that have no answer yet.
+    /// Number of unanswered progress requests.
     pub(super) progress_requests: u32,
-    /// Watchers that want to hear of progress.
+    /// Watchers that requested periodic progress notifications.
     pub(super) reporting: BTreeSet<Number>,
-    /// For its watchers.
+    /// Memory charged for the stream's watchers.
     pub(super) charge: Charge,
 }
 
@@ -80,7 +82,7 @@ impl Stream {
         }
     }
 
-    /// The id of a new watcher; none if the asked one is taken.
+    /// Assigns the ID of a new watcher. Returns `None` if the requested ID is in use.
     pub(super) fn choose(&mut self, asked: i64) -> Option<i64> {
         if asked != 0 {
             return (!self.ids.contains_key(&asked)).then_some(asked);
@@ -93,7 +95,7 @@ impl Stream {
     }
 }
 
-/// The events of a page by watcher: positions in the page.
+/// Maps each matching watcher to the indexes of its events in `page`.
 pub(super) fn matching(index: &KeyIndex, page: &EventPage) -> BTreeMap<Number, Vec<usize>> {
     let mut batches: BTreeMap<Number, Vec<usize>> = BTreeMap::new();
     if index.is_empty() {
@@ -113,7 +115,8 @@ impl Watcher {
         !filtered && revision_of(event) >= self.next
     }
 
-    /// Sends the events of a page that it wants. If the stream is full: the revision from which on it lacks events.
+    /// Sends the events that pass the watcher's filters. If the stream is full, returns the first
+    /// unsent revision as the error.
     pub(super) fn send(
         &mut self,
         outbox: &Outbox,
