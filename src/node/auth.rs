@@ -132,6 +132,6 @@ impl Tokens {
 fn random_bytes<const N: usize>() -> Result<[u8; N], ApiError> {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes)
-        .map_err(|_unspecified| ApiError::Other("the system gave no random bytes".to_owned()))?;
+        .map_err(|_unspecified| ApiError::Other("failed to generate random bytes".to_owned()))?;
     Ok(bytes)
 }

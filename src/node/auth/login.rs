@@ -43,7 +43,7 @@ impl Hasher {
             work()
         };
         let done = tokio::task::spawn_blocking(work).await;
-        done.map_err(|error| ApiError::Other(format!("the password could not be hashed: {error}")))
+        done.map_err(|error| ApiError::Other(format!("failed to hash the password: {error}")))
     }
 }
 

@@ -63,7 +63,7 @@ impl AuthSettings {
             Ok(cost) if COSTS.contains(&cost) => cost,
             _ => {
                 notes.push(format!(
-                    "--bcrypt-cost={cost} is not within 4 to 31: {COST_DEFAULT} is used"
+                    "--bcrypt-cost={cost} is outside the range 4 to 31; using {COST_DEFAULT}"
                 ));
                 COST_DEFAULT
             }
@@ -86,7 +86,7 @@ fn parse(text: &str, notes: &mut Vec<String>) -> Result<TokenKind, String> {
         let (name, value) = word
             .split_once('=')
             .filter(|(_, value)| !value.contains('='))
-            .ok_or_else(|| format!("{word:?} is no NAME=VALUE"))?;
+            .ok_or_else(|| format!("{word:?} is not of the form NAME=VALUE"))?;
         if options.insert(name, value).is_some() {
             return Err(format!("{name} is given twice"));
         }
@@ -95,7 +95,7 @@ fn parse(text: &str, notes: &mut Vec<String>) -> Result<TokenKind, String> {
         "" => Ok(TokenKind::None),
         "simple" => Ok(TokenKind::Simple),
         "jwt" => Ok(TokenKind::Jwt(Arc::new(jwt(&options, notes)?))),
-        _ => Err(format!("{kind:?} is no kind of token")),
+        _ => Err(format!("unknown token type {kind:?}; use simple or jwt")),
     }
 }
 
@@ -106,7 +106,7 @@ fn jwt(options: &BTreeMap<&str, &str>, notes: &mut Vec<String>) -> Result<Jwt, S
     }
     let given = |name: &str| options.get(name).filter(|value| !value.is_empty());
     let ttl = given("ttl").map_or(Ok(TTL_DEFAULT), |text| {
-        flags::parse_duration(text).map_err(|_why| format!("ttl {text:?} is no duration"))
+        flags::parse_duration(text).map_err(|_why| format!("ttl {text:?} is not a duration"))
     })?;
     let file = |name: &str| {
         let path = given(name).map(PathBuf::from);
@@ -117,7 +117,7 @@ fn jwt(options: &BTreeMap<&str, &str>, notes: &mut Vec<String>) -> Result<Jwt, S
     };
     let method = given("sign-method").ok_or("sign-method is missing")?;
     let method =
-        jwt::Method::find(method).ok_or_else(|| format!("{method:?} is no signature method"))?;
+        jwt::Method::find(method).ok_or_else(|| format!("unknown sign-method {method:?}"))?;
     Jwt::new(method, file("pub-key")?.as_deref(), file("priv-key")?.as_deref(), ttl)
 }
 
@@ -135,15 +135,15 @@ mod tests {
         assert!(matches!(build("simple", 10).unwrap().0.tokens, TokenKind::Simple));
         assert!(matches!(build("", 10).unwrap().0.tokens, TokenKind::None));
         for (text, reason) in [
-            ("bearer", "no kind"),
+            ("bearer", "unknown token type"),
             ("jwt", "sign-method is missing"),
-            ("jwt,sign-method=XX256", "no signature method"),
+            ("jwt,sign-method=XX256", "unknown sign-method"),
             ("jwt,sign-method=RS256", "no key"),
             ("jwt,sign-method=RS256,sign-method=RS256", "twice"),
             ("jwt,sign-method", "NAME=VALUE"),
             ("jwt,priv-key=a=b,sign-method=RS256", "NAME=VALUE"),
             ("jwt,sign-method=HS256,priv-key=/does/not/exist", "/does/not/exist"),
-            ("jwt,sign-method=HS256,ttl=soon", "no duration"),
+            ("jwt,sign-method=HS256,ttl=soon", "not a duration"),
         ] {
             let error = build(text, 10).unwrap_err();
             assert!(error.starts_with("auth: invalid auth options"), "{error}");

@@ -66,7 +66,7 @@ impl Applier {
                 _ => {
                     return Err(StateError::Entry {
                         index: Index::new(entry.index),
-                        reason: format!("entry type {} is not etcd's", entry.r#type),
+                        reason: format!("entry type {} is not used by etcd", entry.r#type),
                     });
                 }
             }
@@ -175,6 +175,6 @@ pub(super) fn decode_change(entry: &raftpb::Entry) -> Result<raftpb::ConfChange,
     let bytes = entry.data.clone().unwrap_or_default();
     raftpb::ConfChange::decode(bytes).map_err(|error| StateError::Entry {
         index: Index::new(entry.index),
-        reason: format!("it is no configuration change: {error}"),
+        reason: format!("cannot decode the configuration change: {error}"),
     })
 }

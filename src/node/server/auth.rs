@@ -129,7 +129,7 @@ impl Server {
                     Ok(false) => {
                         tracing::warn!(
                             member = member.name,
-                            "a member's build is too old to know of users"
+                            "a member does not support authentication; upgrade it"
                         );
                         return Err(ApiError::NotCapable);
                     }
@@ -139,7 +139,7 @@ impl Server {
             if !enables {
                 return Ok(());
             }
-            tracing::warn!(member = %member.id, name = member.name, "auth is not enabled while a member does not answer: start it or remove it");
+            tracing::warn!(member = %member.id, name = member.name, "cannot enable authentication while a member is unreachable; start or remove it");
             Err(ApiError::Unhealthy)
         };
         let others =
@@ -162,7 +162,7 @@ impl Server {
             let (stored, revision) = self.accounts.auth.password_of(&name)?;
             let given = password.clone();
             if !self.accounts.hasher.run(move || stored.is(&given)).await? {
-                tracing::info!(user = name, "a login was refused: the password is wrong");
+                tracing::info!(user = name, "authentication failed: invalid password");
                 return Err(ApiError::AuthFailed);
             }
             let (header, event) = self.propose_login(&name).await?;

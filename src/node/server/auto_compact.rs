@@ -109,7 +109,7 @@ async fn propose(server: &Server, revision: i64) -> bool {
             true
         }
         Err(error) => {
-            tracing::warn!(%error, revision, "auto compaction failed; it is tried again");
+            tracing::warn!(%error, revision, "auto compaction failed; will retry");
             false
         }
     }

@@ -64,7 +64,7 @@ impl Server {
             }
             Err(error) => {
                 let text = base::ErrorChain(&error).to_string();
-                tracing::warn!(error = text, "a database snapshot did not reach its client");
+                tracing::warn!(error = text, "failed to send a database snapshot to a client");
                 // The client may have disconnected.
                 drop(parts.try_send(Err(ApiError::Other(text))));
             }
@@ -100,7 +100,7 @@ impl Server {
 enum BackupError {
     #[error("read the store")]
     Store(#[source] backend::BackendError),
-    #[error("make the snapshot's file")]
+    #[error("generate the snapshot file")]
     File(#[source] BoltError),
 }
 
@@ -163,14 +163,14 @@ impl Outlet {
             tokio::select! {
                 sent = tokio::time::timeout(STALL, parts.send(part)) => match sent {
                     Ok(sent) => sent.map_err(|_closed| gone()),
-                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing")),
+                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
                 },
-                _ = stop.wait_for(Option::is_some) => Err(io::Error::other("the server stops")),
+                _ = stop.wait_for(Option::is_some) => Err(io::Error::other("the server is shutting down")),
             }
         })
     }
 }
 
 fn gone() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the client has left")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")
 }

@@ -81,6 +81,6 @@ fn announce(server: &Server, begun: Instant) {
             server.metrics.compaction_last.set(seconds);
             tracing::info!(revision = finished, ?took, "finished scheduled compaction");
         }
-        Err(error) => tracing::error!(%error, "the compaction is not on disk"),
+        Err(error) => tracing::error!(%error, "failed to flush the compaction"),
     }
 }

@@ -58,7 +58,7 @@ pub async fn check_initial_hash(parts: &Parts, fetcher: &Fetcher) -> Result<(), 
     for peer in voters.iter().filter(|peer| peer.id != member) {
         let Some(told) = ask(fetcher, parts.cluster, peer, revision, LIMIT).await else { continue };
         if told.compact_revision != local.compact_revision {
-            tracing::info!(member = %peer.id, "compacted elsewhere: its data cannot be compared");
+            tracing::info!(member = %peer.id, "skipping hash comparison: the peer has a different compact revision");
         } else if told.hash != ours {
             tracing::warn!(peer = %peer.id, revision, ours, theirs = told.hash, "the peer's hash differs");
             differing.push(told.hash);
@@ -105,7 +105,7 @@ async fn ask(
                 });
             }
             Err(error) => {
-                tracing::info!(member = %peer.id, %error, "its data cannot be compared");
+                tracing::info!(member = %peer.id, %error, "skipping hash comparison: failed to fetch the peer's hash");
             }
         }
     }
@@ -124,7 +124,7 @@ pub(super) async fn run(server: Arc<Server>) {
             if server.is_leader()
                 && let Err(error) = check_current(&server).await
             {
-                tracing::warn!(%error, "the members' data was not compared");
+                tracing::warn!(%error, "failed to run the peer corruption check");
             }
         }
     };
@@ -221,7 +221,7 @@ async fn check_compacted(server: &Server, compared: &mut i64) {
                 let raised =
                     raise(server, peer.id, "its hash of the last compaction differs").await;
                 if let Err(error) = raised {
-                    tracing::warn!(%error, "the alarm could not be raised");
+                    tracing::warn!(%error, "failed to raise the alarm");
                 }
                 return;
             }
@@ -229,13 +229,13 @@ async fn check_compacted(server: &Server, compared: &mut i64) {
     }
     if complete {
         *compared = revision;
-        tracing::info!(revision, "the last compaction left the same on all members");
+        tracing::info!(revision, "finished compaction hash check; all members match");
     }
 }
 
 /// Raises the CORRUPT alarm. As in etcd it names no member, because the faulty side is unknown.
 async fn raise(server: &Server, member: MemberId, why: &str) -> Result<(), ApiError> {
-    tracing::error!(%member, why, "members' data differ: raising the CORRUPT alarm");
+    tracing::error!(%member, why, "members' data differs; raising the CORRUPT alarm");
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: 0,

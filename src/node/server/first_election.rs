@@ -24,7 +24,7 @@ pub(super) async fn run(server: Arc<Server>, election_ticks: usize) {
     tokio::select! {
         () = connected => {
             let ticks = election_ticks.saturating_sub(TICKS_LEFT);
-            tracing::debug!(ticks, "a quorum is connected: the first election may come sooner");
+            tracing::debug!(ticks, "a quorum is connected; fast-forwarding election ticks");
             server.raft.advance_ticks(ticks);
         }
         _ = status.wait_for(|status| status.leader.is_some()) => {}

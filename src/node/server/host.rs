@@ -36,7 +36,7 @@ impl Host for Outlets {
 
     fn apply(&mut self, work: Apply) {
         if self.apply.send(Input::Work(work)).is_err() {
-            StopReason::failed(&self.stop, "the apply thread has ended".to_owned());
+            StopReason::failed(&self.stop, "the apply thread has exited".to_owned());
         }
     }
 
@@ -61,10 +61,7 @@ impl Host for Outlets {
     fn stopped(&mut self, reason: Result<(), ConsensusError>) {
         if let Err(error) = reason {
             let text = ErrorChain(&error).to_string();
-            StopReason::failed(
-                &self.stop,
-                format!("the raft log cannot be trusted any more: {text}"),
-            );
+            StopReason::failed(&self.stop, format!("raft stopped after a fatal error: {text}"));
         }
     }
 }

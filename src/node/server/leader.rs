@@ -44,9 +44,9 @@ pub(super) async fn watch(server: Arc<Server>) {
         if let Some(id) = now {
             *server.leader_elected.lock() = Some(server.clock.now());
             server.metrics.leader_changes.add(1);
-            tracing::info!(leader = %id, "a leader is known");
+            tracing::info!(leader = %id, "leader elected");
         } else {
-            tracing::info!("no leader is known");
+            tracing::info!("lost leader");
         }
         leader = now;
     }

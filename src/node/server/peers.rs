@@ -53,7 +53,8 @@ impl PeerEvents for Events {
         // The apply thread finds the database file by the snapshot's index.
         let stepped = self.0.raft.step(message);
         Box::pin(async move {
-            stepped.map_err(|busy| SnapshotError::new(format!("raft did not take it: {busy}")))
+            stepped
+                .map_err(|busy| SnapshotError::new(format!("raft rejected the snapshot: {busy}")))
         })
     }
 }

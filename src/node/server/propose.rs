@@ -65,7 +65,7 @@ impl Drop for Raising<'_> {
 
 /// The error for a response that does not match its request type, which is a bug.
 pub(super) fn mismatch() -> ApiError {
-    ApiError::Other("the state machine gave an answer of another kind".to_owned())
+    ApiError::Other("the state machine returned an unexpected response type".to_owned())
 }
 
 impl Server {
@@ -232,7 +232,7 @@ impl Server {
         let request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
         tracing::warn!(alarm = kind.as_str_name(), "raising an alarm");
         if let Err(error) = self.propose(request).await {
-            tracing::warn!(%error, alarm = kind.as_str_name(), "the alarm could not be raised");
+            tracing::warn!(%error, alarm = kind.as_str_name(), "failed to raise the alarm");
         }
     }
 

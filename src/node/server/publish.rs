@@ -26,7 +26,7 @@ pub(super) async fn run(server: Arc<Server>) {
         match tried {
             Ok(_) => break,
             Err(error) => {
-                tracing::warn!(%error, "not published yet");
+                tracing::warn!(%error, "failed to publish local member; retrying");
                 tokio::time::sleep(RETRY).await;
             }
         }

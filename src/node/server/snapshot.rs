@@ -32,12 +32,15 @@ impl Applier {
     pub(super) fn cut(&self) -> Result<MergedState, SnapshotError> {
         let stored = self.machine.consistent_index();
         if stored > Index::new(self.index) {
-            let text = format!("it is at entry {} of {stored} after its start", self.index);
+            let text = format!(
+                "still replaying the log after a restart: at entry {} of {stored}",
+                self.index
+            );
             return Err(SnapshotError::new(text));
         }
         let v2 = self.machine.v2_snapshot().map_err(|error| failed("write the v2 store", error))?;
         let view = self.server.backend.load().view();
-        let view = view.map_err(|error| failed("take a view of the store", error))?;
+        let view = view.map_err(|error| failed("open a view of the store", error))?;
         Ok(MergedState { v2, metadata: self.metadata(), view })
     }
 
@@ -51,7 +54,7 @@ impl Applier {
         let server = Arc::clone(&self.server);
         let metrics = server.metrics.clone();
         let _in_progress = metrics.taking_snapshot.hold();
-        tracing::info!(index, "taking the leader's snapshot");
+        tracing::info!(index, "applying the leader's snapshot");
         let received = server.snap_dir.join(format!("{index:016x}.snap.db"));
         let store = server.kv_path();
         // Import under a temporary name, so that a restart always finds either the old store or the
@@ -79,7 +82,7 @@ impl Applier {
         server.snapshot_taken.send_replace(index);
         server.raft.applied(Index::new(index));
         remove_received(server.disk.as_ref(), &server.snap_dir, index);
-        tracing::info!(index, revision = server.kv.revision(), "the leader's snapshot is in place");
+        tracing::info!(index, revision = server.kv.revision(), "applied the leader's snapshot");
         Ok(())
     }
 }
@@ -136,9 +139,9 @@ pub(super) async fn outgoing(
         .await
         .ok()
         .flatten()
-        .ok_or_else(|| SnapshotError::new("the apply thread has ended"))?;
+        .ok_or_else(|| SnapshotError::new("the apply thread has exited"))?;
     let MergedState { v2, metadata, view } =
-        cut.await.map_err(|_gone| SnapshotError::new("the apply thread has ended"))??;
+        cut.await.map_err(|_gone| SnapshotError::new("the apply thread has exited"))??;
     let measured = tokio::task::spawn_blocking(move || Ok((export::measure(&view)?, view)));
     let (layout, view) = measured
         .await

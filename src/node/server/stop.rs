@@ -32,7 +32,7 @@ impl StopReason {
 
     /// Logs a fatal error and stops the member.
     pub(super) fn failed(stop: &watch::Sender<Option<Self>>, text: String) {
-        tracing::error!(reason = %text, "this member stops");
+        tracing::error!(reason = %text, "stopping after a fatal error");
         Self::Failed(text).set(stop);
     }
 }
@@ -74,8 +74,8 @@ impl Server {
         self.waiters.abandon();
         match ended {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "the backend did not close in order"),
-            Err(error) => tracing::error!(%error, "closing the backend"),
+            Ok(Err(error)) => tracing::error!(%error, "failed to close the backend"),
+            Err(error) => tracing::error!(%error, "the task that closes the backend failed"),
         }
     }
 
@@ -86,9 +86,9 @@ impl Server {
             return;
         }
         let Some(target) = self.longest_connected_voter() else { return };
-        tracing::info!(%target, "handing leadership over before stopping");
+        tracing::info!(%target, "transferring leadership before stopping");
         if let Err(error) = self.move_leader(target).await {
-            tracing::warn!(%error, "leadership was not handed over");
+            tracing::warn!(%error, "failed to transfer leadership");
         }
     }
 

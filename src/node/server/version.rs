@@ -56,7 +56,7 @@ async fn lowest_of_members(server: &Server) -> Option<Version> {
         }
         let version = ask(server, &member.peer_urls).await;
         let Some(version) = version else {
-            tracing::debug!(member = %member.id, "its version is not known");
+            tracing::debug!(member = %member.id, "member version is unknown");
             return None;
         };
         lowest = lowest.min(Version::new(version.major, version.minor, 0));
@@ -68,7 +68,7 @@ async fn ask(server: &Server, urls: &[String]) -> Option<Version> {
     for url in urls {
         match server.fetcher.version(url, INTERVAL).await {
             Ok(fetched) => return Version::parse(&fetched.server).ok(),
-            Err(error) => tracing::debug!(%error, url, "a member's version could not be read"),
+            Err(error) => tracing::debug!(%error, url, "failed to get a member's version"),
         }
     }
     None
@@ -77,7 +77,7 @@ async fn ask(server: &Server, urls: &[String]) -> Option<Version> {
 async fn set(server: &Server, version: &Version) {
     match server.propose_v2("/0/version".to_owned(), version.to_string()).await {
         Ok(_) => tracing::info!(%version, "cluster version is updated"),
-        Err(error) => tracing::warn!(%error, %version, "the cluster version was not set"),
+        Err(error) => tracing::warn!(%error, %version, "failed to update the cluster version"),
     }
 }
 

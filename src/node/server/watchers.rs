@@ -47,7 +47,10 @@ pub(super) fn run(server: &Arc<Server>) {
             Err(_) if server.stop.borrow().is_some() => {}
             Err(error) => {
                 let text = base::ErrorChain(&error).to_string();
-                StopReason::failed(&server.stop, format!("cannot read for watchers: {text}"));
+                StopReason::failed(
+                    &server.stop,
+                    format!("cannot read events for watchers: {text}"),
+                );
             }
         }
     }

@@ -184,7 +184,7 @@ async fn the_most_verbose_log_has_no_password_hash_or_token() -> Result<()> {
         }
         node.stop()?;
         let log = std::fs::read_to_string(node.root().join("m0.log"))?;
-        assert!(log.contains("the password is wrong"), "{log}");
+        assert!(log.contains("authentication failed: invalid password"), "{log}");
         // A hash of bcrypt, also in base64.
         let secrets = [password, "the key that signs", "$2a$", "JDJhJ"];
         for secret in token.split('.').filter(|part| part.len() > 8).chain(secrets) {

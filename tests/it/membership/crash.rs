@@ -129,8 +129,8 @@ const MOMENTS: [&str; 5] = [
     "starting an etcd-node",
     "joining a cluster",
     "receiving a snapshot",
-    "taking the leader's snapshot",
-    "the leader's snapshot is in place",
+    "applying the leader's snapshot",
+    "applied the leader's snapshot",
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -147,7 +147,7 @@ impl Keys {
 
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, ApiError> {
         let random = SystemRandom::new();
-        let failed = |_unspecified| ApiError::Other("auth: the token could not be signed".into());
+        let failed = |_unspecified| ApiError::Other("auth: failed to sign the token".into());
         match &self.material {
             Material::Shared(key) => Ok(hmac::sign(key, text).as_ref().to_vec()),
             Material::Pair { private: None, .. } => {
@@ -192,9 +192,9 @@ impl Private {
 
 fn read_private(method: Method, file: &[u8]) -> Result<Private, String> {
     let key = PrivateKeyDer::from_pem_slice(file)
-        .map_err(|error| format!("priv-key is no private key in PEM: {error}"))?;
+        .map_err(|error| format!("priv-key is not a PEM private key: {error}"))?;
     let other = |error: aws_lc_rs::error::KeyRejected| {
-        format!("priv-key is no key for {}: {error}", method.0)
+        format!("priv-key is not a valid key for {}: {error}", method.0)
     };
     let der = key.secret_der();
     match method.0.get(..2) {
@@ -220,9 +220,9 @@ fn read_private(method: Method, file: &[u8]) -> Result<Private, String> {
 fn read_public(file: &[u8]) -> Result<Vec<u8>, String> {
     if let Ok(certificate) = CertificateDer::from_pem_slice(file) {
         return Certificate::public_key(&certificate)
-            .map_err(|error| format!("pub-key is no certificate: {error}"));
+            .map_err(|error| format!("pub-key is not a valid certificate: {error}"));
     }
     let key = SubjectPublicKeyInfoDer::from_pem_slice(file)
-        .map_err(|error| format!("pub-key is no public key or certificate in PEM: {error}"))?;
+        .map_err(|error| format!("pub-key is not a PEM public key or certificate: {error}"))?;
     Ok(key.as_ref().to_vec())
 }

@@ -105,7 +105,7 @@ fn mismatched_keys_are_rejected() {
     let (ec, _) = keys(method("ES256"));
     for name in ["RS256", "ES384", "EdDSA"] {
         let error = Jwt::new(method(name), None, Some(&ec), TTL).unwrap_err();
-        assert!(error.contains("no key for"), "{error}");
+        assert!(error.contains("not a valid key for"), "{error}");
     }
     assert!(Jwt::new(method("RS256"), None, None, TTL).unwrap_err().contains("missing key"));
     assert!(Jwt::new(method("HS256"), None, Some(b""), TTL).unwrap_err().contains("missing key"));

@@ -81,7 +81,7 @@ async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, U
                 Err(FetchError::Status { status: StatusCode::NOT_FOUND, .. }) => {
                     return Err(Unsupported);
                 }
-                Err(error) => tracing::debug!(%error, "failed to pass renewals on to the leader"),
+                Err(error) => tracing::debug!(%error, "failed to forward renewals to the leader"),
             }
         }
         Ok(HashMap::new())

@@ -131,7 +131,7 @@ impl Server {
                     {
                         return Err(LeaseError::NotFound);
                     }
-                    Err(error) => tracing::debug!(%error, "failed to ask the leader about a lease"),
+                    Err(error) => tracing::debug!(%error, "failed to forward a lease request"),
                 }
             }
             Err(LeaseError::Behind)

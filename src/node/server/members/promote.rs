@@ -144,7 +144,7 @@ impl Server {
         });
         if refusal.is_none() {
             let error = base::ErrorChain(&error);
-            tracing::warn!(url, member = %id, %error, "the leader did not promote the member; asking again");
+            tracing::warn!(url, member = %id, %error, "failed to forward the promotion to the leader; retrying");
         }
         refusal.map(Err)
     }
