@@ -1,6 +1,7 @@
 //! This machine's nodes: a supervisor and a prober for each, and what all parts that work on them share.
 
 mod restart_policy;
+mod running_tasks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,11 +33,9 @@ use wire::agentpb::ImageRequest;
 
 use self::restart_policy::CommittedPolicy;
 use crate::{
-    failed_start::Inspections,
-    node_records,
-    orders_in_hand::OrdersInHand,
-    probe::{self, Probe},
-    programs::Programs,
+    host::running_tasks::OrdersInHand,
+    probe::{self, Probe, failed_start::Inspections, programs::Programs},
+    storage::node_records,
     wanted::Wanted,
 };
 

@@ -2,40 +2,16 @@
 //! other hosts only what [`OtherHosts`] has.
 
 pub mod archives;
-mod at_boot;
-mod attest;
-mod boot_check;
-mod boot_script;
-mod boot_unit;
+mod boot;
 mod certificates;
-mod data_dir;
-mod divergence;
-mod evidence;
-mod failed_start;
-mod found;
-mod growth;
-mod hooks;
+mod discovery;
 mod host;
-mod key_space;
-mod local;
-mod measures;
 mod member_client;
-mod node_records;
 mod observe;
-mod orders;
-mod orders_in_hand;
-mod orphans;
-mod pieces;
 mod probe;
-mod programs;
-mod promise;
-mod reach;
-mod rebuild;
-mod relocate;
-mod replaced;
-mod scratch_member;
-mod status;
-mod voters;
+mod recovery;
+mod storage;
+mod tasks;
 mod wanted;
 
 #[cfg(test)]
@@ -47,31 +23,31 @@ pub use certificates::{
     CertificateReport, check_certificates, first_certificate_to_expire, needs_same_certificates,
     read_certificate,
 };
-pub use divergence::{ExamineError, examine_store};
-pub use found::{FoundMember, find_members};
-pub use hooks::{HOOK_PATH, hook_of, run_hook};
+pub use discovery::local::{is_local, remote_hosts};
+pub use discovery::orphans::{Orphans, find_orphans};
+pub use discovery::{FoundMember, find_members};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
-pub use local::{is_local, remote_hosts};
-pub use measures::{SLOW_FSYNC, auth_revision_metric};
+pub use member_client::cluster::{client_of, member_clients};
 pub use member_client::{cluster_client, voter_launches};
-pub use observe::{
-    Look, history, history_for, member_in_data_dir, observe_host, observe_left_behind,
-};
-pub use orders::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, carry_out_orders, hand_over};
-pub use orphans::{Orphans, find_orphans};
-pub use pieces::{Pieces, read_pieces, write_pieces};
-pub use probe::Probe;
-pub use programs::is_program_unasked;
-pub use promise::follow_fences;
-pub use reach::{client_of, member_clients};
-pub use rebuild::{
-    ImageFacts, LogImage, Salvager, SeedLog, clear_member, image_pieces, rebuild_bytes,
-};
-pub use scratch_member::{Restored, StoreFacts, try_backup};
-pub use status::{
+pub use observe::divergence::{ExamineError, examine_store};
+pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
     tells_full_quota, unknown_member,
 };
-pub use voters::{
+pub use observe::{
+    Look, history, history_for, member_in_data_dir, observe_host, observe_left_behind,
+};
+pub use probe::Probe;
+pub use probe::measures::{SLOW_FSYNC, auth_revision_metric};
+pub use probe::programs::is_program_unasked;
+pub use recovery::promise::follow_fences;
+pub use recovery::rebuild::{
+    ImageFacts, LogImage, Salvager, SeedLog, clear_member, image_pieces, rebuild_bytes,
+};
+pub use recovery::scratch_member::{Restored, StoreFacts, try_backup};
+pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,
 };
+pub use storage::transfer::{Pieces, read_pieces, write_pieces};
+pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};
+pub use tasks::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, carry_out_orders, hand_over};

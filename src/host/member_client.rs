@@ -1,5 +1,7 @@
 //! Clients of nodes, with TLS by what the nodes were started with, so also while a spec changes.
 
+pub(crate) mod cluster;
+
 use std::path::PathBuf;
 
 use base::ErrorChain;

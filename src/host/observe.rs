@@ -1,9 +1,11 @@
 //! Collects the facts that a plan is made from. Looks only; each fact is known, or unknown with the
 //! reason.
 
+pub(crate) mod divergence;
 mod exits;
 mod node;
 mod place;
+pub(crate) mod report;
 
 use std::{
     collections::BTreeMap,
@@ -23,17 +25,19 @@ use spec::{Allow, ClusterSpec, DataPlace, Launch, Lineage, Loaded, NodeSpec};
 use supervise::{NodeDir, NodeState, RunRecord, left_behind};
 
 use crate::{
-    certificates, data_dir, divergence,
+    certificates,
     host::{Host, HostSettings, Node},
     member_client,
-    node_records::{self, RecordVerdict},
     observe::{
         node::{health_fact, of_this_life, process_fact, status_fact},
         place::{cannot_listen, places, storage, target},
+        report::HostFacts,
     },
-    probe::{self, Probe},
-    programs::Programs,
-    status::{self, HostFacts},
+    probe::{self, Probe, programs::Programs},
+    storage::{
+        data_dir,
+        node_records::{self, RecordVerdict},
+    },
     wanted,
 };
 
@@ -134,7 +138,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     };
     let mut facts = facts_from(&sources, spec).await;
     facts.trouble = damaged_key_spaces(&sources, spec);
-    facts.identities = crate::orphans::identities(host, spec, look.is_full_draft());
+    facts.identities = crate::discovery::orphans::identities(host, spec, look.is_full_draft());
     let allow = host.wanted.rules().map(|(allow, _)| allow);
     if look != Look::Wanted {
         hide(&mut facts, spec, allow);
@@ -162,7 +166,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         probe::ask_for_auth(&mut facts.nodes).await;
     }
     note_versions(&host.settings, &mut facts.nodes);
-    facts.reports = status::reports_of(&sources.nodes, &facts.nodes, sources.now);
+    facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
     facts
 }
 
@@ -299,8 +303,8 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
 
 fn without_key_space(sources: &Sources<'_>) -> Vec<String> {
     let nodes = sources.nodes.iter();
-    let lost =
-        nodes.filter(|(_, (node, probe))| crate::key_space::is_lost(sources.disk, node, probe));
+    let lost = nodes
+        .filter(|(_, (node, probe))| crate::probe::key_space::is_lost(sources.disk, node, probe));
     lost.map(|(name, _)| name.clone()).collect()
 }
 

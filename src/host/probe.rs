@@ -1,6 +1,12 @@
 //! Looks at one node again and again: a linearizable read, its own status, and what it lets the manager do; fast while it is
 //! awaited and about once a second otherwise.
 
+pub(crate) mod failed_start;
+mod growth;
+pub(crate) mod key_space;
+pub(crate) mod measures;
+pub(crate) mod programs;
+
 use std::{
     sync::{Arc, Weak},
     time::Duration,
@@ -13,8 +19,8 @@ use supervise::{NodeState, RunRecord};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    measures::{self, Measures},
     member_client::{self, advertised_url, client_url},
+    probe::measures::Measures,
     wanted::Wanted,
 };
 

@@ -6,7 +6,7 @@ use spec::{Binary, DataPlace, InitialState};
 use supervise::{NodeDir, Record, RestartLimits, RestartPolicy, ShimOrder};
 
 use super::{Host, awaited_restore};
-use crate::node_records;
+use crate::storage::node_records;
 
 /// Answers the supervisors' questions from the committed state.
 pub(super) struct CommittedPolicy {
@@ -67,7 +67,9 @@ impl RestartPolicy for CommittedPolicy {
             || lineage.initial_state == InitialState::Existing;
         let (data_dir, wal_dir) = (last.data_dir.clone(), last.wal_dir.clone());
         let place = DataPlace { data_dir, wal_dir };
-        if let Some(lost) = crate::data_dir::lost(&*host.settings.disk, &place).filter(|_| formed) {
+        if let Some(lost) =
+            crate::storage::data_dir::lost(&*host.settings.disk, &place).filter(|_| formed)
+        {
             return Err(format!(
                 "{} lost what it held; the node starts when its data is back",
                 lost.display()
@@ -93,7 +95,8 @@ impl RestartPolicy for CommittedPolicy {
     }
 
     fn is_data_missing(&self, last: &ShimOrder) -> bool {
-        let lost = |host: Arc<Host>| crate::data_dir::lost(&*host.settings.disk, &last.place());
+        let lost =
+            |host: Arc<Host>| crate::storage::data_dir::lost(&*host.settings.disk, &last.place());
         self.host.upgrade().and_then(lost).is_some()
     }
 

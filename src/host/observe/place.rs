@@ -12,7 +12,7 @@ use plan::{Fact, MoveTarget, Storage};
 use spec::{ClusterSpec, DataPlace, NodeSpec, Relocation, tls::bare};
 use supervise::NodeState;
 
-use crate::relocate;
+use crate::storage::relocate;
 
 /// Where to look: where it runs, else where it was last started if its log is still there, else where the spec wants it.
 pub(crate) fn places(

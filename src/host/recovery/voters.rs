@@ -16,10 +16,8 @@ use supervise::Cause;
 use uuid::Uuid;
 
 use crate::{
-    attest,
-    evidence::Seen,
     host::{Host, Node},
-    promise,
+    recovery::{attest, evidence::Seen, promise},
 };
 
 /// The attempt that a look pretends: above all that are ever made.
@@ -120,7 +118,7 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Strin
 fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
     let (state, probe) = (kept.state.borrow().clone(), kept.probe.borrow().clone());
     let last = state.last_end.as_ref().map(|end| end.cause);
-    let is_lost = crate::key_space::is_lost(&*host.settings.disk, &state, &probe);
+    let is_lost = crate::probe::key_space::is_lost(&*host.settings.disk, &state, &probe);
     match &probe.status {
         Fact::Known(status) => attest::running((status.term, status.commit), status.applied, epoch),
         Fact::Unknown(_) if is_lost || last == Some(Cause::KeySpaceLost) => {

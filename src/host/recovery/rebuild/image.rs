@@ -15,16 +15,18 @@ use tokio::runtime::Handle;
 
 use crate::{
     host::Host,
-    pieces::digest,
-    promise,
-    rebuild::{
-        Site,
-        fetch::PART,
-        is_accepted,
-        seed_log::{ImageFacts, Salvager, SeedLog},
-        stage::has_room,
+    recovery::{
+        promise,
+        rebuild::{
+            Site,
+            fetch::PART,
+            is_accepted,
+            seed_log::{ImageFacts, Salvager, SeedLog},
+            stage::has_room,
+        },
+        scratch_member::ScratchMember,
     },
-    scratch_member::ScratchMember,
+    storage::transfer::digest,
 };
 
 /// Makes the image, and returns its [`ImageFacts`] as JSON.

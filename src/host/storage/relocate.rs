@@ -19,8 +19,9 @@ use supervise::{folders::make_private, process::data_dir_owner};
 
 use crate::{
     archives::{Note, leave_note},
-    certificates, data_dir,
+    certificates,
     host::Host,
+    storage::data_dir,
 };
 
 /// What a copy is called until it is whole, behind the name that it will have.

@@ -12,7 +12,7 @@ use spec::{ClusterSpec, NodeSpec};
 use supervise::found;
 
 use crate::{
-    found::{FoundMember, find_members},
+    discovery::{FoundMember, find_members},
     host::{Host, HostSettings},
 };
 

@@ -10,9 +10,11 @@ use disk::replace;
 use supervise::{child, found::has_shim};
 
 use crate::{
-    boot_script,
+    boot::{
+        replaced::{OWN_MARK, is_own},
+        script,
+    },
     host::HostSettings,
-    replaced::{OWN_MARK, is_own},
 };
 
 /// Units of this boot; the folder exists only where systemd runs.
@@ -34,8 +36,8 @@ const ENABLED_AGENT: &str = "/etc/systemd/system/multi-user.target.wants/etcd-ma
 pub(crate) const AGENT: &str = "etcd-manager.service";
 const NODES: &str = "etcd.service";
 /// Both as packages install them.
-const OWN_AGENT: &str = include_str!("../../systemd/etcd-manager.service");
-const OWN_NODES: &str = include_str!("../../systemd/etcd.service");
+const OWN_AGENT: &str = include_str!("../../../systemd/etcd-manager.service");
+const OWN_NODES: &str = include_str!("../../../systemd/etcd.service");
 /// How they read their settings. On a host that had another unit or script these files have that one's.
 const SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd\n\
     EnvironmentFile=-/etc/sysconfig/etcd\n\
@@ -71,7 +73,7 @@ fn for_data_dir(data_dir: &str) -> Vec<String> {
         let name = item.file_name().into_string().ok()?;
         let is_meant = name.contains("etcd") && name.ends_with(SERVICE);
         let text = is_meant.then(|| fs::read_to_string(item.path()).ok()).flatten()?;
-        boot_script::names(&text, data_dir).then_some(name)
+        script::names(&text, data_dir).then_some(name)
     });
     units.collect()
 }
@@ -216,7 +218,7 @@ pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replaced::settings_below;
+    use crate::boot::replaced::settings_below;
 
     #[test]
     fn our_units_start_the_agent_that_runs() {

@@ -5,14 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{host::HostSettings, replaced::OWN_MARK};
+use crate::{boot::replaced::OWN_MARK, host::HostSettings};
 
 /// Where the init system has its scripts; one is often a link to the other.
 const FOLDERS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
 /// A larger file is no script of a service.
 const SCRIPT_BYTES_MAX: u64 = 64 * 1024;
 /// Ours, as packages install it.
-const OWN: &str = include_str!("../../sysvinit/etcd");
+const OWN: &str = include_str!("../../../sysvinit/etcd");
 /// How ours reads its settings. On a host that had another script these files have that one's.
 const SETTINGS: &str = r#"for etc in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd-manager/service.conf; do
     # An editor on Windows ends lines with a carriage return as well.
@@ -100,7 +100,7 @@ pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replaced::settings_below;
+    use crate::boot::replaced::settings_below;
 
     #[test]
     fn a_path_is_named_if_it_does_not_go_on() {

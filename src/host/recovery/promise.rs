@@ -17,8 +17,8 @@ use supervise::{
 };
 
 use crate::{
-    attest::StoppedNode,
     host::{Host, Node},
+    recovery::attest::StoppedNode,
 };
 
 /// Pause before what has failed is tried again.

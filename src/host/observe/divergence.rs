@@ -6,7 +6,7 @@ use serde::Deserialize;
 use spec::Binary;
 use supervise::child;
 
-use crate::{host::Host, probe::Probe, promise};
+use crate::{host::Host, probe::Probe, recovery::promise};
 
 /// Why a store file was not examined.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,9 @@
 //! Members of etcd that run on this host and that no manager keeps: what they are, who the others of their cluster are, and what
 //! starts them at boot.
 
+pub(crate) mod local;
+pub(crate) mod orphans;
+
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -17,7 +20,7 @@ use supervise::{
     process::data_dir_owner,
 };
 
-use crate::{at_boot, data_dir, host::Host, member_client};
+use crate::{boot, host::Host, member_client, storage::data_dir};
 
 /// Longest wait for a member's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -92,12 +95,12 @@ async fn member(
     let (cluster, member) = data_dir::held(disk, &place).ok_or_else(|| {
         format!("pid {}: the log of its member in {place} cannot be read", process.pid)
     })?;
-    let starters = at_boot::of_others(&node.data_dir, Some(process.pid));
+    let starters = boot::of_others(&node.data_dir, Some(process.pid));
     Ok(FoundMember {
         pid: process.pid,
         ids: (cluster.get(), member.get()),
         members: members(&node, trusted).await,
-        hindrance: at_boot::hindrance(&starters, process.pid)
+        hindrance: boot::hindrance(&starters, process.pid)
             .or_else(|| host.and_then(|host| host.permits_found(&node).err())),
         kept_starters: match host {
             Some(host) => kept_starters(host, &node).await,
@@ -113,7 +116,7 @@ async fn member(
             in_force.or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
         was_managed: found::has_shim(process.pid),
-        is_agent_started: at_boot::is_agent_started(),
+        is_agent_started: boot::is_agent_started(),
         starters,
         node,
         left_out,
@@ -125,7 +128,7 @@ async fn member(
 async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, String> {
     let release = |version: &str| version.rsplit_once('.').map(|(release, _)| release.to_owned());
     let mut files = Vec::new();
-    for (file, binary) in at_boot::to_give_back(&host.settings.state_dir, node)? {
+    for (file, binary) in boot::to_give_back(&host.settings.state_dir, node)? {
         // Notes of an earlier build do not name it.
         if binary != node.binary && binary != Path::new("") {
             let version = host.programs.version(node.user.as_deref(), &binary).await?;

@@ -11,8 +11,8 @@ use tls::TlsIo;
 use tokio::{net::TcpStream, sync::watch, time::Instant};
 
 use crate::{
-    growth::{Growth, Sample},
     member_client::{self, client_url},
+    probe::growth::{Growth, Sample},
 };
 
 /// Pause between two looks: long enough for some syncs of an idle node.

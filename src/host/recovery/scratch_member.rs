@@ -24,7 +24,7 @@ use tokio::{
 use tonic::{Code, Status};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
-use crate::{host::Host, rebuild::clear_member};
+use crate::{host::Host, recovery::rebuild::clear_member};
 
 /// How long it may take to start: with a million keys a few seconds.
 const SERVES_MAX: Duration = Duration::from_secs(240);

@@ -19,7 +19,7 @@ use spec::{Binary, DataPlace};
 use supervise::{Cause, NodeState, Phase, child};
 use tokio::sync::watch;
 
-use crate::node_records;
+use crate::storage::node_records;
 
 /// One inspection per node and state of its files.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use records::{Record, RecordError, record_dir};
 use crate::{
     archives::{self, Note, has_note, leave_note},
     host::Host,
-    rebuild::Site,
+    recovery::rebuild::Site,
 };
 
 /// Name of the image in the archive of the dir that it was made of.

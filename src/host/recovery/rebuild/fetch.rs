@@ -9,8 +9,8 @@ use wire::agentpb::ImageRequest;
 
 use crate::{
     host::Host,
-    pieces::{Pieces, digest, read_pieces, write_pieces},
-    rebuild::{Site, is_accepted},
+    recovery::rebuild::{Site, is_accepted},
+    storage::transfer::{Pieces, digest, read_pieces, write_pieces},
 };
 
 /// Ends the name of a file that is not whole.

@@ -21,7 +21,7 @@ use lineage::{Accepted, Attempt, Choice, Fence, Hold};
 use records::{Record, record_dir};
 use spec::DataPlace;
 
-use crate::{host::Host, promise};
+use crate::{host::Host, recovery::promise};
 
 pub(crate) use fetch::StageOrder;
 pub use fetch::image_pieces;

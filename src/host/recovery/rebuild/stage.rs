@@ -19,13 +19,15 @@ use tokio::runtime::Handle;
 
 use crate::{
     host::Host,
-    promise,
-    rebuild::{
-        self, Site,
-        fetch::{StageOrder, fetch},
-        is_accepted,
+    recovery::{
+        promise,
+        rebuild::{
+            self, Site,
+            fetch::{StageOrder, fetch},
+            is_accepted,
+        },
+        scratch_member::ScratchMember,
     },
-    scratch_member::ScratchMember,
 };
 
 /// Clients never see a revision go back, whatever the old lineage had answered and lost.

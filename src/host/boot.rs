@@ -1,6 +1,10 @@
 //! What starts a node of this host at boot: scripts and units. In an adopted cluster it starts the agent instead, and is given back with
 //! the nodes.
 
+mod replaced;
+mod script;
+mod unit;
+
 use std::{
     collections::BTreeSet,
     io,
@@ -13,26 +17,23 @@ use spec::{DataPlace, FoundNode};
 use supervise::{ShimOrder, process::data_dir_owner};
 use tokio::task::spawn_blocking;
 
-use crate::{
-    boot_script, boot_unit,
-    host::{Host, HostSettings},
-    replaced::{self, Before, Replaced},
-};
+use self::replaced::{Before, Replaced};
+use crate::host::{Host, HostSettings};
 
 /// What the data dir of our own node has as soon as a manager keeps it.
 const MANAGED: &str = "member/managed";
 
 /// Files of others by which a node is started.
 pub(crate) fn of_others(data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
-    let mut files = boot_script::of_others(data_dir);
-    let units = boot_unit::of_others(&files, data_dir, pid);
+    let mut files = script::of_others(data_dir);
+    let units = unit::of_others(&files, data_dir, pid);
     files.extend(units);
     files
 }
 
 /// Why a node cannot be taken over: what starts it cannot be replaced.
 pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
-    boot_unit::hindrance(pid).or_else(|| {
+    unit::hindrance(pid).or_else(|| {
         files.iter().find_map(|file| {
             let folder = file.ancestors().skip(1).find(|folder| folder.exists())?;
             let error = access(folder, AccessFlags::W_OK).err()?;
@@ -68,23 +69,23 @@ fn replace_all(
 ) -> Result<Vec<PathBuf>, String> {
     let pid = data_dir_owner(&order.data_dir).map(|owner| owner.pid);
     let files = of_others(&order.data_dir, pid);
-    let units = files.iter().find_map(|file| boot_unit::name(file)).map(str::to_owned);
-    let agent = units.as_ref().and_then(|_| boot_unit::of_agent());
+    let units = files.iter().find_map(|file| unit::name(file)).map(str::to_owned);
+    let agent = units.as_ref().and_then(|_| unit::of_agent());
     // What changes a unit goes first: once the unit is ours nobody looks for it again.
-    let names = files.iter().filter_map(|file| boot_unit::name(file));
-    let additions: Vec<PathBuf> = names.flat_map(boot_unit::additions).collect();
+    let names = files.iter().filter_map(|file| unit::name(file));
+    let additions: Vec<PathBuf> = names.flat_map(unit::additions).collect();
     for file in additions.iter().chain(&files).chain(&agent) {
-        let own = if boot_unit::is_systemds(file) {
-            boot_unit::own(settings, file, units.as_deref().unwrap_or_default(), arguments)
+        let own = if unit::is_systemds(file) {
+            unit::own(settings, file, units.as_deref().unwrap_or_default(), arguments)
         } else {
-            boot_script::own(settings, file, arguments)
+            script::own(settings, file, arguments)
         };
         let note = Replaced {
             node: order.node.clone(),
             place: order.place(),
             binary: order.launch.binary.clone(),
             before: Before::File,
-            was_enabled: boot_unit::is_enabled(file),
+            was_enabled: unit::is_enabled(file),
             is_in_force: false,
         };
         replaced::put_own(settings, note, (file, &own))
@@ -99,18 +100,16 @@ fn replace_all(
 fn put_in_force(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Result<()> {
     let notes = replaced::all(&settings.state_dir).into_iter();
     let new: Vec<_> = notes
-        .filter(|(file, note)| {
-            note.node == node && !note.is_in_force && boot_unit::is_systemds(file)
-        })
+        .filter(|(file, note)| note.node == node && !note.is_in_force && unit::is_systemds(file))
         .collect();
     if new.is_empty() {
         return Ok(());
     }
-    let units = new.iter().filter_map(|(file, _)| boot_unit::name(file));
-    let units: BTreeSet<&str> = units.chain([boot_unit::AGENT]).collect();
-    boot_unit::systemctl(&["daemon-reload"])?;
-    boot_unit::systemctl(&["enable"].into_iter().chain(units).collect::<Vec<_>>())?;
-    if let Err(error) = boot_unit::part_from(settings, pid) {
+    let units = new.iter().filter_map(|(file, _)| unit::name(file));
+    let units: BTreeSet<&str> = units.chain([unit::AGENT]).collect();
+    unit::systemctl(&["daemon-reload"])?;
+    unit::systemctl(&["enable"].into_iter().chain(units).collect::<Vec<_>>())?;
+    if let Err(error) = unit::part_from(settings, pid) {
         tracing::warn!("{node}: a restart of its unit still restarts it: {error}");
     }
     for (file, note) in new {
@@ -167,26 +166,26 @@ pub(crate) async fn give_back(host: &Host, told: &mut BTreeSet<PathBuf>) {
 
 /// What fails half-way is ended by the next try.
 fn put_back(settings: &HostSettings, file: &Path, note: &Replaced) -> io::Result<()> {
-    let unit = boot_unit::name(file);
+    let unit = unit::name(file);
     // The link by which systemd starts it at boot has its name, and so leads to the old unit again.
     let was_linked = note.was_enabled && note.before != Before::Nothing;
     if let Some(unit) = unit.filter(|_| !was_linked && replaced::is_own(file)) {
-        boot_unit::systemctl(&["disable", unit])?;
+        unit::systemctl(&["disable", unit])?;
     }
     replaced::restore(settings, file, note)?;
-    if boot_unit::is_systemds(file) {
-        boot_unit::systemctl(&["daemon-reload"])?;
+    if unit::is_systemds(file) {
+        unit::systemctl(&["daemon-reload"])?;
     }
     // A unit that systemd makes of a script is enabled with that.
-    if let Some(unit) = unit.filter(|_| note.was_enabled && !boot_unit::is_enabled(file)) {
-        boot_unit::systemctl(&["enable", unit])?;
+    if let Some(unit) = unit.filter(|_| note.was_enabled && !unit::is_enabled(file)) {
+        unit::systemctl(&["enable", unit])?;
     }
     replaced::forget(settings, file)
 }
 
 /// Whether this host's agent is started at boot.
 pub(crate) fn is_agent_started() -> bool {
-    boot_unit::is_agent_started() || boot_script::is_agent_started()
+    unit::is_agent_started() || script::is_agent_started()
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Carries out the committed orders for the nodes of this host, one at a time for each node, and
 //! commits what came of it. An order that is void by then has no outcome; whoever leads looks again.
 
+pub(crate) mod hooks;
+
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::MemberId;
@@ -13,13 +15,15 @@ use tokio::time::Instant;
 
 use crate::{
     archives::{self, Note, leave_note},
-    at_boot, certificates, hooks,
+    boot, certificates,
     host::{Host, Node},
-    member_client, node_records,
-    programs::{self, NEVER_BEGINS},
-    promise,
-    rebuild::{self, Salvager, image},
-    relocate,
+    member_client,
+    probe::programs::{self, NEVER_BEGINS},
+    recovery::{
+        promise,
+        rebuild::{self, Salvager, image},
+    },
+    storage::{node_records, relocate},
 };
 
 /// Pause before an outcome that found no quorum is proposed again.
@@ -45,7 +49,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
         }
         was_released = is_released;
         if is_released {
-            at_boot::give_back(&host, &mut given_back).await;
+            boot::give_back(&host, &mut given_back).await;
         }
         let own = host.name().unwrap_or_default();
         let orders = || state.orders.iter().filter(|(_, order)| order.host == own);
@@ -270,7 +274,7 @@ async fn start_agent_at_boot(
     if state.lineage().is_none_or(|lineage| lineage.adopted.is_none()) {
         return Ok(String::new());
     }
-    let replaced = at_boot::take_their_place(host, order, spec).await?;
+    let replaced = boot::take_their_place(host, order, spec).await?;
     let told = replaced.iter().map(|file| {
         format!("; {} starts the agent from now on, and is kept as it was", file.display())
     });

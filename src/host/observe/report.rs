@@ -8,8 +8,7 @@ use supervise::{NodeState, Phase, found};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
-    measures::Measures,
-    probe::Probe,
+    probe::{Probe, measures::Measures},
 };
 
 /// What one agent sees of the nodes of its host.

@@ -12,7 +12,7 @@ use records::{Charter, Marker, Part, Record, RecordError, record_dir};
 use spec::DataPlace;
 use supervise::child;
 
-use crate::evidence::{self, Own, Seen};
+use crate::recovery::evidence::{self, Own, Seen};
 
 /// A stopped node, and what its agent knows of it.
 #[derive(Debug, Clone)]

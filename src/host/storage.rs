@@ -1,0 +1,6 @@
+//! A member's files on this host: its data directory, its record, and moving or transferring them.
+
+pub(crate) mod data_dir;
+pub(crate) mod node_records;
+pub(crate) mod relocate;
+pub(crate) mod transfer;
