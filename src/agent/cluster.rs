@@ -89,7 +89,7 @@ impl Cluster {
     /// # Errors
     /// If this build does not accept the spec that an earlier one did.
     pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, String> {
-        self.host.spec()
+        Ok(self.host.spec()?)
     }
 
     /// All hosts with nodes, or that are to have some, each once, in the order of the spec.

@@ -335,7 +335,7 @@ impl Step<'_> {
         }
         let call = HookCall { step: step.to_owned(), node: node.to_owned(), ..call };
         if action.is_direct() || node.is_empty() {
-            return run_hook(&self.cluster.host, self.spec, &call).await.map(drop);
+            return Ok(run_hook(&self.cluster.host, self.spec, &call).await.map(drop)?);
         }
         if !self.cluster.control.state().group.understands(3) {
             return Err("an agent of an earlier build does not know of hooks".to_owned());

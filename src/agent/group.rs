@@ -198,15 +198,16 @@ impl OtherHosts for AgentGroup {
 
     fn image(
         &self,
-        (host, address): (String, String),
+        host: String,
+        address: String,
         request: ImageRequest,
-    ) -> BoxFuture<'_, Result<ImagePieces, String>> {
+    ) -> BoxFuture<'_, Result<ImagePieces, host::BoxError>> {
         let begin = async move {
             let target = Target { host: &host, address: &address };
             let chunks = self.peers.image(target, request).await?;
             let pieces = chunks.map(|chunk| match chunk {
                 Ok(chunk) => Ok(chunk.content),
-                Err(status) => Err(status.message().to_owned()),
+                Err(status) => Err(status.message().into()),
             });
             Ok(pieces.boxed())
         };

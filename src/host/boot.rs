@@ -23,6 +23,39 @@ use crate::host::{Host, HostSettings};
 /// What the data dir of our own node has as soon as a manager keeps it.
 const MANAGED: &str = "member/managed";
 
+/// Why the scripts and units that start a node at boot cannot be replaced by the agent's.
+#[derive(Debug, thiserror::Error)]
+pub enum BootError {
+    #[error("{} cannot be replaced: {error}", file.display())]
+    Replace { file: PathBuf, error: io::Error },
+    #[error("systemd does not go by its new units: {0}")]
+    Activate(io::Error),
+    #[error(transparent)]
+    Panicked(#[from] tokio::task::JoinError),
+}
+
+/// Why the original scripts and units must not be restored: they could no longer start the node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreRefusal {
+    #[error("an `etcd-node` that a manager has kept starts by no other means")]
+    ManagedDataDir,
+    #[error("{} starts it in {before}, and its data is in {now} by now: move it back first", file.display())]
+    DataMoved { file: PathBuf, before: Box<DataPlace>, now: Box<DataPlace> },
+    #[error(
+        "{} starts {}, which is etcd {version}, and the node is of {node_version} by now: copy {} to {} first",
+        file.display(), binary.display(), node_binary.display(), binary.display()
+    )]
+    OtherRelease {
+        file: PathBuf,
+        binary: PathBuf,
+        version: String,
+        node_binary: PathBuf,
+        node_version: String,
+    },
+    #[error("{reason}")]
+    VersionUnknown { reason: String },
+}
+
 /// Files of others by which a node is started.
 pub(crate) fn of_others(data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
     let mut files = script::of_others(data_dir);
@@ -52,21 +85,20 @@ pub(crate) async fn take_their_place(
     host: &Host,
     order: &ShimOrder,
     spec: &Path,
-) -> Result<Vec<PathBuf>, String> {
+) -> Result<Vec<PathBuf>, BootError> {
     let arguments = match host.wanted.file() {
         Some(file) => format!("--config {}", file.source().display()),
         None => format!("--file {}", spec.display()),
     };
     let (settings, order) = (host.settings.clone(), order.clone());
-    let replaced = spawn_blocking(move || replace_all(&settings, &order, &arguments)).await;
-    replaced.map_err(|error| error.to_string())?
+    spawn_blocking(move || replace_all(&settings, &order, &arguments)).await?
 }
 
 fn replace_all(
     settings: &HostSettings,
     order: &ShimOrder,
     arguments: &str,
-) -> Result<Vec<PathBuf>, String> {
+) -> Result<Vec<PathBuf>, BootError> {
     let pid = data_dir_owner(&order.data_dir).map(|owner| owner.pid);
     let files = of_others(&order.data_dir, pid);
     let units = files.iter().find_map(|file| unit::name(file)).map(str::to_owned);
@@ -88,11 +120,10 @@ fn replace_all(
             was_enabled: unit::is_enabled(file),
             is_in_force: false,
         };
-        replaced::put_own(settings, note, (file, &own))
-            .map_err(|error| format!("{} cannot be replaced: {error}", file.display()))?;
+        replaced::put_own(settings, note, file, &own)
+            .map_err(|error| BootError::Replace { file: file.clone(), error })?;
     }
-    put_in_force(settings, &order.node, pid)
-        .map_err(|error| format!("systemd does not go by its new units: {error}"))?;
+    put_in_force(settings, &order.node, pid).map_err(BootError::Activate)?;
     Ok(files)
 }
 
@@ -125,9 +156,9 @@ fn put_in_force(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Re
 pub(crate) fn to_give_back(
     state_dir: &Path,
     node: &FoundNode,
-) -> Result<Vec<(PathBuf, PathBuf)>, String> {
+) -> Result<Vec<(PathBuf, PathBuf)>, RestoreRefusal> {
     if node.data_dir.join(MANAGED).exists() {
-        return Err("an `etcd-node` that a manager has kept starts by no other means".to_owned());
+        return Err(RestoreRefusal::ManagedDataDir);
     }
     let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
     let own = replaced::all(state_dir).into_iter().filter(|(_, note)| note.node == node.name);
@@ -135,10 +166,11 @@ pub(crate) fn to_give_back(
         if note.place == place {
             return Ok((file, note.binary));
         }
-        let (file, before) = (file.display(), note.place);
-        Err(format!(
-            "{file} starts it in {before}, and its data is in {place} by now: move it back first"
-        ))
+        Err(RestoreRefusal::DataMoved {
+            file,
+            before: note.place.into(),
+            now: place.clone().into(),
+        })
     });
     files.collect()
 }
@@ -229,7 +261,7 @@ mod tests {
         let own = "starts etcd-manager\n";
         // Again, as after a try that was cut off.
         for file in [&script, &linked, &new, &script, &linked, &new] {
-            replaced::put_own(&settings, note.clone(), (file, own)).unwrap();
+            replaced::put_own(&settings, note.clone(), file, own).unwrap();
             assert_eq!(fs::read_to_string(file).unwrap(), own);
         }
         assert_eq!(fs::read_to_string("/dev/null").unwrap(), "");
@@ -246,7 +278,10 @@ mod tests {
         let given = files_of(give_back("/data/etcd").unwrap());
         assert_eq!(given, [script.clone(), linked.clone(), new.clone()]);
         let refused = give_back("/ssd/etcd").unwrap_err();
-        assert!(refused.contains("its data is in /ssd/etcd by now"), "{refused}");
+        assert!(
+            matches!(&refused, RestoreRefusal::DataMoved { now, .. } if now.data_dir == Path::new("/ssd/etcd")),
+            "{refused}"
+        );
         #[expect(clippy::disallowed_methods, reason = "somebody else's edit")]
         fs::write(&script, "of somebody else\n").unwrap();
         assert!(put_back(&settings, &script, &files[0].1).is_err());

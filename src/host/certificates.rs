@@ -35,6 +35,15 @@ pub struct CertificateReport {
     pub warning: Option<String>,
 }
 
+/// A node's certificates cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the certificates of node {node} cannot be used: {}", faults.join("; "))]
+pub struct CertificateError {
+    pub node: String,
+    /// Each problem names the file and the fix.
+    pub faults: Vec<String>,
+}
+
 /// Everything that keeps a node from being served with the files that the spec names for it, in one text.
 ///
 /// # Errors
@@ -43,7 +52,7 @@ pub fn check_certificates(
     spec: &ClusterSpec,
     node: &NodeSpec,
     now: SystemTime,
-) -> Result<(), String> {
+) -> Result<(), CertificateError> {
     let mut faults = Vec::new();
     let user = spec.user.as_deref();
     let account = user.and_then(|user| Account::find(user).ok()).filter(|it| !it.is_own());
@@ -72,7 +81,7 @@ pub fn check_certificates(
     if faults.is_empty() {
         return Ok(());
     }
-    Err(format!("the certificates of node {} cannot be used: {}", node.name, faults.join("; ")))
+    Err(CertificateError { node: node.name.clone(), faults })
 }
 
 /// Whether two specs of a node need the same certificates, in the same files.

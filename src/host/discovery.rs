@@ -10,9 +10,9 @@ use std::{
 };
 
 use base::flags;
-use client::ClientOptions;
+use client::{ClientError, ClientOptions};
 use disk::Disk;
-use plan::Member;
+use plan::{Fact, Member};
 use serde::{Deserialize, Serialize};
 use spec::{DataPlace, FoundNode, Launch, Lineage, tls::MANAGER_TRUSTS};
 use supervise::{
@@ -20,10 +20,26 @@ use supervise::{
     process::data_dir_owner,
 };
 
-use crate::{boot, host::Host, member_client, storage::data_dir};
+use crate::{
+    boot::{self, RestoreRefusal},
+    host::Host,
+    member_client::{self, ConnectError},
+    storage::data_dir,
+};
 
 /// Longest wait for a member's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Why a running member, or the member list of its cluster, cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum DiscoveryError {
+    #[error("pid {pid}: the log of its member in {place} cannot be read")]
+    UnreadableWal { pid: i32, place: DataPlace },
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("{0}")]
+    Request(Box<ClientError>),
+}
 
 /// One of them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -68,13 +84,13 @@ pub async fn find_members(
         match found::read(pid).await {
             // It has another folder of that name.
             Ok(process) if !holds(pid, &process.node.data_dir) => {}
-            Ok(process) => match member((disk, host), process, trusted.as_ref()).await {
+            Ok(process) => match member(disk, host, process, trusted.as_ref()).await {
                 Ok(member) => members.push(member),
-                Err(reason) => trouble.push(reason),
+                Err(reason) => trouble.push(reason.to_string()),
             },
             // It has ended meanwhile.
             Err(_) if !Path::new(&format!("/proc/{pid}")).exists() => {}
-            Err(reason) => trouble.push(reason),
+            Err(reason) => trouble.push(reason.to_string()),
         }
     }
     (members, trouble)
@@ -86,24 +102,24 @@ fn holds(pid: i32, data_dir: &Path) -> bool {
 }
 
 async fn member(
-    (disk, host): (&dyn Disk, Option<&Host>),
+    disk: &dyn Disk,
+    host: Option<&Host>,
     process: FoundProcess,
     trusted: Option<&PathBuf>,
-) -> Result<FoundMember, String> {
+) -> Result<FoundMember, DiscoveryError> {
     let FoundProcess { process, node, left_out } = process;
     let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
-    let (cluster, member) = data_dir::held(disk, &place).ok_or_else(|| {
-        format!("pid {}: the log of its member in {place} cannot be read", process.pid)
-    })?;
+    let (cluster, member) = data_dir::held(disk, &place)
+        .ok_or(DiscoveryError::UnreadableWal { pid: process.pid, place })?;
     let starters = boot::of_others(&node.data_dir, Some(process.pid));
     Ok(FoundMember {
         pid: process.pid,
         ids: (cluster.get(), member.get()),
-        members: members(&node, trusted).await,
+        members: members(&node, trusted).await.map_err(|error| error.to_string()),
         hindrance: boot::hindrance(&starters, process.pid)
-            .or_else(|| host.and_then(|host| host.permits_found(&node).err())),
+            .or_else(|| host.and_then(|host| Some(host.permits_found(&node).err()?.to_string()))),
         kept_starters: match host {
-            Some(host) => kept_starters(host, &node).await,
+            Some(host) => kept_starters(host, &node).await.map_err(|error| error.to_string()),
             None => Ok(Vec::new()),
         },
         is_kept: host.is_some_and(|host| {
@@ -125,19 +141,25 @@ async fn member(
 
 /// What would start it again if this host's manager did not keep it. Not with the program of an earlier release: that does not start
 /// in its cluster any more.
-async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, String> {
+async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, RestoreRefusal> {
     let release = |version: &str| version.rsplit_once('.').map(|(release, _)| release.to_owned());
     let mut files = Vec::new();
     for (file, binary) in boot::to_give_back(&host.settings.state_dir, node)? {
         // Notes of an earlier build do not name it.
         if binary != node.binary && binary != Path::new("") {
-            let version = host.programs.version(node.user.as_deref(), &binary).await?;
+            let version = match host.programs.version(node.user.as_deref(), &binary).await {
+                Fact::Known(version) => version,
+                Fact::Unknown(reason) => return Err(RestoreRefusal::VersionUnknown { reason }),
+            };
             if release(&version) != release(&node.version) {
-                let (file, binary, now) = (file.display(), binary.display(), node.binary.display());
-                let FoundNode { version: own, .. } = node;
-                return Err(format!(
-                    "{file} starts {binary}, which is etcd {version}, and the node is of {own} by now: copy {now} to {binary} first"
-                ));
+                let (node_binary, node_version) = (node.binary.clone(), node.version.clone());
+                return Err(RestoreRefusal::OtherRelease {
+                    file,
+                    binary,
+                    version,
+                    node_binary,
+                    node_version,
+                });
             }
         }
         files.push(file);
@@ -145,7 +167,10 @@ async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, St
     Ok(files)
 }
 
-async fn members(node: &FoundNode, trusted: Option<&PathBuf>) -> Result<Vec<Member>, String> {
+async fn members(
+    node: &FoundNode,
+    trusted: Option<&PathBuf>,
+) -> Result<Vec<Member>, DiscoveryError> {
     let urls = ["listen-client-urls", "advertise-client-urls"];
     let urls = urls.map(|name| (name.to_owned(), node.urls(name).join(",")));
     let flags = node.flags.clone().into_iter().chain(urls);
@@ -160,7 +185,8 @@ async fn members(node: &FoundNode, trusted: Option<&PathBuf>) -> Result<Vec<Memb
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let client = member_client::node_client(&[launch], options)?;
     // A member of 3.4 lists what it knows itself: only one that a quorum answers is asked.
-    client.health().await.map_err(|error| error.to_string())?;
-    let members = client.member_list(true).await.map_err(|error| error.to_string())?;
+    client.health().await.map_err(|error| DiscoveryError::Request(error.into()))?;
+    let members =
+        client.member_list(true).await.map_err(|error| DiscoveryError::Request(error.into()))?;
     Ok(members.into_iter().map(member_client::listed).collect())
 }

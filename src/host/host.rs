@@ -15,7 +15,7 @@ use std::{
 
 use base::Clock;
 use bytes::Bytes;
-use control::{Control, ControlError, ControlState, Entry};
+use control::{Control, ControlError, ControlState, Entry, NodeRecord};
 use disk::Disk;
 use futures::{future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
@@ -33,8 +33,10 @@ use wire::agentpb::ImageRequest;
 
 use self::restart_policy::CommittedPolicy;
 use crate::{
+    error::{BoxError, InvalidSpec, NotAllowed},
     host::running_tasks::OrdersInHand,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
+    start_error::StartError,
     storage::node_records,
     wanted::Wanted,
 };
@@ -70,13 +72,14 @@ pub trait OtherHosts: std::fmt::Debug + Send + Sync {
     /// The image of a recovery, from the agent at a host and address.
     fn image(
         &self,
-        from: (String, String),
+        host: String,
+        address: String,
         request: ImageRequest,
-    ) -> BoxFuture<'_, Result<ImagePieces, String>>;
+    ) -> BoxFuture<'_, Result<ImagePieces, BoxError>>;
 }
 
 /// An image in pieces, or why there are no more.
-pub type ImagePieces = BoxStream<'static, Result<Bytes, String>>;
+pub type ImagePieces = BoxStream<'static, Result<Bytes, BoxError>>;
 
 /// Whether the nodes of this host may be started.
 #[derive(Debug, Default)]
@@ -165,7 +168,7 @@ impl Host {
     ///
     /// # Errors
     /// If this build does not accept the spec that an earlier one did.
-    pub fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, String> {
+    pub fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         self.wanted.spec()
     }
 
@@ -173,9 +176,9 @@ impl Host {
     ///
     /// # Errors
     /// Why not.
-    pub(crate) fn permits_archive(&self, dir: &Path) -> Result<(), String> {
+    pub(crate) fn permits_archive(&self, dir: &Path) -> Result<(), NotAllowed> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
-        allow.permits_archive(dir, name)
+        allow.permits_archive(dir, name).map_err(NotAllowed)
     }
 
     /// The agent's host in the spec; none if all nodes are its own.
@@ -195,6 +198,14 @@ impl Host {
         let leaves = wanted.is_some_and(|wanted| is_renewed(&state, wanted));
         let wanted = wanted.map(|wanted| wanted.host.clone());
         if leaves { recorded.or(wanted) } else { wanted.or(recorded) }.unwrap_or_default()
+    }
+
+    /// Where a node's data is: where it was last started, or else where the spec puts it.
+    pub(crate) fn place_of(&self, name: &str) -> Option<DataPlace> {
+        let state = self.control.state();
+        let spec = self.spec().ok().flatten();
+        let wanted = || spec.as_ref()?.node(name).map(DataPlace::of);
+        state.node(name).and_then(NodeRecord::place).or_else(wanted)
     }
 
     /// Whether a node is this agent's by what is known here.
@@ -318,10 +329,9 @@ impl Host {
     ///
     /// # Errors
     /// If no lineage was prepared: then nothing may be started (R2).
-    pub fn shim_order(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<ShimOrder, String> {
+    pub fn shim_order(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<ShimOrder, StartError> {
         let state = self.control.state();
-        let lineage =
-            state.lineage().ok_or("no bootstrap was prepared, so nothing is started (R2)")?;
+        let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
         let mut launch = spec::launch(spec, node, lineage, &self.settings.manager);
         launch.environment.extend(awaited_restore(&state));
         Ok(ShimOrder {
@@ -344,9 +354,9 @@ impl Host {
     ///
     /// # Errors
     /// Why it must not be started.
-    pub(crate) fn prepare_record(&self, order: &ShimOrder) -> Result<(), String> {
+    pub(crate) fn prepare_record(&self, order: &ShimOrder) -> Result<(), StartError> {
         let state = self.control.state();
-        let lineage = state.lineage().ok_or("no lineage is recorded (R2)")?;
+        let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
         let new = NewCharter {
             identity: lineage.identity(),
             node: order.node.clone(),
@@ -380,23 +390,24 @@ impl Host {
     ///
     /// # Errors
     /// Why not, and what to do.
-    pub(crate) fn permits(&self, order: &ShimOrder) -> Result<(), String> {
+    pub(crate) fn permits(&self, order: &ShimOrder) -> Result<(), StartError> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
-        if let Some(why) = self.others.as_ref().and_then(|others| others.keeps_nodes_down()) {
-            return Err(why);
+        if let Some(reason) = self.others.as_ref().and_then(|others| others.keeps_nodes_down()) {
+            return Err(StartError::Superseded { reason });
         }
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        allow.permits_start(&order.launch, &order.place(), &order.log.path, &in_tree, name)
+        let (place, log) = (order.place(), &order.log.path);
+        Ok(allow.permits_start(&order.launch, &place, log, &in_tree, name).map_err(NotAllowed)?)
     }
 
     /// Whether `agent.toml` lets this agent start a node as somebody else has started it.
-    pub(crate) fn permits_found(&self, found: &FoundNode) -> Result<(), String> {
+    pub(crate) fn permits_found(&self, found: &FoundNode) -> Result<(), NotAllowed> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
         let FoundNode { binary, user, environment, data_dir, wal_dir, .. } = found.clone();
         let place = DataPlace { data_dir, wal_dir };
         let launch = Launch { binary, user, environment };
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        allow.permits_start(&launch, &place, &place.data_dir, &in_tree, name)
+        allow.permits_start(&launch, &place, &place.data_dir, &in_tree, name).map_err(NotAllowed)
     }
 }
 

@@ -1,16 +1,27 @@
-//! This machine's nodes: their processes, data and records, and the committed orders that change them. It asks nobody who leads, and of
-//! other hosts only what [`OtherHosts`] has.
+//! Everything that an agent does to the nodes of its own machine: their processes, data directories and records.
+//!
+//! [`Host`] holds one supervisor task and one probe task per node, each read through a watch channel, and bumps `Host::changes`
+//! whenever a planning input changes. [`observe_host`] turns that state into the facts from which plans are made. The agent spawns three
+//! more tasks: [`carry_out_orders`] watches the control state, runs the tasks that are committed for this host and commits their
+//! outcomes; [`follow_fences`] keeps each node's recovery fence in step with the control state; and [`commit_events`] drains the
+//! supervisors' event channel into the control log.
+//!
+//! This crate does not plan and does not care which agent is the leader. It reaches other hosts only through [`OtherHosts`].
 
 pub mod archives;
 mod boot;
 mod certificates;
+mod compat;
 mod discovery;
+mod error;
 mod host;
 mod member_client;
 mod observe;
 mod probe;
 mod recovery;
+mod start_error;
 mod storage;
+mod string_errors;
 mod tasks;
 mod wanted;
 
@@ -19,16 +30,19 @@ mod wanted;
 #[expect(dead_code, reason = "tests of the plan use the rest")]
 mod fixture;
 
+pub use boot::BootError;
 pub use certificates::{
-    CertificateReport, check_certificates, first_certificate_to_expire, needs_same_certificates,
-    read_certificate,
+    CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
+    needs_same_certificates, read_certificate,
 };
+pub use compat::{StopOutcome, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, find_members};
+pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, member_clients};
-pub use member_client::{cluster_client, voter_launches};
+pub use member_client::{ConnectError, cluster_client, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
@@ -39,15 +53,18 @@ pub use observe::{
 };
 pub use probe::Probe;
 pub use probe::measures::{SLOW_FSYNC, auth_revision_metric};
-pub use probe::programs::is_program_unasked;
+pub use recovery::error::RecoveryError;
+pub use start_error::StartError;
+pub use storage::scratch::clear_member;
+pub use tasks::error::TaskError;
+pub use tasks::leader::{LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, hand_over};
+
 pub use recovery::promise::follow_fences;
-pub use recovery::rebuild::{
-    ImageFacts, LogImage, Salvager, SeedLog, clear_member, image_pieces, rebuild_bytes,
-};
+pub use recovery::rebuild::{ImageFacts, LogImage, Salvager, SeedLog, image_pieces, rebuild_bytes};
 pub use recovery::scratch_member::{Restored, StoreFacts, try_backup};
 pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,
 };
-pub use storage::transfer::{Pieces, read_pieces, write_pieces};
+pub use storage::transfer::{Pieces, TransferError, read_pieces, write_pieces};
+pub use tasks::carry_out_orders;
 pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};
-pub use tasks::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, carry_out_orders, hand_over};

@@ -5,19 +5,34 @@ pub(crate) mod cluster;
 use std::path::PathBuf;
 
 use base::ErrorChain;
-use client::{Client, ClientOptions};
+use client::{Client, ClientError, ClientOptions};
 use plan::{Fact, Member, NodeObservation, Observation, Process, Role};
 use spec::{
     Launch,
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS},
 };
-use tls::{CertificateFiles, ClientSettings, ClientTls, Roots};
+use tls::{CertificateFiles, ClientSettings, ClientTls, Roots, TlsError};
+
+/// Why no client can be created for a node. No connection has been attempted.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    #[error("it serves no client URL over TCP")]
+    NoTcpUrl,
+    /// A certificate, key or CA file cannot be used.
+    #[error("{}", ErrorChain(&**.0))]
+    Tls(Box<TlsError>),
+    #[error("{}", ErrorChain(&**.0))]
+    Endpoint(Box<ClientError>),
+}
 
 /// A client of nodes of this host that were started so.
 ///
 /// # Errors
 /// In words: a file cannot be used, or no URL be dialled.
-pub(crate) fn node_client(launches: &[Launch], options: ClientOptions) -> Result<Client, String> {
+pub(crate) fn node_client(
+    launches: &[Launch],
+    options: ClientOptions,
+) -> Result<Client, ConnectError> {
     let urls: Vec<String> = launches.iter().filter_map(client_url).collect();
     connect(&urls, launches, options)
 }
@@ -26,7 +41,7 @@ pub(crate) fn node_client(launches: &[Launch], options: ClientOptions) -> Result
 ///
 /// # Errors
 /// In words: a file cannot be used, or no URL be dialled.
-pub fn cluster_client(launches: &[Launch], options: ClientOptions) -> Result<Client, String> {
+pub fn cluster_client(launches: &[Launch], options: ClientOptions) -> Result<Client, ConnectError> {
     let urls: Vec<String> = launches.iter().filter_map(advertised_url).collect();
     connect(&urls, launches, options)
 }
@@ -39,7 +54,7 @@ pub(crate) fn probe_client(
     launch: &Launch,
     others: &[String],
     options: ClientOptions,
-) -> Result<Client, String> {
+) -> Result<Client, ConnectError> {
     let launches = std::slice::from_ref(launch);
     let own = node_client(launches, options)?;
     match connect(others, launches, options) {
@@ -105,15 +120,16 @@ pub(crate) fn connect(
     urls: &[String],
     launches: &[Launch],
     options: ClientOptions,
-) -> Result<Client, String> {
+) -> Result<Client, ConnectError> {
     let secure = urls.iter().any(|url| url.starts_with("https://"));
     let tls = if secure { first_tls(launches)? } else { None };
-    Client::with_tls(urls, options, tls.as_ref()).map_err(|error| ErrorChain(&error).to_string())
+    Client::with_tls(urls, options, tls.as_ref())
+        .map_err(|error| ConnectError::Endpoint(error.into()))
 }
 
 /// By the first node whose files can be read here: members of one cluster trust the same authorities, and the files
 /// of another host's node may not be here.
-fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, String> {
+fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, ConnectError> {
     let mut trouble = None;
     for launch in launches {
         match tls_of(launch) {
@@ -128,16 +144,16 @@ fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, String> {
 ///
 /// # Errors
 /// In words: a file cannot be used.
-pub(crate) fn page_tls(launch: &Launch) -> Result<Option<ClientTls>, String> {
+pub(crate) fn page_tls(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
     let Some((trusted, identity)) = files_of(launch) else { return Ok(None) };
     let mut settings = ClientSettings::new(identity, Roots::File(trusted));
     settings.protocols = vec!["http/1.1".to_owned()];
-    ClientTls::new(settings).map(Some).map_err(|error| ErrorChain(&error).to_string())
+    ClientTls::new(settings).map(Some).map_err(|error| ConnectError::Tls(error.into()))
 }
 
-fn tls_of(launch: &Launch) -> Result<Option<ClientTls>, String> {
+fn tls_of(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
     let Some((trusted, identity)) = files_of(launch) else { return Ok(None) };
-    client::tls(&trusted, identity).map(Some).map_err(|error| ErrorChain(&error).to_string())
+    client::tls(&trusted, identity).map(Some).map_err(|error| ConnectError::Tls(error.into()))
 }
 
 /// Whom it is known by, and what is shown to it.

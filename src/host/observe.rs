@@ -102,7 +102,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     let state = host.control.state();
     let nodes: BTreeMap<String, (NodeState, Probe)> = nodes.collect();
     let inspected = nodes.iter().filter_map(|(name, (process, _))| {
-        let places = places(&*host.settings.disk, (name, Some(process)), spec, &state)?;
+        let places = places(&*host.settings.disk, name, Some(process), spec, &state)?;
         // An inspection is a process: of a draft's dirs there is none.
         let is_wanted = || Some(&places) == committed_places(host, name, process).as_ref();
         if look != Look::Wanted && !is_wanted() {
@@ -118,12 +118,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         disk: &*host.settings.disk,
         state: &state,
         inspected: inspected.collect(),
-        records: record_verdicts(
-            &host.settings.disk,
-            &host.settings.records,
-            (spec, &state),
-            &nodes,
-        ),
+        records: record_verdicts(&host.settings.disk, &host.settings.records, spec, &state, &nodes),
         nodes,
         own: host.name(),
         busy: host.orders_in_hand.busy(),
@@ -153,7 +148,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         }
     }
     host.programs
-        .add((&host.settings.manager, &mut facts.nodes), spec, (allow, look.asks_programs()))
+        .add(&host.settings.manager, &mut facts.nodes, spec, allow, look.asks_programs())
         .await;
     let is_upgrade = |node: &NodeObservation| {
         let status = node.status.known();
@@ -188,7 +183,7 @@ pub async fn observe_left_behind(
         manager,
         disk: &**disk,
         state,
-        records: record_verdicts(disk, records, (spec, state), &nodes),
+        records: record_verdicts(disk, records, spec, state, &nodes),
         nodes,
         own: None,
         inspected: BTreeMap::new(),
@@ -199,8 +194,8 @@ pub async fn observe_left_behind(
         now: clock.wall(),
     };
     let mut facts = facts_from(&sources, spec).await;
-    let asked = (manager.as_path(), &mut *facts.nodes);
-    Programs::default().add(asked, spec, (None, true)).await;
+
+    Programs::default().add(manager, &mut facts.nodes, spec, None, true).await;
     note_versions(settings, &mut facts.nodes);
     probe::ask_for_auth(&mut facts.nodes).await;
     facts
@@ -209,7 +204,7 @@ pub async fn observe_left_behind(
 /// A member that took another's key space is healthy again, and its disk may be failing all the same.
 fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> {
     let told = sources.nodes.iter().filter_map(|(name, (process, _))| {
-        let place = places(sources.disk, (name, Some(process)), spec, sources.state)?;
+        let place = places(sources.disk, name, Some(process), spec, sources.state)?;
         let found = data_dir::put_aside(sources.disk, &place.data_dir);
         let files: Vec<String> = found.iter().map(|file| file.display().to_string()).collect();
         (!files.is_empty()).then(|| {
@@ -226,7 +221,7 @@ fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> 
 /// Where a node of this host is by what is committed.
 fn committed_places(host: &Host, name: &str, process: &NodeState) -> Option<DataPlace> {
     let spec = host.spec().ok().flatten()?;
-    places(&*host.settings.disk, (name, Some(process)), &spec, &host.control.state())
+    places(&*host.settings.disk, name, Some(process), &spec, &host.control.state())
 }
 
 /// Of a dir that this host does not allow nothing is told to one who only asks.
@@ -246,7 +241,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let nodes = &sources.nodes;
     let mut observed = Vec::new();
     for (name, (process, probe)) in nodes {
-        let places = places(sources.disk, (name, Some(process)), spec, sources.state);
+        let places = places(sources.disk, name, Some(process), spec, sources.state);
         let answering = divergence::health_of_answering(name, probe, sources.state);
         let observation = NodeObservation {
             name: name.clone(),
@@ -254,7 +249,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
                 Some(order) => Fact::Unknown(format!("order {order} is being carried out")),
                 None => of_this_life(
                     name,
-                    process_fact(process, probe, (spec, sources.manager)),
+                    process_fact(process, probe, spec, sources.manager),
                     sources.state,
                 ),
             },
@@ -304,7 +299,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
 fn without_key_space(sources: &Sources<'_>) -> Vec<String> {
     let nodes = sources.nodes.iter();
     let lost = nodes
-        .filter(|(_, (node, probe))| crate::probe::key_space::is_lost(sources.disk, node, probe));
+        .filter(|(_, (node, probe))| probe::key_space::is_lost(sources.disk, node, probe));
     lost.map(|(name, _)| name.clone()).collect()
 }
 
@@ -327,7 +322,7 @@ fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
 fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> NodeObservation {
     let never = "it was never started".to_owned();
     let never = sources.held_back.clone().unwrap_or(never);
-    let places = places(sources.disk, (&node.name, None), spec, sources.state);
+    let places = places(sources.disk, &node.name, None, spec, sources.state);
     NodeObservation {
         name: node.name.clone(),
         process: match &sources.held_back {
@@ -380,7 +375,7 @@ pub fn history_for(state: &ControlState, loaded: &Loaded) -> History {
 }
 
 fn bad_certificates(spec: &ClusterSpec, node: &NodeSpec, now: SystemTime) -> Option<String> {
-    certificates::check_certificates(spec, node, now).err()
+    certificates::check_certificates(spec, node, now).err().map(|error| error.to_string())
 }
 
 fn recorded_member(state: &ControlState, name: &str) -> Option<MemberId> {
@@ -441,7 +436,7 @@ async fn members(
     let client = member_client::node_client(&answering, options);
     let listed = match client.map(|client| client.with_credential(credential)) {
         Ok(client) => client.member_list(true).await.map_err(|error| error.to_string()),
-        Err(error) => Err(error),
+        Err(error) => Err(error.to_string()),
     };
     match listed {
         Err(error) => Fact::Unknown(error),
@@ -453,7 +448,8 @@ async fn members(
 fn record_verdicts(
     disk: &Arc<dyn Disk>,
     root: &Path,
-    (spec, state): (&ClusterSpec, &ControlState),
+    spec: &ClusterSpec,
+    state: &ControlState,
     nodes: &BTreeMap<String, (NodeState, Probe)>,
 ) -> BTreeMap<String, RecordVerdict> {
     let names = nodes.keys().chain(spec.nodes.iter().map(|node| &node.name));
@@ -462,9 +458,9 @@ fn record_verdicts(
         if process.is_some_and(|process| process.phase.running().is_some()) {
             return None;
         }
-        let place = places(&**disk, (name, process), spec, state)?;
+        let place = places(&**disk, name, process, spec, state)?;
         let verdict =
-            node_records::record_verdict(disk, root, state.lineage(), (name, &place.data_dir))?;
+            node_records::record_verdict(disk, root, state.lineage(), name, &place.data_dir)?;
         Some((name.clone(), verdict))
     });
     said.collect()

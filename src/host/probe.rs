@@ -19,7 +19,7 @@ use supervise::{NodeState, RunRecord};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    member_client::{self, advertised_url, client_url},
+    member_client::{self, ConnectError, advertised_url, client_url},
     probe::measures::Measures,
     wanted::Wanted,
 };
@@ -50,6 +50,13 @@ const RIGHTS_PAUSE_MISSING: Duration = Duration::from_secs(5);
 const RIGHTS_PAUSE_HOT: Duration = Duration::from_secs(1);
 const NOT_ASKED: &str = "the cluster was not asked yet whether it takes this user";
 
+/// Whether a change to the cluster is in progress, which calls for fresher results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    Idle,
+    Hot,
+}
+
 /// What a member lets the manager do, as the last look showed it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rights {
@@ -68,18 +75,20 @@ impl Rights {
         &self,
         client: &Client,
         credential: Option<Arc<Credential>>,
-        (refusal, is_somebody, is_hot): (Option<ClientError>, bool, bool),
+        refusal: Option<ClientError>,
+        is_secure: bool,
+        pace: Pace,
     ) -> Self {
         let is_same = self.is_of(credential.as_ref());
         let is_recent = |(at, holds): (Instant, Duration)| {
-            at.elapsed() < if is_hot { holds.min(RIGHTS_PAUSE_HOT) } else { holds }
+            at.elapsed() < if pace == Pace::Hot { holds.min(RIGHTS_PAUSE_HOT) } else { holds }
         };
         if refusal.is_none() && is_same && self.asked.is_some_and(is_recent) {
             return self.clone();
         }
         let (missing, holds) = match refusal {
             Some(refusal) => (Some(refusal.to_string()), Duration::ZERO),
-            None if !is_somebody => (None, RIGHTS_PAUSE),
+            None if credential.is_none() && !is_secure => (None, RIGHTS_PAUSE),
             None => match client.missing_rights().await {
                 Ok(None) => (None, RIGHTS_PAUSE),
                 Ok(Some(missing)) => (Some(missing.to_string()), RIGHTS_PAUSE_MISSING),
@@ -211,7 +220,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                     (connection, connected_at) = (Some(connected), Instant::now());
                 }
                 // Tried again at the next look: files may still be put in place.
-                Err(reason) => (connection, trouble) = (None, reason),
+                Err(reason) => (connection, trouble) = (None, reason.to_string()),
             }
             if run.run != seen {
                 (seen, looks, failures) = (run.run, 0, 0);
@@ -226,8 +235,8 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
         let probe = match &connection {
             Some((_, client)) => {
                 let credential = subject.wanted.upgrade().and_then(|it| it.credential());
-                let is_hot = *subject.hot.borrow();
-                probe_once((client, credential), (&run, is_hot), &last, &mut failures).await
+                let pace = if *subject.hot.borrow() { Pace::Hot } else { Pace::Idle };
+                probe_once(client, credential, &run, pace, &last, &mut failures).await
             }
             None => Probe { run: Some(run.run), ..Probe::none(&trouble) },
         };
@@ -248,9 +257,9 @@ pub(crate) async fn once(run: Option<&RunRecord>, credential: Option<Arc<Credent
     let Some(run) = run else { return Probe::none("its process does not run") };
     match connect(run, &[]) {
         Ok((_, client)) => {
-            probe_once((&client, credential), (run, true), &first_probe(run), &mut 0).await
+            probe_once(&client, credential, run, Pace::Hot, &first_probe(run), &mut 0).await
         }
-        Err(reason) => Probe { run: Some(run.run), ..Probe::none(&reason) },
+        Err(reason) => Probe { run: Some(run.run), ..Probe::none(&reason.to_string()) },
     }
 }
 
@@ -258,16 +267,18 @@ fn first_probe(run: &RunRecord) -> Probe {
     Probe { run: Some(run.run), ..Probe::none("it was just started") }
 }
 
-fn connect(run: &RunRecord, others: &[String]) -> Result<(u64, Client), String> {
+fn connect(run: &RunRecord, others: &[String]) -> Result<(u64, Client), ConnectError> {
     if client_url(&run.launch).is_none() {
-        return Err("it serves no client URL over TCP".to_owned());
+        return Err(ConnectError::NoTcpUrl);
     }
     Ok((run.run, member_client::probe_client(&run.launch, others, OPTIONS)?))
 }
 
 async fn probe_once(
-    (client, credential): (&Client, Option<Arc<Credential>>),
-    (run, is_hot): (&RunRecord, bool),
+    client: &Client,
+    credential: Option<Arc<Credential>>,
+    run: &RunRecord,
+    pace: Pace,
     last: &Probe,
     failures: &mut u32,
 ) -> Probe {
@@ -285,8 +296,8 @@ async fn probe_once(
         Ok(health) => {
             *failures = 0;
             read_at = Some(begun);
-            let is_somebody = credential.is_some() || is_secure(run);
-            rights = rights.look(&client, credential, (health.refusal, is_somebody, is_hot)).await;
+
+            rights = rights.look(&client, credential, health.refusal, is_secure(run), pace).await;
             Ok(())
         }
         Err(error) => {

@@ -6,6 +6,7 @@
 
 mod attest;
 mod boot_check;
+pub(crate) mod error;
 mod evidence;
 pub(crate) mod promise;
 pub(crate) mod rebuild;

@@ -3,4 +3,5 @@
 pub(crate) mod data_dir;
 pub(crate) mod node_records;
 pub(crate) mod relocate;
+pub(crate) mod scratch;
 pub(crate) mod transfer;

@@ -1,37 +1,40 @@
 //! Carries out the committed orders for the nodes of this host, one at a time for each node, and
 //! commits what came of it. An order that is void by then has no outcome; whoever leads looks again.
 
+pub(crate) mod error;
 pub(crate) mod hooks;
+pub(crate) mod leader;
+mod move_data;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::MemberId;
-use client::{Client, ClientOptions};
+use client::ClientOptions;
 use control::{Entry, OrderRecord, Task};
 use disk::Folder;
-use spec::{Binary, ClusterSpec, DataPlace, Goal};
-use supervise::{KILLED, ShimOrder};
-use tokio::time::Instant;
+use spec::{Binary, ClusterSpec, DataPlace, Goal, Launch};
+use supervise::{NodeDir, Record, ShimOrder};
 
+use self::{
+    error::TaskError,
+    leader::{MOVE_LEADER_MAX, hand_over},
+};
 use crate::{
     archives::{self, Note, leave_note},
     boot, certificates,
+    compat::StopOutcome,
+    error::PathError,
     host::{Host, Node},
     member_client,
-    probe::programs::{self, NEVER_BEGINS},
+    probe::programs,
     recovery::{
         promise,
         rebuild::{self, Salvager, image},
     },
-    storage::{node_records, relocate},
 };
 
 /// Pause before an outcome that found no quorum is proposed again.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(300);
-/// Longest wait for a leader to hand over.
-pub const MOVE_LEADER_MAX: Duration = Duration::from_secs(5);
-/// Pause between two looks at who leads.
-pub const MOVE_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs until the control group is gone.
 pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
@@ -89,9 +92,12 @@ async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: 
         host.orders_in_hand.done(&node);
         let (done, text) = match result {
             Ok(text) => (true, text),
-            Err(text) => (false, text),
+            Err(error) => {
+                tracing::debug!(node, kind = ?error.kind(), "task {id} did not succeed: {error}");
+                (false, error.to_string())
+            }
         };
-        let untouched = !done && relocate::has_moved_nothing(&host, &task);
+        let untouched = !done && move_data::has_moved_nothing(&host, &task);
         let outcome = Entry::OrderDone { node: node.clone(), id, done, text, untouched };
         while is_open() {
             match host.control.commit(outcome.clone()).await {
@@ -116,13 +122,13 @@ async fn perform(
     name: &str,
     task: &Task,
     salvager: &dyn Salvager,
-) -> Result<String, String> {
+) -> Result<String, TaskError> {
     let spec = host.spec()?;
     host.keep_nodes(spec.as_deref()).await;
-    let kept = || host.node(name).ok_or_else(|| format!("there is no node {name} here"));
+    let kept = || supervised(host, name);
     match task {
         Task::Hook(call) => {
-            let spec = spec.ok_or("no spec was applied")?;
+            let spec = spec.ok_or(TaskError::NoSpec)?;
             hooks::run_hook(host, &spec, call).await
         }
         // A node that has left may have no supervisor any more.
@@ -139,12 +145,14 @@ async fn perform(
             Ok(place)
         }
         Task::Move { relocation, label } => {
-            relocate::move_data(host, name, (relocation, label)).await
+            move_data::move_data(host, name, relocation, label).await
         }
-        Task::Start { .. } => {
+        Task::Start { data_dir, wal_dir, epoch, launch } => {
             let kept = kept()?;
-            let spec = spec.ok_or("no spec was applied")?;
-            let order = start_order(host, &spec, name, task)?;
+            let spec = spec.ok_or(TaskError::NoSpec)?;
+            let place =
+                DataPlace { data_dir: data_dir.into(), wal_dir: wal_dir.as_ref().map(Into::into) };
+            let order = start_order(host, &spec, name, &place, *epoch, launch.as_ref())?;
             if kept.state.borrow().phase.running().is_none() {
                 can_begin(host, &order).await?;
                 prepare(host, &order).await?;
@@ -158,8 +166,8 @@ async fn perform(
                 |pid| format!("pid {pid}{replaced}"),
             ))
         }
-        Task::StartUnchecked => host.start_unchecked(name).await,
-        Task::Image { attempt, choice } => image(host, name, (*attempt, choice), salvager).await,
+        Task::StartUnchecked => start_unchecked(host, name).await,
+        Task::Image { attempt, choice } => Ok(image(host, name, *attempt, choice, salvager).await?),
         Task::Stage { attempt, choice, from_host, sha256, bytes, members } => {
             let wanted = rebuild::StageOrder {
                 from_host: from_host.clone(),
@@ -167,27 +175,36 @@ async fn perform(
                 bytes: *bytes,
                 members: members.clone(),
             };
-            rebuild::stage(host, name, (*attempt, choice), &wanted).await
+            Ok(rebuild::stage(host, name, *attempt, choice, &wanted).await?)
         }
-        Task::Install { choice, label } => rebuild::install(host, name, (choice, label)).await,
-        Task::Fence { order } => promise::fence(host, name, order).await,
-        Task::Accept { attempt, choice } => promise::accept(host, name, (*attempt, choice)).await,
+        Task::Install { choice, label } => Ok(rebuild::install(host, name, choice, label).await?),
+        Task::Fence { order } => Ok(promise::fence(host, name, order).await?),
+        Task::Accept { attempt, choice } => {
+            Ok(promise::accept(host, name, *attempt, choice).await?)
+        }
         Task::Stop { for_good } => {
-            let kept = kept()?;
-            // With files that cannot be used, or against its host's agent.toml, it would not come back.
-            if let Some(spec) = spec.as_ref().filter(|_| !for_good)
-                && let Some(node) = spec.node(name)
-            {
-                certificates::check_certificates(spec, node, host.settings.clock.wall())?;
-                host.permits(&host.shim_order(spec, node)?)?;
-            }
-            kept.supervisor.stop().await?;
-            let end = kept.state.borrow().last_end.as_ref().map(|end| end.text.clone());
-            let was_killed = end.is_some_and(|text| text.contains(KILLED));
-            Ok(if was_killed { format!("stopped; {KILLED}") } else { "stopped".to_owned() })
+            Ok(stop(host, name, spec.as_deref().filter(|_| !for_good)).await?.to_string())
         }
         Task::MoveLeader { to } => move_leader(host, &kept()?, *to).await,
     }
+}
+
+/// Stops a node. If it is to be started again under `restart_spec`, first checks that this will be possible.
+async fn stop(
+    host: &Host,
+    name: &str,
+    restart_spec: Option<&ClusterSpec>,
+) -> Result<StopOutcome, TaskError> {
+    let supervised = supervised(host, name)?;
+    if let Some(spec) = restart_spec
+        && let Some(node) = spec.node(name)
+    {
+        certificates::check_certificates(spec, node, host.settings.clock.wall())?;
+        host.permits(&host.shim_order(spec, node)?)?;
+    }
+    supervised.supervisor.stop().await?;
+    let was_killed = supervised.state.borrow().last_end.as_ref().is_some_and(|end| end.was_killed);
+    Ok(if was_killed { StopOutcome::Killed } else { StopOutcome::Graceful })
 }
 
 /// R4: renames the dirs; returns where the first one is, empty if there was none.
@@ -196,7 +213,7 @@ fn put_away_all(
     node: &str,
     spec: Option<&ClusterSpec>,
     dirs: [(&Option<String>, String); 2],
-) -> Result<String, String> {
+) -> Result<String, TaskError> {
     let mut places = Vec::new();
     for (dir, label) in dirs {
         let Some(dir) = dir else { continue };
@@ -226,9 +243,9 @@ fn put_away_all(
 }
 
 /// Where an earlier attempt ended between the last rename and the record, it is there already, which is told with it.
-fn put_away(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, bool)>, String> {
+fn put_away(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, bool)>, TaskError> {
     let disk = &*host.settings.disk;
-    let told = |error| format!("{}: {error}", dir.display());
+    let told = PathError::at(dir);
     let folder = Folder::find(dir).map_err(told)?;
     if let Some(place) = folder.archive(disk, label).map_err(told)? {
         return Ok(Some((place.display().to_string(), true)));
@@ -241,23 +258,26 @@ fn start_order(
     host: &Host,
     spec: &ClusterSpec,
     name: &str,
-    task: &Task,
-) -> Result<ShimOrder, String> {
-    let Task::Start { data_dir, wal_dir, epoch, launch: before } = task else {
-        return Err("that is no start".to_owned());
-    };
-    let node = spec.node(name).ok_or_else(|| format!("{name} is not in the spec"))?;
-    let place = DataPlace { data_dir: data_dir.into(), wal_dir: wal_dir.as_ref().map(Into::into) };
+    place: &DataPlace,
+    epoch: u64,
+    before: Option<&Launch>,
+) -> Result<ShimOrder, TaskError> {
+    let node = spec.node(name).ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
     let node = &place.give(node);
     let state = host.control.state();
     // R3: ordered for a lineage that was given up meanwhile.
-    if state.lineage().is_none_or(|lineage| lineage.epoch.get() != *epoch) {
-        return Err(format!("it was to be started for epoch {epoch}, which is over"));
+    if state.lineage().is_none_or(|lineage| lineage.epoch.get() != epoch) {
+        return Err(TaskError::EpochOver { epoch });
     }
     certificates::check_certificates(spec, node, host.settings.clock.wall())?;
     let order = host.shim_order(spec, node)?;
     let order = match before {
-        Some(before) => ShimOrder { launch: before.again(&order.launch)?, ..order },
+        Some(before) => {
+            let launch = before
+                .again(&order.launch)
+                .map_err(|reason| TaskError::CannotRollBack { reason })?;
+            ShimOrder { launch, ..order }
+        }
         None => order,
     };
     host.permits(&order)?;
@@ -269,7 +289,7 @@ async fn start_agent_at_boot(
     host: &Host,
     order: &ShimOrder,
     spec: &Path,
-) -> Result<String, String> {
+) -> Result<String, TaskError> {
     let state = host.control.state();
     if state.lineage().is_none_or(|lineage| lineage.adopted.is_none()) {
         return Ok(String::new());
@@ -282,38 +302,39 @@ async fn start_agent_at_boot(
 }
 
 /// R4: a real etcd that finds no log deletes what is in its WAL dir, and that may be an archive.
-async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), String> {
+async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     let Some(wal_dir) = order.wal_dir.as_deref().filter(|dir| programs::is_immovable(dir)) else {
         return Ok(());
     };
     let has_log = wal::exists(&*host.settings.disk, wal_dir);
-    let has_log = has_log.map_err(|error| format!("{}: {error}", wal_dir.display()))?;
+    let has_log = has_log.map_err(PathError::at(wal_dir))?;
     let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
     if has_log || host.programs.is_ours(user, binary).await == Some(true) {
         return Ok(());
     }
-    Err(format!("{NEVER_BEGINS}: name a folder below {}", wal_dir.display()))
+    Err(TaskError::WalDirIsMountPoint { path: wal_dir.to_owned() })
 }
 
 /// R3, R13, R17: no process of ours before its record is as it should be, wherever its program lies. A program that does not
 /// say what it is may be ours.
-async fn prepare(host: &Host, order: &ShimOrder) -> Result<(), String> {
+async fn prepare(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
     if *binary != Binary::InTree.resolve(&host.settings.manager)
         && host.programs.is_ours(user, binary).await == Some(false)
     {
         return Ok(());
     }
-    host.prepare_record(order)
+    Ok(host.prepare_record(order)?)
 }
 
 /// The next member of this name begins with a record of its own.
-fn retire(host: &Host, name: &str, label: &str) -> Result<(), String> {
+fn retire(host: &Host, name: &str, label: &str) -> Result<(), TaskError> {
     let state = host.control.state();
     let Some(lineage) = state.lineage() else { return Ok(()) };
     let settings = &host.settings;
     let place =
-        node_records::retire(&settings.disk, &settings.records, (lineage.uuid, name), label)?;
+        records::Record::retire(&*settings.disk, &settings.records, lineage.uuid, name, label)
+            .map_err(TaskError::ArchiveRecord)?;
     if let Some(place) = place {
         tracing::info!(node = name, "its record is put away in {}", place.display());
     }
@@ -321,31 +342,39 @@ fn retire(host: &Host, name: &str, label: &str) -> Result<(), String> {
 }
 
 /// R11: tried before the leader is stopped, for a bounded time.
-async fn move_leader(host: &Host, kept: &Node, target: MemberId) -> Result<String, String> {
+async fn move_leader(host: &Host, kept: &Node, target: MemberId) -> Result<String, TaskError> {
     let launch = kept.state.borrow().phase.running().map(|run| run.launch.clone());
-    let launch = launch.ok_or("the leader does not run")?;
+    let launch = launch.ok_or(TaskError::LeaderNotRunning)?;
     let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
     let client = member_client::node_client(&[launch], options)?;
     let client = client.with_credential(host.wanted.credential());
-    hand_over(&client, target).await
+    Ok(hand_over(&client, target).await?)
 }
 
-/// Has the leader that this client reaches make way for another voter.
-///
-/// # Errors
-/// In words: it refuses, or the other does not lead after [`MOVE_LEADER_MAX`].
-pub async fn hand_over(client: &Client, target: MemberId) -> Result<String, String> {
-    client.move_leader(target).await.map_err(|error| error.to_string())?;
-    let deadline = Instant::now() + MOVE_LEADER_MAX;
-    loop {
-        if let Ok(status) = client.status().await
-            && status.leader == Some(target)
-        {
-            return Ok(format!("{target} leads"));
-        }
-        if Instant::now() >= deadline {
-            return Err(format!("{target} does not lead after {MOVE_LEADER_MAX:?}"));
-        }
-        tokio::time::sleep(MOVE_LEADER_PAUSE).await;
+/// Restarts a node that fails its initial corruption check, skipping the check for this one run.
+async fn start_unchecked(host: &Host, name: &str) -> Result<String, TaskError> {
+    let node = supervised(host, name)?;
+    let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
+    let Record::Known(last) = last else { return Err(TaskError::LastStartUnreadable) };
+    let run = node.state.borrow().phase.running().map(|run| run.run);
+    let serves = {
+        let probe = node.probe.borrow();
+        probe.was_ready && probe.run == run
+    };
+    if run.is_some() && (last.skips_initial_check || serves) {
+        return Ok("is already past its initial corruption check".to_owned());
     }
+    if !host.control.state().is_wanted(name) {
+        return Err(TaskError::StoppedByOperator);
+    }
+    let order = host.restart_order(&last)?;
+    // An etcd that fails the check spends most of its time in it, waiting for other members that fail it too.
+    node.supervisor.stop().await?;
+    node.supervisor.start(ShimOrder { skips_initial_check: true, ..order }).await?;
+    Ok("is started without its initial corruption check, so that a majority can be found"
+        .to_owned())
+}
+
+fn supervised(host: &Host, name: &str) -> Result<Node, TaskError> {
+    host.node(name).ok_or_else(|| TaskError::NotSupervised { node: name.to_owned() })
 }

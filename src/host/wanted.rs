@@ -7,6 +7,8 @@ use control::Control;
 use parking_lot::Mutex;
 use spec::{Allow, AuthSpec, ClusterSpec, agent_file::AgentFile};
 
+use crate::error::InvalidSpec;
+
 /// A password is a line, not a file that happens to be named.
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
@@ -30,7 +32,7 @@ impl Wanted {
     ///
     /// # Errors
     /// If this build does not accept the spec that an earlier one did.
-    pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, String> {
+    pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         let state = self.control.state();
         let Some(wanted) = &state.spec else { return Ok(None) };
         let mut parsed = self.parsed.lock();
@@ -39,8 +41,9 @@ impl Wanted {
         {
             return Ok(Some(spec.clone()));
         }
-        let loaded = spec::parse(wanted.source.as_ref(), &wanted.text)
-            .map_err(|errors| format!("spec revision {}: {errors}", wanted.revision))?;
+        let loaded = spec::parse(wanted.source.as_ref(), &wanted.text).map_err(|errors| {
+            InvalidSpec { revision: wanted.revision, problems: errors.to_string() }
+        })?;
         let spec = Arc::new(loaded.spec);
         *parsed = Some((wanted.revision, spec.clone()));
         Ok(Some(spec))
@@ -115,31 +118,42 @@ pub(crate) fn credential(auth: &AuthSpec, allow: Option<(&Allow, &str)>) -> Arc<
         if let Some((allow, host)) = &allow {
             allow.permits_read(&file, host)?;
         }
-        password(&file)
+        password(&file).map_err(|error| format!("{}: {error}", file.display()))
     })
 }
 
-/// A password that others may read is not a secret.
-fn password(file: &Path) -> Result<String, String> {
-    let in_file = |reason: String| format!("{}: {reason}", file.display());
-    let found = std::fs::metadata(file).map_err(|error| in_file(error.to_string()))?;
+/// Why a password file is not used. No message contains the password.
+#[derive(Debug, thiserror::Error)]
+enum PasswordError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error("it is no file")]
+    NotAFile,
+    #[error("others than its owner have rights to it ({mode:03o}): chmod 600")]
+    Exposed { mode: u32 },
+    #[error("it is larger than {PASSWORD_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("it is empty")]
+    Empty,
+}
+
+/// Reads a password without its line ending. Refuses a file that group or others can access.
+fn password(file: &Path) -> Result<String, PasswordError> {
+    let found = std::fs::metadata(file)?;
     if !found.is_file() {
-        return Err(in_file("it is no file".to_owned()));
+        return Err(PasswordError::NotAFile);
     }
     if found.mode() & 0o077 != 0 {
-        let mode = found.mode() & 0o777;
-        return Err(in_file(format!(
-            "others than its owner have rights to it ({mode:03o}): chmod 600"
-        )));
+        return Err(PasswordError::Exposed { mode: found.mode() & 0o777 });
     }
     if found.len() > PASSWORD_BYTES_MAX {
-        return Err(in_file(format!("it is larger than {PASSWORD_BYTES_MAX} bytes")));
+        return Err(PasswordError::TooLarge);
     }
-    let text = std::fs::read_to_string(file).map_err(|error| in_file(error.to_string()))?;
+    let text = std::fs::read_to_string(file)?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() {
-        return Err(in_file("it is empty".to_owned()));
+        return Err(PasswordError::Empty);
     }
     Ok(line.to_owned())
 }
@@ -159,18 +173,18 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         };
-        assert!(password(&file).unwrap_err().contains("No such file"));
+        assert!(matches!(password(&file), Err(PasswordError::Read(_))));
         write("se cret\n", 0o600);
         assert_eq!(password(&file).unwrap(), "se cret");
         write("secret", 0o400);
         assert_eq!(password(&file).unwrap(), "secret");
         write("secret", 0o640);
-        let refused = password(&file).unwrap_err();
+        let refused = password(&file).unwrap_err().to_string();
         assert!(refused.contains("640") && refused.contains("chmod 600"), "{refused}");
         assert!(!refused.contains("secret"), "{refused}");
         write("\n", 0o600);
-        assert!(password(&file).unwrap_err().contains("empty"));
-        assert!(password(dir.path()).unwrap_err().contains("no file"));
+        assert!(matches!(password(&file), Err(PasswordError::Empty)));
+        assert!(matches!(password(dir.path()), Err(PasswordError::NotAFile)));
     }
 
     #[test]

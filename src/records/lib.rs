@@ -1,4 +1,4 @@
-//! What a member's host remembers outside the data dir, so that losing the data disk does not lose it: whose lineage the
+//!  What a member's host remembers outside the data dir, so that losing the data disk does not lose it: whose lineage the
 //! dir is of, what was promised, which configurations were acknowledged, how far acknowledgements may have gone.
 //!
 //! ```text

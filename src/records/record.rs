@@ -235,12 +235,7 @@ impl Record {
     ///
     /// # Errors
     /// `InUse` if a node runs by it; `Name`, `Write`.
-    pub fn retire(
-        disk: &dyn Disk,
-        root: &Path,
-        (cluster, node): (Uuid, &str),
-        label: &str,
-    ) -> Result<Option<PathBuf>, RecordError> {
+    pub fn retire(disk: &dyn Disk, root: &Path, cluster: Uuid, node: &str, label: &str) -> Result<Option<PathBuf>, RecordError> {
         let dir = record_dir(root, cluster, node)?;
         let failed = |source| RecordError::Write { path: dir.clone(), source };
         if !disk.exists(&dir.join(CHARTER)).map_err(failed)? {

@@ -54,9 +54,7 @@ pub fn make_private(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
 /// `InvalidInput` for such a file; else the system's.
 pub fn give(folder: &Path, account: &Account) -> io::Result<bool> {
     let given = open_trusted(folder).and_then(|opened| match opened {
-        Some(opened) => {
-            give_open(opened.as_fd(), account, (DEPTH_MAX, &is_of_others)).map(|()| true)
-        }
+        Some(opened) => give_open(opened.as_fd(), account, DEPTH_MAX, &is_of_others).map(|()| true),
         None => Ok(false),
     });
     given.map_err(|error| {
@@ -109,7 +107,8 @@ fn names(path: &Path) -> Vec<OsString> {
 fn give_open(
     place: BorrowedFd<'_>,
     account: &Account,
-    (depth, is_left_out): (usize, &dyn Fn(&str) -> bool),
+    depth: usize,
+    is_left_out: &dyn Fn(&str) -> bool,
 ) -> io::Result<()> {
     let found = fstat(place)?;
     let kind = FileType::from_raw_mode(found.st_mode);
@@ -124,7 +123,7 @@ fn give_open(
             }
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let inside = openat(place, name, flags, Mode::empty())?;
-            give_open(inside.as_fd(), account, (depth, &|_| false))?;
+            give_open(inside.as_fd(), account, depth, &|_| false)?;
         }
     } else if kind.is_file() && found.st_nlink > 1 && found.st_uid != account.uid.as_raw() {
         let text = "a file in it has another name elsewhere (a hard link): give it by hand";

@@ -48,6 +48,37 @@ const GONE: [(&str, bool); 3] = [
 /// What etcd says in front of its version.
 const VERSION_MARK: &str = "etcd Version:";
 
+/// Why the configuration of a running etcd process cannot be determined.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadProcessError {
+    #[error("pid {pid}: {error}")]
+    Io { pid: i32, error: io::Error },
+    #[error("pid {pid}: {error}")]
+    Settings { pid: i32, error: SettingsError },
+    #[error("pid {pid} does not say which etcd it is")]
+    NoVersion { pid: i32 },
+    #[error("pid {pid} has ended")]
+    Exited { pid: i32 },
+    #[error("user {uid}: {error}")]
+    UserLookup { uid: u32, error: nix::Error },
+    #[error("user {uid} has no name, and a spec has names of users")]
+    UnnamedUser { uid: u32 },
+}
+
+/// Why the flags, variables or configuration file of a process cannot be expressed in a spec.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    /// A flag or variable is unknown or invalid; `problem` is in etcd's words.
+    #[error("{problem}")]
+    Flags { problem: String },
+    #[error("{}: {error}", file.display())]
+    ReadFile { file: PathBuf, error: io::Error },
+    #[error("{}: {problem}", file.display())]
+    ParseFile { file: PathBuf, problem: String },
+    #[error("{}: `allowed-cn` for clients has no flag, and no spec can say it", file.display())]
+    AllowedClientNames { file: PathBuf },
+}
+
 /// A node and its process.
 #[derive(Debug, Clone)]
 pub struct FoundProcess {
@@ -89,20 +120,19 @@ pub fn nodes_with_shim(state_dir: &Path) -> BTreeSet<String> {
 ///
 /// # Errors
 /// In words: it has ended, or runs with what etcd 3.4 and 3.5 do not know.
-pub async fn read(pid: i32) -> Result<FoundProcess, String> {
-    let told = |error: io::Error| format!("pid {pid}: {error}");
+pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
+    let told = |error: io::Error| ReadProcessError::Io { pid, error };
     let place = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
     let process = ProcessId::of(pid).map_err(told)?;
     let folder = fs::read_link(place("cwd")).map_err(told)?;
     let words = words(&fs::read(place("cmdline")).map_err(told)?);
     let variables = read_environment(&fs::read(place("environ")).map_err(told)?);
     let uid = fs::metadata(place("")).map_err(told)?.uid();
-    let (given, left_out) =
-        settings(&words, &variables, &folder).map_err(|why| format!("pid {pid}: {why}"))?;
+    let (given, left_out) = settings(&words, &variables, &folder)
+        .map_err(|error| ReadProcessError::Settings { pid, error })?;
     let exe = place("exe");
     let version = child::version_text(&exe, None, ANSWER_MAX).await.map_err(told)?;
-    let version =
-        version_in(&version).ok_or_else(|| format!("pid {pid} does not say which etcd it is"))?;
+    let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let absolute =
         |flag: &str| Some(given.text(flag)).filter(|it| !it.is_empty()).map(|it| folder.join(it));
     let node = FoundNode {
@@ -121,7 +151,7 @@ pub async fn read(pid: i32) -> Result<FoundProcess, String> {
     };
     // The number may have been given to another one meanwhile.
     if !process.is_alive().unwrap_or(false) {
-        return Err(format!("pid {pid} has ended"));
+        return Err(ReadProcessError::Exited { pid });
     }
     Ok(FoundProcess { process, node, left_out })
 }
@@ -165,21 +195,19 @@ fn settings(
     words: &[String],
     variables: &BTreeMap<String, String>,
     folder: &Path,
-) -> Result<(Given, Vec<String>), String> {
+) -> Result<(Given, Vec<String>), SettingsError> {
     let (known, gone) = without_gone(words.get(1..).unwrap_or_default());
-    let read = flags::read_arguments(&known).map_err(|it| it.text)?;
+    let read =
+        flags::read_arguments(&known).map_err(|it| SettingsError::Flags { problem: it.text })?;
     let file = Some(read.given.text("config-file")).filter(|file| !file.is_empty());
     if let Some(file) = file.or_else(|| variables.get("ETCD_CONFIG_FILE").map(String::as_str)) {
         let file = folder.join(file);
-        let text =
-            fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let (given, _) =
-            flags::read_file(&text).map_err(|it| format!("{}: {}", file.display(), it.text))?;
+        let text = fs::read_to_string(&file)
+            .map_err(|error| SettingsError::ReadFile { file: file.clone(), error })?;
+        let (given, _) = flags::read_file(&text)
+            .map_err(|it| SettingsError::ParseFile { file: file.clone(), problem: it.text })?;
         if !given.client_common_names().is_empty() {
-            return Err(format!(
-                "{}: `allowed-cn` for clients has no flag, and no spec can say it",
-                file.display()
-            ));
+            return Err(SettingsError::AllowedClientNames { file });
         }
         return Ok((given, Vec::new()));
     }
@@ -191,7 +219,8 @@ fn settings(
     let open = variables.iter().filter(|(name, _)| is_open(name));
     let open: Vec<(String, String)> =
         open.map(|(name, value)| (name.clone(), value.clone())).collect();
-    flags::read_variables(&mut given, &open).map_err(|it| it.text)?;
+    flags::read_variables(&mut given, &open)
+        .map_err(|it| SettingsError::Flags { problem: it.text })?;
     Ok((given, [read.ignored, gone].concat()))
 }
 
@@ -241,15 +270,13 @@ fn program(words: &[String], exe: &Path) -> io::Result<PathBuf> {
 }
 
 /// None for the agent's own.
-fn user(uid: u32) -> Result<Option<String>, String> {
+fn user(uid: u32) -> Result<Option<String>, ReadProcessError> {
     if Uid::effective().as_raw() == uid {
         return Ok(None);
     }
-    let found =
-        User::from_uid(Uid::from_raw(uid)).map_err(|error| format!("user {uid}: {error}"))?;
-    found
-        .map(|user| Some(user.name))
-        .ok_or_else(|| format!("user {uid} has no name, and a spec has names of users"))
+    let found = User::from_uid(Uid::from_raw(uid))
+        .map_err(|error| ReadProcessError::UserLookup { uid, error })?;
+    found.map(|user| Some(user.name)).ok_or(ReadProcessError::UnnamedUser { uid })
 }
 
 /// Texts, each ended by a zero.
@@ -276,7 +303,7 @@ mod tests {
         line: &str,
         variables: &[(&str, &str)],
         folder: &Path,
-    ) -> Result<(Given, Vec<String>), String> {
+    ) -> Result<(Given, Vec<String>), SettingsError> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let variables =
             variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -295,7 +322,7 @@ mod tests {
         assert_eq!((flag("data-dir"), flag("wal-dir")), (Some("/home/x/d"), Some("/home/x/wal")));
         assert_eq!(left_out, ["debug", "log-package-levels"]);
         let unknown = read_settings("etcd --quota-is-mine 3", &[], Path::new("/")).unwrap_err();
-        assert!(unknown.contains("not defined: -quota-is-mine"), "{unknown}");
+        assert!(unknown.to_string().contains("not defined: -quota-is-mine"), "{unknown}");
     }
 
     #[test]

@@ -38,23 +38,49 @@ pub struct Hook {
     pub output: PathBuf,
 }
 
-/// Runs it to its end.
+/// Why a hook did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub enum HookError {
+    #[error("{0}")]
+    Spawn(io::Error),
+    /// `output` holds the last lines that the hook printed.
+    #[error("hook {}{failure}{}", program.display(), quoted(output))]
+    Failed { program: PathBuf, failure: HookFailure, output: String },
+}
+
+/// How a hook that was started failed. The message follows the hook's path.
+#[derive(Debug, thiserror::Error)]
+pub enum HookFailure {
+    #[error(" ended with {0}")]
+    Status(i32),
+    #[error(" ended by signal {0}")]
+    Signal(i32),
+    #[error(" took longer than {0:?} and was ended")]
+    TimedOut(Duration),
+    #[error(": {0}")]
+    Wait(io::Error),
+}
+
+fn quoted(output: &str) -> String {
+    if output.is_empty() { String::new() } else { format!("; it said: {output}") }
+}
+
+/// Runs the hook and waits for it to exit.
 ///
 /// # Errors
-/// That it could not be started, has failed or took too long, with the last lines of what it said.
-pub async fn run(hook: &Hook) -> Result<(), String> {
-    let shown = hook.program.display();
+/// The hook cannot be started, fails or times out.
+pub async fn run(hook: &Hook) -> Result<(), HookError> {
     let mut running = child::spawn_hook(&hook.program, &hook.environment, &hook.output)
-        .map_err(|error| error.to_string())?;
+        .map_err(HookError::Spawn)?;
     let group = running.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw);
     let ended = tokio::time::timeout(hook.timeout, running.wait()).await;
-    let told = match ended {
-        Ok(Ok(status)) if status.success() => None,
-        Ok(Ok(status)) => Some(match (status.code(), status.signal()) {
-            (Some(code), _) => format!("hook {shown} ended with {code}"),
-            (None, signal) => format!("hook {shown} ended by signal {}", signal.unwrap_or(0)),
-        }),
-        Ok(Err(error)) => Some(format!("hook {shown}: {error}")),
+    let failure = match ended {
+        Ok(Ok(status)) if status.success() => return Ok(()),
+        Ok(Ok(status)) => match (status.code(), status.signal()) {
+            (Some(code), _) => HookFailure::Status(code),
+            (None, signal) => HookFailure::Signal(signal.unwrap_or(0)),
+        },
+        Ok(Err(error)) => HookFailure::Wait(error),
         Err(_elapsed) => {
             if let Some(group) = group {
                 signal(group, Signal::SIGTERM);
@@ -69,12 +95,11 @@ pub async fn run(hook: &Hook) -> Result<(), String> {
             if let Some(group) = group {
                 await_gone(group).await;
             }
-            Some(format!("hook {shown} took longer than {:?} and was ended", hook.timeout))
+            HookFailure::TimedOut(hook.timeout)
         }
     };
-    let Some(told) = told else { return Ok(()) };
-    let said = tail(&hook.output).unwrap_or_default();
-    Err(if said.is_empty() { told } else { format!("{told}; it said: {said}") })
+    let output = tail(&hook.output).unwrap_or_default();
+    Err(HookError::Failed { program: hook.program.clone(), failure, output })
 }
 
 /// What it has started ends too: the next step must not begin beside it.
@@ -128,7 +153,7 @@ mod tests {
     async fn a_hook_gets_its_variables_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let hook = hook(dir.path(), "echo \"node $ETCD_MANAGER_NODE home ${HOME-none}\"");
-        assert_eq!(run(&hook).await, Ok(()));
+        run(&hook).await.unwrap();
         assert_eq!(std::fs::read_to_string(&hook.output).unwrap(), "node n1 home none\n");
     }
 
@@ -137,12 +162,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let script = "seq 1 500; echo 'the balancer does not answer' >&2; exit 3";
         let error = run(&hook(dir.path(), script)).await.unwrap_err();
-        assert!(error.contains("ended with 3"), "{error}");
+        assert!(
+            matches!(error, HookError::Failed { failure: HookFailure::Status(3), .. }),
+            "{error}"
+        );
+        let error = error.to_string();
         assert!(error.ends_with("499 | 500 | the balancer does not answer"), "{error}");
         assert!(!error.contains(" 490 |"), "ten lines: {error}");
         let missing = Hook { program: dir.path().join("none"), ..hook(dir.path(), "") };
         let error = run(&missing).await.unwrap_err();
-        assert!(error.contains("none"), "{error}");
+        assert!(error.to_string().contains("none"), "{error}");
     }
 
     #[tokio::test]
@@ -151,7 +180,10 @@ mod tests {
         let script = "trap '' TERM; sleep 1000 & echo $! $$; wait; sleep 1000";
         let hook = Hook { timeout: Duration::from_millis(300), ..hook(dir.path(), script) };
         let error = run(&hook).await.unwrap_err();
-        assert!(error.contains("took longer than 300ms"), "{error}");
+        assert!(
+            matches!(error, HookError::Failed { failure: HookFailure::TimedOut(_), .. }),
+            "{error}"
+        );
         let said = std::fs::read_to_string(&hook.output).unwrap();
         let pids: Vec<i32> = said.split_whitespace().map(|pid| pid.parse().unwrap()).collect();
         assert_eq!(pids.len(), 2, "{said}");

@@ -74,6 +74,8 @@ pub struct EndSeen {
     pub cause: Cause,
     /// What the table says of it.
     pub action: ExitAction,
+    /// Whether a requested stop needed SIGKILL.
+    pub was_killed: bool,
     /// The whole story in one line.
     pub text: String,
     /// What a person may do.
@@ -118,9 +120,6 @@ pub fn left_behind(dir: &NodeDir, disk: &dyn Disk) -> NodeState {
     NodeState { phase, restarts: 0, last_end, obstacle: None, is_looked_at: true }
 }
 
-/// Said of a node that was killed at its stop.
-pub const KILLED: &str = "it did not stop in time and was killed";
-
 impl EndSeen {
     /// What a record of an end comes to.
     #[must_use]
@@ -128,8 +127,9 @@ impl EndSeen {
         let facts = exit.facts();
         let row = classify(&facts);
         let mut text = format!("{}: {}", row.cause, exit_text(&facts));
-        if exit.stop == StopRecord::Forced {
-            text = format!("{text} ({KILLED})");
+        let was_killed = exit.stop == StopRecord::Forced;
+        if was_killed {
+            text = format!("{text} (it did not stop in time and was killed)");
         }
         let words = match (row.cause, row.action) {
             (Cause::BadConfiguration, _) => facts.refusal(),
@@ -143,6 +143,7 @@ impl EndSeen {
             run: exit.run,
             cause: row.cause,
             action: row.action,
+            was_killed,
             text,
             remedy: row.remedy,
             at_ms: exit.ended_at_ms,

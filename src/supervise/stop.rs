@@ -12,10 +12,11 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
     exits::RestartLimits,
+    policy::{RestartPolicy, RestartRefusal},
     process::data_dir_owner,
     record::{NodeDir, Record, ShimOrder},
     state::{Phase, left_behind},
-    supervisor::{RecordedRuns, RestartPolicy, Supervisor, SupervisorContext},
+    supervisor::{RecordedRuns, Supervisor, SupervisorContext},
 };
 
 /// Starts nothing: the next agent does.
@@ -26,8 +27,8 @@ impl RestartPolicy for StopOnly {
         RestartLimits::default()
     }
 
-    fn restart_order(&self, _last: &ShimOrder) -> Result<ShimOrder, String> {
-        Err("its host's service is being stopped".to_owned())
+    fn restart_order(&self, _last: &ShimOrder) -> Result<ShimOrder, RestartRefusal> {
+        Err("its host's service is being stopped".into())
     }
 
     fn is_wanted(&self, _node: &str) -> bool {
@@ -43,8 +44,18 @@ impl RestartPolicy for StopOnly {
     }
 }
 
-/// Stops nodes all at once, each with its own time, and returns why some were not.
-pub async fn stop_together(nodes: impl IntoIterator<Item = (String, Supervisor)>) -> Vec<String> {
+/// A node that could not be stopped.
+#[derive(Debug, thiserror::Error)]
+#[error("{node}: {reason}")]
+pub struct StopFailure {
+    pub node: String,
+    pub reason: String,
+}
+
+/// Stops the nodes concurrently, each within its own stop timeout, and returns the failures.
+pub async fn stop_together(
+    nodes: impl IntoIterator<Item = (String, Supervisor)>,
+) -> Vec<StopFailure> {
     let mut stopping = JoinSet::new();
     for (name, supervisor) in nodes {
         stopping.spawn(async move {
@@ -55,7 +66,7 @@ pub async fn stop_together(nodes: impl IntoIterator<Item = (String, Supervisor)>
                 }
                 Err(reason) => {
                     tracing::error!("{name}: not stopped: {reason}");
-                    Some(format!("{name}: {reason}"))
+                    Some(StopFailure { node: name, reason: reason.to_string() })
                 }
             }
         });
@@ -105,7 +116,7 @@ pub async fn stop_left(
         let lock = disk.lock(&dir.lock());
         let has_shim = lock.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         match left_behind(dir, &*disk).phase {
-            Phase::Unknown { reason } => failures.push(format!("{name}: {reason}")),
+            Phase::Unknown { reason } => failures.push(StopFailure { node: name.clone(), reason }),
             Phase::Running(_) => running.push(name),
             _ if has_shim => running.push(name),
             _ => {}
@@ -118,7 +129,9 @@ pub async fn stop_left(
         // It fails only if the supervisor has ended, and then so does the stop.
         let looked = state.wait_for(|state| state.is_looked_at).await;
         match looked.map(|state| state.phase.clone()) {
-            Ok(Phase::Unknown { reason }) => failures.push(format!("{name}: {reason}")),
+            Ok(Phase::Unknown { reason }) => {
+                failures.push(StopFailure { node: name.clone(), reason });
+            }
             _ => supervisors.push((name.clone(), node)),
         }
     }
@@ -127,10 +140,11 @@ pub async fn stop_left(
     for (name, dir) in &dirs {
         if let Record::Known(run) = dir.run(&*disk)
             && let Some(owner) = data_dir_owner(&run.data_dir)
-            && !failures.iter().any(|failure| failure.starts_with(&format!("{name}: ")))
+            && !failures.iter().any(|failure| failure.node == *name)
         {
-            failures.push(format!("{name}: {owner} has {}", run.data_dir.display()));
+            let reason = format!("{owner} has {}", run.data_dir.display());
+            failures.push(StopFailure { node: name.clone(), reason });
         }
     }
-    Ok(failures)
+    Ok(failures.iter().map(StopFailure::to_string).collect())
 }

@@ -5,10 +5,11 @@
 
 mod adopt;
 mod launch;
+mod restart;
 
 use std::{
     fmt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Child,
     sync::Arc,
     time::{Duration, Instant},
@@ -16,46 +17,23 @@ use std::{
 
 use base::Clock;
 use disk::Disk;
-use nix::{
-    sys::{
-        signal::Signal,
-        wait::{WaitPidFlag, waitpid},
-    },
-    unistd::Pid,
-};
+use nix::sys::signal::Signal;
 use tokio::sync::{
     mpsc::{self, error::TrySendError},
     oneshot, watch,
 };
 
 use crate::{
-    exits::{Cause, Decision, End, ExitAction, RestartHistory, RestartLimits},
-    process::{ProcessWatch, port_owner},
-    record::{ExitRecord, NodeDir, Record, RunRecord, ShimOrder, StopRecord},
-    state::{EndSeen, NodeEvent, NodeState, Phase},
+    error::SupervisorError,
+    exits::RestartHistory,
+    policy::RestartPolicy,
+    process::ProcessWatch,
+    record::{NodeDir, RunRecord, ShimOrder},
+    state::{NodeEvent, NodeState, Phase},
 };
 
 /// Pause between two looks at what cannot be made out.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
-/// Interval between checks for a data directory that is missing.
-const DATA_POLL: Duration = Duration::from_secs(1);
-
-/// What a supervisor may not decide for itself.
-pub trait RestartPolicy: Send + Sync {
-    /// The limits of restarts in force.
-    fn limits(&self) -> RestartLimits;
-    /// The order to restart a node with after an end that nobody asked for, made from the last one.
-    ///
-    /// # Errors
-    /// Why it must not be restarted by itself.
-    fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, String>;
-    /// Whether the node's data or log is missing, for example because its disk is not mounted yet.
-    fn is_data_missing(&self, last: &ShimOrder) -> bool;
-    /// Whether committed entries want this node to run.
-    fn is_wanted(&self, node: &str) -> bool;
-    /// Whether the cluster ran before the manager kept it: a process that somebody else has started on a node's data is its own.
-    fn is_adopted(&self) -> bool;
-}
 
 /// What a supervisor works with.
 #[derive(Clone)]
@@ -91,7 +69,7 @@ pub struct RecordedRuns {
     pub ended_run: u64,
 }
 
-type Answer = oneshot::Sender<Result<(), String>>;
+type Answer = oneshot::Sender<Result<(), SupervisorError>>;
 
 enum Command {
     Start { order: Box<ShimOrder>, answer: Answer },
@@ -148,7 +126,7 @@ impl Supervisor {
     ///
     /// # Errors
     /// Why it could not be started.
-    pub async fn start(&self, order: ShimOrder) -> Result<(), String> {
+    pub async fn start(&self, order: ShimOrder) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::Start { order: Box::new(order), answer }).await
     }
 
@@ -156,7 +134,7 @@ impl Supervisor {
     ///
     /// # Errors
     /// Why it could not be stopped.
-    pub async fn stop(&self) -> Result<(), String> {
+    pub async fn stop(&self) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::Stop { answer }).await
     }
 
@@ -164,7 +142,7 @@ impl Supervisor {
     ///
     /// # Errors
     /// Why it could not be started.
-    pub async fn retry_now(&self) -> Result<(), String> {
+    pub async fn retry_now(&self) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::RetryNow { answer }).await
     }
 
@@ -174,11 +152,10 @@ impl Supervisor {
         self.commands.is_closed()
     }
 
-    async fn ask(&self, command: impl FnOnce(Answer) -> Command) -> Result<(), String> {
-        let gone = "the supervisor of this node has ended";
+    async fn ask(&self, command: impl FnOnce(Answer) -> Command) -> Result<(), SupervisorError> {
         let (answer, answered) = oneshot::channel();
-        self.commands.send(command(answer)).await.or(Err(gone))?;
-        answered.await.or(Err(gone))?
+        self.commands.send(command(answer)).await.or(Err(SupervisorError::Gone))?;
+        answered.await.or(Err(SupervisorError::Gone))?
     }
 }
 
@@ -265,16 +242,16 @@ impl Task {
         }
     }
 
-    async fn on_start(&mut self, order: ShimOrder) -> Result<(), String> {
-        self.dir.keep(&*self.context.disk).map_err(|error| error.to_string())?;
+    async fn on_start(&mut self, order: ShimOrder) -> Result<(), SupervisorError> {
+        self.dir.keep(&*self.context.disk).map_err(SupervisorError::ClearReleased)?;
         if matches!(self.live, Live::Unknown { .. }) {
             self.adopt().await;
         }
         let phase = self.publish.borrow().phase.clone();
         match phase {
             Phase::Running(_) => return Ok(()),
-            Phase::Stopping(_) => return Err("it is being stopped".to_owned()),
-            Phase::Unknown { reason } => return Err(reason),
+            Phase::Stopping(_) => return Err(SupervisorError::Stopping),
+            Phase::Unknown { reason } => return Err(SupervisorError::StateUnknown { reason }),
             Phase::Foreign { .. } | Phase::Stopped | Phase::Held | Phase::BackingOff { .. } => {}
         }
         self.history.forget();
@@ -298,155 +275,13 @@ impl Task {
                 self.stop_answers.push(answer);
             }
             Err(error) => {
-                let refused = format!("signal shim {}: {error}", run.shim.pid);
+                let refused = SupervisorError::SignalShim { pid: run.shim.pid, error };
                 answer.send(Err(refused)).unwrap_or_default();
                 return;
             }
         }
         let run = (**run).clone();
         self.publish.send_modify(|state| state.phase = Phase::Stopping(run));
-    }
-
-    async fn on_pause_over(&mut self) {
-        let Live::Pausing { order, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
-            return;
-        };
-        // Checked first, so that data which appears between the two checks is not missed.
-        let is_data_missing = self.context.policy.is_data_missing(&order);
-        match self.context.policy.restart_order(&order) {
-            // It was in the way of an order that nobody counts on any more.
-            Ok(_) if !self.context.policy.is_wanted(&self.node) => self.set_phase(Phase::Stopped),
-            Ok(order) => {
-                self.publish.send_modify(|state| state.restarts += 1);
-                if let Err(error) = self.launch(order).await {
-                    tracing::warn!(node = self.node, "not restarted: {error}");
-                }
-            }
-            Err(reason) => {
-                let is_reported = matches!(self.publish.borrow().phase, Phase::Held);
-                if !(is_data_missing && is_reported) {
-                    self.event(format!("not restarted: {reason}"));
-                    self.publish.send_modify(|state| state.phase = Phase::Held);
-                }
-                if is_data_missing {
-                    let until = tokio::time::Instant::now() + DATA_POLL;
-                    self.live = Live::Pausing { until, order };
-                }
-            }
-        }
-    }
-
-    /// The shim has ended: the node too, unless somebody killed the shim.
-    async fn on_shim_end(&mut self) {
-        let Live::Watching { run, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
-            return;
-        };
-        if self.shim.is_none() {
-            // This process may have started it before it became another program; else it is no child of its.
-            let _reaped = waitpid(Pid::from_raw(run.shim.pid), Some(WaitPidFlag::WNOHANG));
-        }
-        self.reap();
-        match self.dir.exit(&*self.context.disk) {
-            Record::Known(exit) if exit.run == run.run => self.on_node_end(&exit),
-            _ if run.process.is_alive().unwrap_or(true) => {
-                self.event(format!("its shim {} was killed; a new one takes over", run.shim.pid));
-                self.take_over(*run).await;
-            }
-            _ => self.on_node_end(&self.unseen_end(&run)),
-        }
-    }
-
-    /// Decides what follows from an end.
-    fn on_node_end(&mut self, exit: &ExitRecord) {
-        let mut seen = EndSeen::of(exit);
-        let port = exit.facts().port_refused();
-        if let Some(owner) = port.and_then(|port| Some((port, port_owner(port)?))) {
-            seen.text = format!("{}; port {} is held by {}", seen.text, owner.0, owner.1);
-        }
-        let text = seen.text.clone();
-        let asked = !self.stop_answers.is_empty() || !self.context.policy.is_wanted(&self.node);
-        let (live, phase, then) = if asked {
-            (Live::Idle, Phase::Stopped, String::new())
-        } else if seen.cause == Cause::Stopped {
-            // Somebody else told the shim to stop: the machine going down, most often.
-            self.decide(ExitAction::Retry, exit)
-        } else {
-            self.decide(seen.action, exit)
-        };
-        self.live = live;
-        self.publish.send_modify(|state| {
-            state.phase = phase;
-            state.last_end = Some(seen);
-            state.obstacle = None;
-        });
-        for answer in self.stop_answers.drain(..) {
-            answer.send(Ok(())).unwrap_or_default();
-        }
-        if exit.run > self.journaled_end {
-            self.journaled_end = exit.run;
-            self.event_of(format!("ended: {text}{then}"), Some(exit.run));
-        }
-    }
-
-    /// Something is in the way of a start: it is tried again after a pause.
-    fn put_off(&mut self, order: ShimOrder, phase: Phase, obstacle: String) {
-        let after = match self.next_pause(ExitAction::Retry, Duration::ZERO) {
-            Decision::Restart { after } | Decision::CrashLoop { after, .. } => after,
-            Decision::StayDown => return,
-        };
-        let until = tokio::time::Instant::now() + after;
-        self.live = Live::Pausing { until, order: Box::new(order) };
-        self.publish.send_modify(|state| {
-            state.phase = phase;
-            state.obstacle = Some(obstacle);
-            // Nothing was started.
-            state.restarts = state.restarts.saturating_sub(1);
-        });
-    }
-
-    fn next_pause(&mut self, action: ExitAction, lasted: Duration) -> Decision {
-        let end = End {
-            action,
-            lasted,
-            at: self.context.clock.now().saturating_duration_since(self.origin),
-            random: rand::random(),
-        };
-        self.history.decide(&self.context.policy.limits(), end)
-    }
-
-    fn decide(&mut self, action: ExitAction, exit: &ExitRecord) -> (Live, Phase, String) {
-        let (after, crash_loop) = match self.next_pause(action, exit.lasted()) {
-            Decision::StayDown => return (Live::Idle, Phase::Held, "; it stays down".to_owned()),
-            Decision::Restart { after } => (after, false),
-            Decision::CrashLoop { after, .. } => (after, true),
-        };
-        let Record::Known(order) = self.dir.read_order(&*self.context.disk) else {
-            let reason = "its order cannot be read".to_owned();
-            let then = format!("; {reason}");
-            return (Live::unknown(), Phase::Unknown { reason }, then);
-        };
-        let phase = Phase::BackingOff { launch: order.launch.clone(), crash_loop };
-        let until = tokio::time::Instant::now() + after;
-        let looping = if crash_loop { "; crash loop" } else { "" };
-        let then = format!("{looping}; starts again in {after:.1?}");
-        (Live::Pausing { until, order: Box::new(order) }, phase, then)
-    }
-
-    /// Where no shim could write it down, most often because there was no room for it.
-    fn unseen_end(&self, run: &RunRecord) -> ExitRecord {
-        let free = |place: &Path| self.context.disk.free_bytes(place).ok();
-        ExitRecord {
-            run: run.run,
-            code: None,
-            signal: None,
-            spawn_error: None,
-            stop: StopRecord::NotAsked,
-            oom_counter_rose: false,
-            free_bytes: [free(&run.data_dir), free(self.dir.root())].into_iter().flatten().min(),
-            lasted_ms: 0,
-            ended_at_ms: base::unix_ms(self.context.clock.wall()),
-            tail: Vec::new(),
-        }
     }
 
     fn reap(&mut self) {

@@ -146,7 +146,7 @@ async fn receive(
         async move {
             let (piece, pause, _) = counted.map_err(|error| error.to_string())?;
             tokio::time::sleep(pause).await;
-            Ok(piece)
+            Ok::<_, String>(piece)
         }
     });
     let (disk, file) = (places.disk(), places.temporary("snapshot.db"));

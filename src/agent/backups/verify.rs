@@ -334,8 +334,8 @@ async fn restored(
         Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
     classify(unpack.await)?;
-    let asked = (Revision::from(revision), compacted);
-    let restored = host::try_backup(&places.cluster.host, (file, folder), asked).await;
+    let revision = Revision::from(revision);
+    let restored = host::try_backup(&places.cluster.host, file, folder, revision, compacted).await;
     places.clear_temporary().await.map_err(Fault::OfHost)?;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
     restored.map_err(|error| Fault::OfHost(BackupError::member(error)))

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use control::{Entry, GoalOutcome, TRIAL_VERSION, Task, Trial, TrialEnd};
+use host::StopOutcome;
 use plan::{DataDir, Fact, Health, NodeObservation, Process};
 use spec::{DataPlace, Launch, Relocation};
-use supervise::KILLED;
 use tokio::time::Instant;
 
 use crate::{
@@ -47,7 +47,7 @@ impl Step<'_> {
         let stopped = self.order(node, Task::Stop { for_good: false }).await?;
         let end = self.come_up(node, (None, None), soak_ms).await;
         let told = self.conclude(node, before, end).await?;
-        Ok(if stopped.contains(KILLED) { format!("{told}; {KILLED}") } else { told })
+        Ok(StopOutcome::decode(&stopped).annotate(told))
     }
 
     /// What it goes back to must be where its data and its peers are.

@@ -96,7 +96,7 @@ pub(crate) async fn ask_all_hosts(
     let own = cluster.host.name().unwrap_or_default();
     let told = join_all(hosts.into_iter().map(|host| async move {
         let voters = if host == own {
-            host::preview_voters(&cluster.host).await
+            host::preview_voters(&cluster.host).await.map_err(String::from)
         } else {
             ask_host(cluster, (host, spec)).await
         };

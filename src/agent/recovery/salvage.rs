@@ -8,7 +8,6 @@ use std::{
 };
 
 use backup::{Catalog, Fault, History, LogTail, Manifest, read_snapshot};
-use base::ErrorChain;
 use control::{
     Entry,
     recovery::{Recovery, RecoveryEntry},
@@ -38,10 +37,10 @@ impl Salvager for FromBackups {
         &'a self,
         attempt: Attempt,
         log: &'a SeedLog,
-    ) -> BoxFuture<'a, Result<ImageFacts, String>> {
+    ) -> BoxFuture<'a, Result<ImageFacts, host::BoxError>> {
         Box::pin(async move {
             let made = make_image(&self.0, attempt, log).await;
-            made.map_err(|error| ErrorChain(&error).to_string())
+            Ok(made?)
         })
     }
 }

@@ -301,21 +301,21 @@ fn a_spec_in_managed_mode_is_judged_file_by_file() {
     let now = SystemClock.wall();
     let check = |now| host::check_certificates(&spec, &spec.nodes[0], now);
     assert_eq!(check(now), Ok(()));
-    let text = check(now + Duration::from_secs(366 * 24 * 3600)).unwrap_err();
+    let text = check(now + Duration::from_secs(366 * 24 * 3600)).unwrap_err().to_string();
     assert!(text.contains("expired") && text.contains("server.pem"), "{text}");
     let host = |name: &str| folder.path("hosts/127.0.0.1").join(name);
     // Another authority's bundle.
     let other = Folder::filled();
     fs::copy(other.path("ca/ca.pem"), host("ca.pem")).unwrap();
-    let text = check(now).unwrap_err();
+    let text = check(now).unwrap_err().to_string();
     assert!(text.contains("not good by the authorities in") && text.contains("ca.pem"), "{text}");
     fs::copy(folder.path("ca/ca.pem"), host("ca.pem")).unwrap();
     // Another pair's key.
     fs::copy(host("agent-key.pem"), host("peer-key.pem")).unwrap();
-    let text = check(now).unwrap_err();
+    let text = check(now).unwrap_err().to_string();
     assert!(text.contains("does not belong") && text.contains("peer-key.pem"), "{text}");
     fs::remove_file(host("server.pem")).unwrap();
-    let text = check(now).unwrap_err();
+    let text = check(now).unwrap_err().to_string();
     assert!(text.contains("server.pem") && text.contains("pki issue"), "{text}");
 }
 
@@ -332,7 +332,7 @@ fn files_that_the_nodes_user_may_not_read_are_named() {
     let check =
         |spec: &ClusterSpec| host::check_certificates(spec, &spec.nodes[0], SystemClock.wall());
     spec.user = Some("nobody".to_owned());
-    let text = check(&spec).unwrap_err();
+    let text = check(&spec).unwrap_err().to_string();
     assert!(text.contains("nobody may not read") && text.contains("server.pem"), "{text}");
     let nobody = supervise::child::Account::find("nobody").unwrap();
     for given in [host.parent().unwrap(), &host] {
@@ -349,7 +349,9 @@ fn a_certificate_that_lacks_its_host_is_found_before_a_start() {
     let folder = Folder::filled();
     let mut spec = folder.spec("");
     spec.nodes[0].advertise_peer_urls = vec!["https://db.example:2380".to_owned()];
-    let text = host::check_certificates(&spec, &spec.nodes[0], SystemClock.wall()).unwrap_err();
+    let text = host::check_certificates(&spec, &spec.nodes[0], SystemClock.wall())
+        .unwrap_err()
+        .to_string();
     assert!(text.contains("peer.pem") && text.contains("not valid for db.example"), "{text}");
 }
 

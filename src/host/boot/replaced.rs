@@ -78,7 +78,8 @@ pub(crate) fn is_own(path: &Path) -> bool {
 pub(crate) fn put_own(
     settings: &HostSettings,
     note: Replaced,
-    (path, own): (&Path, &str),
+    path: &Path,
+    own: &str,
 ) -> io::Result<()> {
     if is_own(path) {
         return Ok(());

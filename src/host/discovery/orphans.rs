@@ -7,7 +7,7 @@ use std::{
 
 use base::ErrorChain;
 use lineage::Identity;
-use records::{BootstrapPhase, Charter, Marker, Record, record_dir};
+use records::{BootstrapPhase, Charter, Marker, Record, RecordError, record_dir};
 use spec::{ClusterSpec, NodeSpec};
 use supervise::found;
 
@@ -71,22 +71,32 @@ pub(crate) fn identities(
     };
     let nodes = spec.nodes.iter().filter(is_own).filter(is_allowed);
     nodes
-        .filter_map(|node| Some((node.name.clone(), identity(&host.settings, node).transpose()?)))
+        .filter_map(|node| {
+            let found = identity(&host.settings, node).transpose()?;
+            Some((node.name.clone(), found.map_err(|error| error.to_string())))
+        })
         .collect()
 }
 
-fn identity(settings: &HostSettings, node: &NodeSpec) -> Result<Option<Identity>, String> {
-    let text = |error| ErrorChain(&error).to_string();
-    let Some(marker) = Marker::read(&*settings.disk, &node.data_dir).map_err(text)? else {
-        return Ok(None);
-    };
-    let own = record_dir(&settings.records, marker.identity.cluster, &node.name).map_err(text)?;
+/// Why this agent cannot start a node under the identity in its data directory.
+#[derive(Debug, thiserror::Error)]
+enum IdentityError {
+    #[error("{}", ErrorChain(.0))]
+    Record(RecordError),
+    #[error(
+        "its record is {}, but this agent keeps records in {}. Use the `state-dir` and `record-dir` that the cluster had before",
+        record.display(), records.display()
+    )]
+    RecordElsewhere { record: PathBuf, records: PathBuf },
+}
+
+fn identity(settings: &HostSettings, node: &NodeSpec) -> Result<Option<Identity>, IdentityError> {
+    let marker = Marker::read(&*settings.disk, &node.data_dir).map_err(IdentityError::Record)?;
+    let Some(marker) = marker else { return Ok(None) };
+    let own = record_dir(&settings.records, marker.identity.cluster, &node.name)
+        .map_err(IdentityError::Record)?;
     if own == marker.record {
         return Ok(Some(marker.identity));
     }
-    Err(format!(
-        "its record is {}, but this agent keeps records in {}. Use the `state-dir` and `record-dir` that the cluster had before",
-        marker.record.display(),
-        settings.records.display()
-    ))
+    Err(IdentityError::RecordElsewhere { record: marker.record, records: settings.records.clone() })
 }

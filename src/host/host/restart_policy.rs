@@ -2,43 +2,18 @@
 
 use std::sync::{Arc, Weak};
 
-use spec::{Binary, DataPlace, InitialState};
-use supervise::{NodeDir, Record, RestartLimits, RestartPolicy, ShimOrder};
+use spec::{Binary, InitialState};
+use supervise::{RestartLimits, RestartPolicy, RestartRefusal, ShimOrder};
 
-use super::{Host, awaited_restore};
-use crate::storage::node_records;
+use super::{Host, HostSettings, awaited_restore};
+use crate::{
+    start_error::StartError,
+    storage::{data_dir, node_records},
+};
 
 /// Answers the supervisors' questions from the committed state.
 pub(super) struct CommittedPolicy {
     pub(super) host: Weak<Host>,
-}
-
-impl Host {
-    /// Restarts a node that its initial corruption check bars, this once without the check.
-    pub(crate) async fn start_unchecked(self: &Arc<Self>, name: &str) -> Result<String, String> {
-        let node = self.node(name).ok_or("it is not supervised here")?;
-        let last = NodeDir::of(&self.settings.state_dir, name).read_order(&*self.settings.disk);
-        let Record::Known(last) = last else {
-            return Err("its last order is unreadable".to_owned());
-        };
-        let run = node.state.borrow().phase.running().map(|run| run.run);
-        let serves = {
-            let probe = node.probe.borrow();
-            probe.was_ready && probe.run == run
-        };
-        if run.is_some() && (last.skips_initial_check || serves) {
-            return Ok("is already past its initial corruption check".to_owned());
-        }
-        if !self.control.state().is_wanted(name) {
-            return Err("the operator stopped it".to_owned());
-        }
-        let order = CommittedPolicy { host: Arc::downgrade(self) }.restart_order(&last)?;
-        // A barred etcd spends most of its time in the check, waiting for other barred members.
-        node.supervisor.stop().await?;
-        node.supervisor.start(ShimOrder { skips_initial_check: true, ..order }).await?;
-        Ok("is started without its initial corruption check, so that a majority can be found"
-            .to_owned())
-    }
 }
 
 impl RestartPolicy for CommittedPolicy {
@@ -52,51 +27,13 @@ impl RestartPolicy for CommittedPolicy {
         })
     }
 
-    /// The same launch again, or after a failed trial the one before it; but never with `new` once the cluster was formed
-    /// (R2), never on what a lost disk or a move in its middle left of a member's data dir and log (R17), and never against
-    /// the word of its record.
-    fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, String> {
-        let host = self.host.upgrade().ok_or("the agent ends")?;
-        let state = host.control.state();
-        let mut order = ShimOrder { skips_initial_check: false, ..last.clone() };
-        let before = state.goes_back_to(&last.node).and_then(|it| it.again(&last.launch).ok());
-        order.launch = before.unwrap_or(order.launch);
-        host.permits(&order)?;
-        let lineage = state.lineage().ok_or("no lineage is recorded (R2)")?;
-        let formed = state.node(&last.node).is_some_and(|node| node.member.is_some())
-            || lineage.initial_state == InitialState::Existing;
-        let (data_dir, wal_dir) = (last.data_dir.clone(), last.wal_dir.clone());
-        let place = DataPlace { data_dir, wal_dir };
-        if let Some(lost) =
-            crate::storage::data_dir::lost(&*host.settings.disk, &place).filter(|_| formed)
-        {
-            return Err(format!(
-                "{} lost what it held; the node starts when its data is back",
-                lost.display()
-            ));
-        }
-        // No group is asked for this: the host's own record must allow it (R3, R13, R17).
-        let settings = &host.settings;
-        let asked = (last.node.as_str(), last.data_dir.as_path());
-        if let Some(why) =
-            node_records::record_verdict(&settings.disk, &settings.records, Some(lineage), asked)
-                .and_then(|word| word.forbids())
-        {
-            return Err(why);
-        }
-        // An agent that was killed in the middle of a recovery may have put a dir into place that has none yet.
-        if order.launch.binary == Binary::InTree.resolve(&settings.manager) {
-            host.prepare_record(&order)?;
-        }
-        let variable = "ETCD_INITIAL_CLUSTER_STATE".to_owned();
-        order.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
-        order.launch.environment.extend(awaited_restore(&state));
-        Ok(order)
+    fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, RestartRefusal> {
+        let host = self.host.upgrade().ok_or(StartError::AgentStopping)?;
+        Ok(host.restart_order(last)?)
     }
 
     fn is_data_missing(&self, last: &ShimOrder) -> bool {
-        let lost =
-            |host: Arc<Host>| crate::storage::data_dir::lost(&*host.settings.disk, &last.place());
+        let lost = |host: Arc<Host>| data_dir::lost(&*host.settings.disk, &last.place());
         self.host.upgrade().and_then(lost).is_some()
     }
 
@@ -107,5 +44,40 @@ impl RestartPolicy for CommittedPolicy {
     fn is_adopted(&self) -> bool {
         let state = self.host.upgrade().map(|host| host.control.state());
         state.and_then(|state| state.lineage()?.adopted).is_some()
+    }
+}
+
+impl Host {
+    /// Derives the order for a restart from the last one: the same launch, or the previous one if an unconfirmed restart failed.
+    ///
+    /// A restart never uses initial state `new` once the cluster is formed (R2). It is refused if the data or WAL directory is missing,
+    /// as after a lost disk or an interrupted move (R17), or if the member record forbids it.
+    pub(crate) fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, StartError> {
+        let state = self.control.state();
+        let mut order = ShimOrder { skips_initial_check: false, ..last.clone() };
+        let before = state.goes_back_to(&last.node).and_then(|it| it.again(&last.launch).ok());
+        order.launch = before.unwrap_or(order.launch);
+        self.permits(&order)?;
+        let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
+        let formed = state.node(&last.node).is_some_and(|node| node.member.is_some())
+            || lineage.initial_state == InitialState::Existing;
+        let HostSettings { disk, records, manager, .. } = &self.settings;
+        if let Some(path) = data_dir::lost(&**disk, &last.place()).filter(|_| formed) {
+            return Err(StartError::DataMissing { path });
+        }
+        // A restart needs no quorum of agents, so the host's own record must allow it (R3, R13, R17).
+        let verdict =
+            node_records::record_verdict(disk, records, Some(lineage), &last.node, &last.data_dir);
+        if let Some(refusal) = verdict.and_then(|verdict| verdict.forbids()) {
+            return Err(refusal.into());
+        }
+        // An agent that was killed during a recovery may have installed a directory that has no record yet.
+        if order.launch.binary == Binary::InTree.resolve(manager) {
+            self.prepare_record(&order)?;
+        }
+        let variable = "ETCD_INITIAL_CLUSTER_STATE".to_owned();
+        order.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
+        order.launch.environment.extend(awaited_restore(&state));
+        Ok(order)
     }
 }

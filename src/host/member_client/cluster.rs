@@ -5,7 +5,7 @@ use spec::{AuthSpec, Launch};
 
 use crate::{
     host::Host,
-    member_client::{advertised_url, connect},
+    member_client::{ConnectError, advertised_url, connect},
     wanted::credential,
 };
 
@@ -18,7 +18,7 @@ pub fn client_of(
     host: &Host,
     members: &[Launch],
     options: ClientOptions,
-) -> Result<Client, String> {
+) -> Result<Client, ConnectError> {
     let urls: Vec<String> = members.iter().filter_map(advertised_url).collect();
     let nodes = host.nodes().into_values();
     let own = nodes.filter_map(|node| Some(node.state.borrow().phase.running()?.launch.clone()));
@@ -35,7 +35,7 @@ pub fn member_clients(
     members: &[Launch],
     auth: Option<&AuthSpec>,
     options: ClientOptions,
-) -> Result<Vec<Client>, String> {
+) -> Result<Vec<Client>, ConnectError> {
     let credential = auth.map(|auth| credential(auth, None));
     let client = |url| Ok(connect(&[url], members, options)?.with_credential(credential.clone()));
     members.iter().filter_map(advertised_url).map(client).collect()

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use spec::Binary;
 use supervise::child;
 
-use crate::{host::Host, probe::Probe, recovery::promise};
+use crate::{host::Host, probe::Probe};
 
 /// Why a store file was not examined.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ pub async fn examine_store(
     node: &str,
     divergence: &Divergence,
 ) -> Result<Finding, ExamineError> {
-    let place = promise::place(host, node).ok_or(ExamineError::NoDirectory)?;
+    let place = host.place_of(node).ok_or(ExamineError::NoDirectory)?;
     let inspector = Binary::InTree.resolve(&host.settings.manager);
     let revision = divergence.revision;
     let inspect = move || child::inspect_with_hash(&inspector, &place, revision);

@@ -2,16 +2,13 @@
 
 use control::ControlState;
 
-/// The beginnings of a supervisor's events after which its node does not run.
-const DOWN: [&str; 2] = ["ended: ", "not restarted: "];
-
 /// Whether the agents have reported so many voters as down that the others are no quorum.
 pub(super) fn lacks_quorum(state: &ControlState) -> bool {
     let Some(lineage) = state.lineage() else { return false };
     let votes = |node: &&str| lineage.joined.get(*node).is_none_or(|joined| joined.votes);
     let is_down = |node: &&str| {
         let last = state.events.iter().rfind(|event| event.kind == "node" && event.node == *node);
-        last.is_some_and(|event| DOWN.iter().any(|start| event.what.starts_with(start)))
+        last.is_some_and(|event| supervise::is_down_event(&event.what))
     };
     lineage.members().filter(votes).filter(is_down).count() * 2 >= lineage.voters()
 }

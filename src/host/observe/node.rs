@@ -30,7 +30,8 @@ pub(crate) fn of_this_life(
 pub(crate) fn process_fact(
     node: &NodeState,
     probe: &Probe,
-    (spec, manager): (&ClusterSpec, &Path),
+    spec: &ClusterSpec,
+    manager: &Path,
 ) -> Fact<Process> {
     let ended = node.ended();
     Fact::Known(match &node.phase {

@@ -17,7 +17,8 @@ use crate::storage::relocate;
 /// Where to look: where it runs, else where it was last started if its log is still there, else where the spec wants it.
 pub(crate) fn places(
     disk: &dyn Disk,
-    (name, process): (&str, Option<&NodeState>),
+    name: &str,
+    process: Option<&NodeState>,
     spec: &ClusterSpec,
     state: &ControlState,
 ) -> Option<DataPlace> {

@@ -114,7 +114,7 @@ impl Inspections {
         drop(known);
         let (own, name) = (self.clone(), name.to_owned());
         tokio::task::spawn_blocking(move || {
-            let outcome = inspect(&own.inspector, &own.disk, (&data_dir, wal_dir.as_deref()));
+            let outcome = inspect(&own.inspector, &own.disk, &data_dir, wal_dir.as_deref());
             if let Some(inspection) = own.known.lock().get_mut(&name) {
                 inspection.outcome = Some(outcome);
             }
@@ -149,7 +149,8 @@ fn suspicious(node: &NodeState) -> Option<u64> {
 fn inspect(
     inspector: &Path,
     disk: &Arc<dyn Disk>,
-    (data_dir, wal_dir): (&Path, Option<&Path>),
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
 ) -> Outcome {
     // Without an inspector, or of a dir that it cannot read, no more is known than before.
     let said = child::inspect(inspector, data_dir, wal_dir);

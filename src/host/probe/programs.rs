@@ -11,7 +11,7 @@ use std::{
 
 use disk::Folder;
 use parking_lot::Mutex;
-use plan::{Fact, NodeObservation, Process, program_not_asked};
+use plan::{Fact, NodeObservation, Process};
 use spec::{Allow, ClusterSpec};
 use supervise::{
     child::{self, Account},
@@ -20,6 +20,8 @@ use supervise::{
 };
 use tokio::time::Instant;
 
+use crate::compat;
+
 /// Longest wait for the answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// What only ours says, in a line of its own.
@@ -27,15 +29,10 @@ const OWN_MARK: &str = "etcd-node Version:";
 /// How long a program that was not understood is not asked again: a missing user, or one second without memory, is mended
 /// without a change of the file.
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
-const NOT_FOR_READERS: &str = "its version is asked only for one who may apply the spec";
-/// Why a real etcd is not started where its WAL dir is a mount point.
-pub(crate) const NEVER_BEGINS: &str = "its WAL dir is a mount point: a real etcd that begins there deletes all that is in it, \
-    archives too, and then fails to rename another folder to its place";
 
-/// Whether nothing is known of a program only because it was not asked.
-pub fn is_program_unasked(reason: &str) -> bool {
-    reason.ends_with(NOT_FOR_READERS) || Fact::Unknown(reason.to_owned()) == program_not_asked()
-}
+/// Why a real etcd is not started where its WAL dir is a mount point.
+pub(crate) const WAL_DIR_IS_MOUNT_POINT: &str = "its WAL dir is a mount point: a real etcd that begins there deletes all that is in it, \
+    archives too, and then fails to rename another folder to its place";
 
 /// What the programs have said.
 #[derive(Debug, Default)]
@@ -66,9 +63,11 @@ impl Programs {
     /// user; nothing at all unless `asks`, and then what was said before counts.
     pub(crate) async fn add(
         &self,
-        (manager, nodes): (&Path, &mut [NodeObservation]),
+        manager: &Path,
+        nodes: &mut [NodeObservation],
         spec: &ClusterSpec,
-        (allow, asks): (Option<&Allow>, bool),
+        allow: Option<&Allow>,
+        asks: bool,
     ) {
         for seen in nodes {
             let Some(node) = spec.node(&seen.name) else { continue };
@@ -78,10 +77,10 @@ impl Programs {
             if let Some(storage) = &mut seen.storage
                 && node.wal_dir.as_deref().is_some_and(is_immovable)
                 && permitted.is_ok()
-                && let Fact::Known(said) = self.ask((spec.user.as_deref(), asks), &binary).await
+                && let Fact::Known(said) = self.ask(spec.user.as_deref(), asks, &binary).await
                 && !said.is_ours
             {
-                storage.unfit = Some(NEVER_BEGINS.to_owned());
+                storage.unfit = Some(WAL_DIR_IS_MOUNT_POINT.to_owned());
             }
             if matches!(&seen.process, Fact::Known(Process::Running(run))
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user)
@@ -93,7 +92,7 @@ impl Programs {
             let said = match (permitted, account) {
                 (Err(reason), _) => Fact::Unknown(reason),
                 (Ok(()), Err(error)) => Fact::Unknown(error.to_string()),
-                (Ok(()), Ok(_)) => self.ask((spec.user.as_deref(), asks), &binary).await,
+                (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
             };
             (seen.program, seen.is_program_ours) = match said {
                 Fact::Known(said) => (Fact::Known(said.version), said.is_ours),
@@ -105,24 +104,17 @@ impl Programs {
     /// Whether the program there is our node, whatever its path; unknown if it does not say. The caller knows that it may be
     /// run as this user.
     pub(crate) async fn is_ours(&self, user: Option<&str>, binary: &Path) -> Option<bool> {
-        match self.ask((user, true), binary).await {
+        match self.ask(user, true, binary).await {
             Fact::Known(said) => Some(said.is_ours),
             Fact::Unknown(_) => None,
         }
     }
 
-    /// Its version.
-    ///
-    /// # Errors
-    /// Why it does not say it.
-    pub(crate) async fn version(
-        &self,
-        user: Option<&str>,
-        binary: &Path,
-    ) -> Result<String, String> {
-        match self.ask((user, true), binary).await {
-            Fact::Known(said) => Ok(said.version),
-            Fact::Unknown(reason) => Err(reason),
+    /// The etcd version that the binary reports when it is run as `user`.
+    pub(crate) async fn version(&self, user: Option<&str>, binary: &Path) -> Fact<String> {
+        match self.ask(user, true, binary).await {
+            Fact::Known(said) => Fact::Known(said.version),
+            Fact::Unknown(reason) => Fact::Unknown(reason),
         }
     }
 
@@ -131,13 +123,13 @@ impl Programs {
         let Fact::Known(Process::Running(run) | Process::Starting(run)) = process else { return };
         if run.is_trust_replaced
             && let Fact::Known(said) =
-                self.ask((run.launch.user.as_deref(), asks), &run.launch.binary).await
+                self.ask(run.launch.user.as_deref(), asks, &run.launch.binary).await
         {
             run.is_trust_replaced = !said.is_ours;
         }
     }
 
-    async fn ask(&self, (user, asks): (Option<&str>, bool), binary: &Path) -> Fact<Said> {
+    async fn ask(&self, user: Option<&str>, asks: bool, binary: &Path) -> Fact<Said> {
         let Some(stamp) = FileStamp::of(binary) else {
             return Fact::Unknown(format!("there is no program at {}", binary.display()));
         };
@@ -150,7 +142,7 @@ impl Programs {
             return answer.said.clone();
         }
         if !asks {
-            return Fact::Unknown(format!("{}: {NOT_FOR_READERS}", binary.display()));
+            return Fact::Unknown(compat::version_withheld(binary));
         }
         let said = match user.map(Account::find).transpose() {
             Ok(account) => child::version_text(binary, account, ANSWER_MAX).await,

@@ -12,7 +12,10 @@ use records::{Charter, Marker, Part, Record, RecordError, record_dir};
 use spec::DataPlace;
 use supervise::child;
 
-use crate::recovery::evidence::{self, Own, Seen};
+use crate::recovery::{
+    error::RecoveryError,
+    evidence::{self, Own, Seen},
+};
 
 /// A stopped node, and what its agent knows of it.
 #[derive(Debug, Clone)]
@@ -47,17 +50,16 @@ impl StoppedNode {
     ///
     /// # Errors
     /// Why it promises nothing.
-    pub(crate) fn attest(&self, order: &FenceOrder) -> Result<Attestation, String> {
-        let told = |error: RecordError| ErrorChain(&error).to_string();
+    pub(crate) fn attest(&self, order: &FenceOrder) -> Result<Attestation, RecoveryError> {
         let folder = self.record_folder(order)?;
-        let record = Record::seize(self.disk.clone(), &folder).map_err(told)?;
+        let record = Record::seize(self.disk.clone(), &folder)?;
         let remembered = self.remember(&record, order);
         // R13: nothing is written over what cannot be read.
         let fence = if remembered.state == RecordState::Unreadable {
             remembered.fence.clone()
         } else {
-            let fence = remembered.fence.promise(order).map_err(|refusal| refusal.to_string())?;
-            record.write(&fence).map_err(told)?;
+            let fence = remembered.fence.promise(order).map_err(RecoveryError::Fenced)?;
+            record.write(&fence)?;
             fence
         };
         let seen = self.inspect(remembered.charter.as_ref(), order);
@@ -72,16 +74,16 @@ impl StoppedNode {
         &self,
         order: &FenceOrder,
         running: Option<Seen>,
-    ) -> Result<Attestation, String> {
+    ) -> Result<Attestation, RecoveryError> {
         let folder = self.record_folder(order)?;
         let record = Record::look(self.disk.clone(), &folder);
         let remembered = self.remember(&record, order);
         let fence = match remembered.state {
             RecordState::Unreadable => remembered.fence.clone(),
-            _ => remembered.fence.promise(order).map_err(|refusal| refusal.to_string())?,
+            _ => remembered.fence.promise(order).map_err(RecoveryError::Fenced)?,
         };
         let seen = match running {
-            Some(seen) => caught_up(seen, (remembered.mark.as_ref(), order.replaces)),
+            Some(seen) => caught_up(seen, remembered.mark.as_ref(), order.replaces),
             None => self.inspect(remembered.charter.as_ref(), order),
         };
         Ok(self.attestation(remembered, fence, seen))
@@ -94,13 +96,12 @@ impl StoppedNode {
         Some(fence.promised.epoch.max(fence.lineage))
     }
 
-    fn record_folder(&self, order: &FenceOrder) -> Result<PathBuf, String> {
-        let told = |error: RecordError| ErrorChain(&error).to_string();
+    fn record_folder(&self, order: &FenceOrder) -> Result<PathBuf, RecoveryError> {
         let marker = Marker::read(&*self.disk, &self.place.data_dir);
         match marker {
             Ok(Some(marker)) if marker.identity.cluster == order.cluster => Ok(marker.record),
             // Lost, or unreadable with its dir: the record is where this host keeps it.
-            Ok(_) | Err(_) => record_dir(&self.root, order.cluster, &self.node).map_err(told),
+            Ok(_) | Err(_) => Ok(record_dir(&self.root, order.cluster, &self.node)?),
         }
     }
 
@@ -182,13 +183,13 @@ impl StoppedNode {
 
 /// What a running node said of itself may be older than its mark. One that was started without a quorum says nothing,
 /// for its client port is closed: then the mark alone speaks for it.
-fn caught_up(seen: Seen, (mark, epoch): (Option<&HighWater>, Epoch)) -> Seen {
+fn caught_up(seen: Seen, mark: Option<&HighWater>, epoch: Epoch) -> Seen {
     let Some(mark) = mark else { return seen };
     let (seen, mut log) = match seen.log {
         LogState::Intact(log) => (seen, log),
         LogState::Empty | LogState::Corrupt(_) | LogState::Foreign(_) => return seen,
         LogState::Unread(_) => {
-            (running((mark.term, mark.commit), mark.commit, epoch), LogPosition::default())
+            (running(mark.term, mark.commit, mark.commit, epoch), LogPosition::default())
         }
     };
     log.term = log.term.max(mark.term);
@@ -199,8 +200,7 @@ fn caught_up(seen: Seen, (mark, epoch): (Option<&HighWater>, Epoch)) -> Seen {
 }
 
 /// What a running member says of itself, as if it had been stopped just then.
-pub(crate) fn running(commit: (base::Term, Index), applied: Index, epoch: Epoch) -> Seen {
-    let (term, index) = commit;
+pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epoch) -> Seen {
     let last = EntryId { term, index };
     Seen {
         log: LogState::Intact(LogPosition { term, commit: index, last }),
@@ -231,14 +231,14 @@ mod tests {
     #[test]
     fn a_running_node_that_says_nothing_is_known_by_its_mark() {
         let silent = || Seen::unread("no answer".to_owned());
-        assert_eq!(end(&caught_up(silent(), (None, EPOCH))), None);
-        let seen = caught_up(silent(), (Some(&mark(2, 58)), EPOCH));
+        assert_eq!(end(&caught_up(silent(), None, EPOCH)), None);
+        let seen = caught_up(silent(), Some(&mark(2, 58)), EPOCH);
         assert_eq!((end(&seen), seen.epoch), (Some((2, 58)), Some(EPOCH)));
-        let said = || running((Term::new(2), Index::new(60)), Index::new(60), EPOCH);
-        assert_eq!(end(&caught_up(said(), (Some(&mark(2, 58)), EPOCH))), Some((2, 60)));
-        assert_eq!(end(&caught_up(said(), (Some(&mark(3, 61)), EPOCH))), Some((3, 61)));
+        let said = || running(Term::new(2), Index::new(60), Index::new(60), EPOCH);
+        assert_eq!(end(&caught_up(said(), Some(&mark(2, 58)), EPOCH)), Some((2, 60)));
+        assert_eq!(end(&caught_up(said(), Some(&mark(3, 61)), EPOCH)), Some((3, 61)));
         // A node that runs without a key space is not live because it has a mark.
         let lost = Seen { log: LogState::Corrupt("its key space is lost".to_owned()), ..silent() };
-        assert_eq!(end(&caught_up(lost, (Some(&mark(2, 58)), EPOCH))), None);
+        assert_eq!(end(&caught_up(lost, Some(&mark(2, 58)), EPOCH)), None);
     }
 }

@@ -3,14 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::{ErrorChain, MemberId};
+use base::MemberId;
 use control::{
-    ControlState, Entry, NodeRecord,
+    ControlState, Entry,
     recovery::{Phase, Recovery, RecoveryEntry},
 };
 use lineage::{Attempt, Choice, EntryId, Fence, FenceOrder, Hold};
-use records::{Record, RecordError, record_dir};
-use spec::{Binary, DataPlace, Lineage};
+use records::{Record, record_dir};
+use spec::{Binary, Lineage};
 use supervise::{
     NodeDir, Phase as Running, Record as Kept,
     process::{ProcessId, data_dir_owner},
@@ -18,7 +18,7 @@ use supervise::{
 
 use crate::{
     host::{Host, Node},
-    recovery::attest::StoppedNode,
+    recovery::{attest::StoppedNode, error::RecoveryError},
 };
 
 /// Pause before what has failed is tried again.
@@ -32,28 +32,32 @@ pub(crate) async fn fence(
     host: &Arc<Host>,
     name: &str,
     order: &FenceOrder,
-) -> Result<String, String> {
-    let (member, kept) = asked(host, name, (order.attempt, Phase::Gathering))?;
+) -> Result<String, RecoveryError> {
+    let (member, kept) = asked(host, name, order.attempt, Phase::Gathering)?;
     kept.supervisor.stop().await?;
     // From here on nobody starts it again: by an order neither, one is in hand.
     match &kept.state.borrow().phase {
         Running::Stopped | Running::Held | Running::BackingOff { .. } => {}
-        Running::Running(_) | Running::Stopping(_) => return Err("it runs again".to_owned()),
-        Running::Foreign { owner } => return Err(format!("its data dir is held by {owner}")),
-        Running::Unknown { reason } => return Err(reason.clone()),
+        Running::Running(_) | Running::Stopping(_) => return Err(RecoveryError::StillRunning),
+        Running::Foreign { owner } => {
+            return Err(RecoveryError::DataDirLocked { owner: owner.clone() });
+        }
+        Running::Unknown { reason } => {
+            return Err(RecoveryError::ProcessUnknown { reason: reason.clone() });
+        }
     }
-    let subject = subject(host, name, member).ok_or("where its data is cannot be told")?;
+    let subject = subject(host, name, member)
+        .ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
     if let Some(owner) = data_dir_owner(&subject.place.data_dir) {
-        return Err(format!("its data dir is held by {owner}"));
+        return Err(RecoveryError::DataDirLocked { owner: owner.to_string() });
     }
     let_go(host, name).await?;
     let order = *order;
     let attested = tokio::task::spawn_blocking(move || subject.attest(&order)).await;
-    let attestation = Box::new(attested.map_err(|error| error.to_string())??);
+    let attestation = Box::new(attested??);
     let attempt = order.attempt;
     let entry = RecoveryEntry::Attested { attempt, member, attestation };
-    let committed = host.control.commit(Entry::Recovery(entry)).await;
-    committed.map_err(|error| ErrorChain(&error).to_string())?;
+    host.control.commit(Entry::Recovery(entry)).await?;
     Ok(format!("stopped; epoch {} is promised", attempt.epoch))
 }
 
@@ -64,19 +68,19 @@ pub(crate) async fn fence(
 pub(crate) async fn accept(
     host: &Arc<Host>,
     name: &str,
-    (attempt, choice): (Attempt, &Choice),
-) -> Result<String, String> {
-    let (member, _) = asked(host, name, (attempt, Phase::Chosen))?;
-    let told = |error: RecordError| ErrorChain(&error).to_string();
+    attempt: Attempt,
+    choice: &Choice,
+) -> Result<String, RecoveryError> {
+    let (member, _) = asked(host, name, attempt, Phase::Chosen)?;
+
     let settings = &host.settings;
-    let folder = record_dir(&settings.records, choice.lineage.cluster, name).map_err(told)?;
-    let record = Record::seize(settings.disk.clone(), &folder).map_err(told)?;
-    let fence = record.read::<Fence>().map_err(told)?.ok_or("its fence is gone")?;
-    let fence = fence.accept(attempt, choice).map_err(|refusal| refusal.to_string())?;
-    record.write(&fence).map_err(told)?;
+    let folder = record_dir(&settings.records, choice.lineage.cluster, name)?;
+    let record = Record::seize(settings.disk.clone(), &folder)?;
+    let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
+    let fence = fence.accept(attempt, choice).map_err(RecoveryError::Fenced)?;
+    record.write(&fence)?;
     let entry = RecoveryEntry::Accepted { attempt, member };
-    let committed = host.control.commit(Entry::Recovery(entry)).await;
-    committed.map_err(|error| ErrorChain(&error).to_string())?;
+    host.control.commit(Entry::Recovery(entry)).await?;
     Ok("accepted".to_owned())
 }
 
@@ -84,28 +88,22 @@ pub(crate) async fn accept(
 pub(crate) fn asked(
     host: &Host,
     name: &str,
-    (attempt, phase): (Attempt, Phase),
-) -> Result<(MemberId, Node), String> {
+    attempt: Attempt,
+    phase: Phase,
+) -> Result<(MemberId, Node), RecoveryError> {
     let state = host.control.state();
     let is_meant = |recovery: &&Recovery| recovery.attempt == attempt && recovery.phase == phase;
     let recovery = state.recovery.as_ref().filter(is_meant);
-    let recovery = recovery.ok_or("that recovery is not under way any more")?;
-    let member = recovery.member_of(name).ok_or("it is no voter of the lineage")?;
-    let kept = host.node(name).ok_or_else(|| format!("there is no node {name} here"))?;
+    let recovery = recovery.ok_or(RecoveryError::AttemptOver)?;
+    let member = recovery.member_of(name).ok_or(RecoveryError::NotVoter)?;
+    let kept =
+        host.node(name).ok_or_else(|| RecoveryError::NotSupervised { node: name.to_owned() })?;
     Ok((member, kept))
-}
-
-/// Where a node's data is: where it was started last, else where the spec wants it.
-pub(crate) fn place(host: &Host, name: &str) -> Option<DataPlace> {
-    let state = host.control.state();
-    let spec = host.spec().ok().flatten();
-    let wanted = || spec.as_ref()?.node(name).map(DataPlace::of);
-    state.node(name).and_then(NodeRecord::place).or_else(wanted)
 }
 
 /// A node of this host, for a look at its record and dir.
 pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<StoppedNode> {
-    let place = place(host, name)?;
+    let place = host.place_of(name)?;
     let settings = &host.settings;
     let last = NodeDir::of(&settings.state_dir, name).run(&*settings.disk);
     let boot = i32::try_from(std::process::id()).ok().and_then(|pid| ProcessId::of(pid).ok());
@@ -158,7 +156,7 @@ async fn follow(host: &Arc<Host>, state: &ControlState) -> bool {
     host.keep_nodes(spec.as_deref()).await;
     let mut is_settled = true;
     for name in host.nodes().into_keys() {
-        if let Err(reason) = follow_node(host, (state, lineage), &name).await {
+        if let Err(reason) = follow_node(host, state, lineage, &name).await {
             tracing::warn!(node = name, "its fence is not as it should be: {reason}");
             is_settled = false;
         }
@@ -170,24 +168,25 @@ async fn follow(host: &Arc<Host>, state: &ControlState) -> bool {
 ///
 /// # Errors
 /// Its record cannot be changed now.
-async fn let_go(host: &Arc<Host>, name: &str) -> Result<(), String> {
+async fn let_go(host: &Arc<Host>, name: &str) -> Result<(), RecoveryError> {
     let state = host.control.state();
     match state.formed_lineage() {
-        Some(lineage) => follow_node(host, (&state, lineage), name).await,
+        Some(lineage) => follow_node(host, &state, lineage, name).await,
         None => Ok(()),
     }
 }
 
 async fn follow_node(
     host: &Arc<Host>,
-    (state, lineage): (&ControlState, &Lineage),
+    state: &ControlState,
+    lineage: &Lineage,
     name: &str,
-) -> Result<(), String> {
+) -> Result<(), RecoveryError> {
     let settings = &host.settings;
-    let told = |error: RecordError| ErrorChain(&error).to_string();
-    let dir = record_dir(&settings.records, lineage.uuid, name).map_err(told)?;
+
+    let dir = record_dir(&settings.records, lineage.uuid, name)?;
     let look = Record::look(settings.disk.clone(), &dir);
-    let Some(fence) = look.read::<Fence>().map_err(told)? else { return Ok(()) };
+    let Some(fence) = look.read::<Fence>()? else { return Ok(()) };
     let Some(next) = next(&fence, state, lineage) else { return Ok(()) };
     // Whoever installs the new dir opens the fence of a node that takes part.
     if next.lineage != fence.lineage && is_of(state, name) {
@@ -198,12 +197,12 @@ async fn follow_node(
     {
         kept.supervisor.stop().await?;
     }
-    let record = Record::seize(settings.disk.clone(), &dir).map_err(told)?;
+    let record = Record::seize(settings.disk.clone(), &dir)?;
     // It may have been changed by an order meanwhile.
-    if record.read::<Fence>().map_err(told)?.as_ref() != Some(&fence) {
-        return Err("it changes".to_owned());
+    if record.read::<Fence>()?.as_ref() != Some(&fence) {
+        return Err(RecoveryError::FenceChanged);
     }
-    record.write(&next).map_err(told)?;
+    record.write(&next)?;
     tracing::info!(node = name, "its promise of epoch {} is over", fence.promised.epoch);
     Ok(())
 }

@@ -15,20 +15,20 @@ mod stage;
 
 use std::path::{Path, PathBuf};
 
-use base::{Epoch, ErrorChain};
+use base::Epoch;
 use disk::Folder;
 use lineage::{Accepted, Attempt, Choice, Fence, Hold};
 use records::{Record, record_dir};
 use spec::DataPlace;
 
-use crate::{host::Host, recovery::promise};
+use crate::{error::PathError, host::Host, recovery::error::RecoveryError};
 
 pub(crate) use fetch::StageOrder;
 pub use fetch::image_pieces;
 pub(crate) use image::image;
 pub(crate) use install::install;
 pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
-pub use stage::clear_member;
+
 pub(crate) use stage::stage;
 
 /// Bytes to be free for each of the image's: itself, the store and what the store needs while it is filled.
@@ -55,7 +55,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    fn new(place: &DataPlace, (home, log): (Folder, Option<Folder>), epoch: Epoch) -> Self {
+    fn new(place: &DataPlace, home: Folder, log: Option<Folder>, epoch: Epoch) -> Self {
         let ending = format!("e{epoch}");
         let staged = DataPlace {
             data_dir: home.beside(&ending),
@@ -67,21 +67,20 @@ impl Site {
     }
 
     /// Of a node of this host.
-    fn of(host: &Host, name: &str, choice: &Choice) -> Result<Self, String> {
-        let place = promise::place(host, name);
-        let place = place.ok_or_else(|| format!("where the data of {name} is cannot be told"))?;
-        let find =
-            |dir: &Path| Folder::find(dir).map_err(|error| format!("{}: {error}", dir.display()));
+    fn of(host: &Host, name: &str, choice: &Choice) -> Result<Self, RecoveryError> {
+        let place = host.place_of(name);
+        let place = place.ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
+        let find = |dir: &Path| Folder::find(dir).map_err(PathError::at(dir));
         let log = place.wal_dir.as_deref().map(find).transpose()?;
-        Ok(Self::new(&place, (find(&place.data_dir)?, log), choice.lineage.epoch))
+        Ok(Self::new(&place, find(&place.data_dir)?, log, choice.lineage.epoch))
     }
 
     /// What this host may have written and put away, asked anew.
-    fn is_allowed(&self, host: &Host) -> Result<(), String> {
+    fn is_allowed(&self, host: &Host) -> Result<(), RecoveryError> {
         let Self { place, staged, .. } = self;
         let dirs = [&place.data_dir, &staged.data_dir].into_iter();
         let mut dirs = dirs.chain(place.wal_dir.iter()).chain(staged.wal_dir.iter());
-        dirs.try_for_each(|dir| host.permits_archive(dir))
+        Ok(dirs.try_for_each(|dir| host.permits_archive(dir))?)
     }
 }
 
@@ -89,17 +88,17 @@ impl Site {
 fn is_accepted(
     host: &Host,
     name: &str,
-    (attempt, choice): (Attempt, &Choice),
-) -> Result<(), String> {
-    let told = |error: records::RecordError| ErrorChain(&error).to_string();
-    let folder = record_dir(&host.settings.records, choice.lineage.cluster, name).map_err(told)?;
+    attempt: Attempt,
+    choice: &Choice,
+) -> Result<(), RecoveryError> {
+    let folder = record_dir(&host.settings.records, choice.lineage.cluster, name)?;
     let record = Record::look(host.settings.disk.clone(), &folder);
-    let fence = record.read::<Fence>().map_err(told)?.ok_or("its fence is gone")?;
+    let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
     let wanted = Hold::Accepted(Accepted { attempt, choice: choice.clone() });
     if fence.hold == wanted && fence.promised == attempt {
         return Ok(());
     }
-    Err("this host has not accepted that choice, or has promised another attempt since".to_owned())
+    Err(RecoveryError::NotAccepted)
 }
 
 /// What building a member from an image of so many bytes takes, at most.

@@ -24,7 +24,7 @@ use tokio::{
 use tonic::{Code, Status};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
-use crate::{host::Host, recovery::rebuild::clear_member};
+use crate::{error::BoxError, host::Host, storage::scratch::clear_member};
 
 /// How long it may take to start: with a million keys a few seconds.
 const SERVES_MAX: Duration = Duration::from_secs(240);
@@ -165,7 +165,7 @@ impl ScratchMember {
         let begun = Instant::now();
         loop {
             let answer = timeout(ANSWER_MAX, write_and_read(&self.socket)).await;
-            let answer = answer.unwrap_or_else(|_elapsed| Err("no answer".to_owned()));
+            let answer = answer.unwrap_or_else(|_elapsed| Err("no answer".into()));
             let Err(reason) = answer else { return Ok(()) };
             if let Some(status) = node.try_wait()? {
                 let killed = status.signal() == Some(SIGKILL);
@@ -188,8 +188,10 @@ impl ScratchMember {
 /// It does not serve, and why.
 pub async fn try_backup(
     host: &Arc<Host>,
-    (snapshot, folder): (PathBuf, PathBuf),
-    (revision, compacted): (Revision, i64),
+    snapshot: PathBuf,
+    folder: PathBuf,
+    revision: Revision,
+    compacted: i64,
 ) -> io::Result<Restored> {
     let member = ScratchMember::new(host, folder, "backup");
     let (runtime, credential) = (Handle::current(), host.wanted.credential());
@@ -211,8 +213,8 @@ pub async fn try_backup(
     Ok(Restored { store, keys })
 }
 
-async fn write_and_read(socket: &Path) -> Result<(), String> {
-    let channel = client::on_socket(socket.to_owned()).await.map_err(|error| error.to_string())?;
+async fn write_and_read(socket: &Path) -> Result<(), BoxError> {
+    let channel = client::on_socket(socket.to_owned()).await?;
     let mut keys = KvClient::new(channel);
     let put = PutRequest { key: KEY.into(), value: KEY.into(), ..PutRequest::default() };
     answered(keys.put(put).await)?;
@@ -221,7 +223,7 @@ async fn write_and_read(socket: &Path) -> Result<(), String> {
 }
 
 /// One that lets in users only, or that has an alarm for its space, says so: it serves as it did.
-fn answered<T>(answer: Result<T, Status>) -> Result<(), String> {
+fn answered<T>(answer: Result<T, Status>) -> Result<(), BoxError> {
     match answer {
         Ok(_) => Ok(()),
         Err(status) => match status.code() {
@@ -229,7 +231,7 @@ fn answered<T>(answer: Result<T, Status>) -> Result<(), String> {
             | Code::Unauthenticated
             | Code::PermissionDenied
             | Code::ResourceExhausted => Ok(()),
-            _ => Err(status.message().to_owned()),
+            _ => Err(status.message().into()),
         },
     }
 }

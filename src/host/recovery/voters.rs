@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     host::{Host, Node},
-    recovery::{attest, evidence::Seen, promise},
+    recovery::{attest, error::RecoveryError, evidence::Seen, promise},
 };
 
 /// The attempt that a look pretends: above all that are ever made.
@@ -43,10 +43,12 @@ pub struct VoterPreview {
 ///
 /// # Errors
 /// If there is no cluster that could be recovered.
-pub fn recovery_question(host: &Host, spec: &ClusterSpec) -> Result<RecoveryRequest, String> {
+pub fn recovery_question(
+    host: &Host,
+    spec: &ClusterSpec,
+) -> Result<RecoveryRequest, RecoveryError> {
     let state = host.control.state();
-    let lineage =
-        state.formed_lineage().ok_or("no cluster was formed: there is nothing to recover")?;
+    let lineage = state.formed_lineage().ok_or(RecoveryError::NotFormed)?;
     let voters = lineage.members().filter_map(|node| {
         let is_learner = lineage.joined.get(node).is_some_and(|joined| !joined.votes);
         let seen = state.node(node).and_then(NodeRecord::member);
@@ -88,8 +90,8 @@ pub fn attempt_author(host: &Host) -> Uuid {
 ///
 /// # Errors
 /// If there is nothing to recover.
-pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, String> {
-    let spec = host.spec()?.ok_or("no spec was applied")?;
+pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, RecoveryError> {
+    let spec = host.spec()?.ok_or(RecoveryError::NoSpec)?;
     host.keep_nodes(Some(&spec)).await;
     let question = recovery_question(host, &spec)?;
     let attempt = pretended_attempt(host);
@@ -106,8 +108,9 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Strin
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());
         let epoch = subject.epoch(&order).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
         let word = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
-        let word = word.unwrap_or_else(|error| Err(error.to_string()));
-        let store = promise::place(host, &asked.node).map(|it| it.data_dir.join("member/kv"));
+        let word =
+            word.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
+        let store = host.place_of(&asked.node).map(|it| it.data_dir.join("member/kv"));
         let store_bytes = store.and_then(|store| disk::folder_bytes(&store).ok()).unwrap_or(0);
         voters.push(VoterPreview { member: *member, word, epoch, runs, store_bytes });
     }
@@ -120,7 +123,7 @@ fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
     let last = state.last_end.as_ref().map(|end| end.cause);
     let is_lost = crate::probe::key_space::is_lost(&*host.settings.disk, &state, &probe);
     match &probe.status {
-        Fact::Known(status) => attest::running((status.term, status.commit), status.applied, epoch),
+        Fact::Known(status) => attest::running(status.term, status.commit, status.applied, epoch),
         Fact::Unknown(_) if is_lost || last == Some(Cause::KeySpaceLost) => {
             let what = "its key space is lost, and no other member has given its own";
             Seen { log: LogState::Corrupt(what.to_owned()), ..Seen::unread(String::new()) }

@@ -6,7 +6,7 @@ mod tests;
 
 use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
 };
 
@@ -17,7 +17,11 @@ use plan::{DataDir, Fact};
 use records::{BootstrapPhase, Charter, Marker, NewCharter, Record, RecordError, record_dir};
 use spec::Lineage;
 use supervise::{child::Account, folders::make_private};
-use uuid::Uuid;
+
+use crate::{
+    error::PathError,
+    start_error::{RecordRefusal, StartError},
+};
 
 /// Others may go through a folder, and not see what is in it.
 const PASS: u32 = 0o011;
@@ -31,32 +35,28 @@ pub(crate) fn prepare(
     root: &Path,
     new: &NewCharter,
     user: Option<&str>,
-) -> Result<(), String> {
-    let told = |error: RecordError| {
-        format!("its record does not allow the start: {} (E-NODE-03)", ErrorChain(&error))
-    };
-    let failed = |place: &Path, error| format!("{}: {error}", place.display());
-    let account = user.map(Account::find).transpose().map_err(|error| error.to_string())?;
-    let folder = record_dir(root, new.identity.cluster, &new.node).map_err(told)?;
+) -> Result<(), StartError> {
+    let account = user.map(Account::find).transpose().map_err(StartError::UnknownUser)?;
+    let folder = record_dir(root, new.identity.cluster, &new.node).map_err(StartError::Record)?;
     for private in [&folder, &new.data_dir] {
-        if !disk.exists(private).map_err(|error| failed(private, error))? {
-            make_private(&**disk, private).map_err(|error| failed(private, error))?;
+        if !disk.exists(private).map_err(PathError::at(private))? {
+            make_private(&**disk, private).map_err(PathError::at(private))?;
         }
     }
-    let record = Record::create(disk.clone(), root, new).map_err(told)?;
+    let record = Record::create(disk.clone(), root, new).map_err(StartError::Record)?;
     // Without root's rights the start itself fails, and says so better.
     let may_give = nix::unistd::Uid::effective().is_root();
     if let Some(account) = account.filter(|account| may_give && !account.is_own()) {
         for above in [folder.parent(), Some(root)].into_iter().flatten() {
-            let_pass(above).map_err(|error| failed(above, error))?;
+            let_pass(above).map_err(PathError::at(above))?;
         }
         let marker = Marker::path(&new.data_dir);
         let above = marker.parent().unwrap_or(&new.data_dir);
         let own = [record.dir(), &new.data_dir, above, &marker];
-        let files = disk.list(record.dir()).map_err(|error| failed(record.dir(), error))?;
+        let files = disk.list(record.dir()).map_err(PathError::at(record.dir()))?;
         let files = files.iter().map(|item| item.path.as_path());
         for place in own.into_iter().chain(files) {
-            give(place, &account).map_err(|error| failed(place, error))?;
+            give(place, &account).map_err(PathError::at(place))?;
         }
     }
     Ok(())
@@ -82,19 +82,6 @@ fn give(place: &Path, account: &Account) -> std::io::Result<()> {
     account.chown(place)
 }
 
-/// Puts the record away with the member that it was of; says where, if there was one.
-///
-/// # Errors
-/// Why not.
-pub(crate) fn retire(
-    disk: &Arc<dyn Disk>,
-    root: &Path,
-    member: (Uuid, &str),
-    label: &str,
-) -> Result<Option<PathBuf>, String> {
-    Record::retire(&**disk, root, member, label).map_err(|error| ErrorChain(&error).to_string())
-}
-
 /// What a node's record says about its data dir.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RecordVerdict {
@@ -115,9 +102,10 @@ pub(crate) fn record_verdict(
     disk: &Arc<dyn Disk>,
     root: &Path,
     lineage: Option<&Lineage>,
-    (node, data_dir): (&str, &Path),
+    node: &str,
+    data_dir: &Path,
 ) -> Option<RecordVerdict> {
-    read_verdict(disk, root, lineage, (node, data_dir))
+    read_verdict(disk, root, lineage, node, data_dir)
         .unwrap_or_else(|error| Some(RecordVerdict::Unusable(ErrorChain(&error).to_string())))
 }
 
@@ -125,10 +113,11 @@ fn read_verdict(
     disk: &Arc<dyn Disk>,
     root: &Path,
     lineage: Option<&Lineage>,
-    (node, data_dir): (&str, &Path),
+    node: &str,
+    data_dir: &Path,
 ) -> Result<Option<RecordVerdict>, RecordError> {
     let marker = Marker::read(&**disk, data_dir)?;
-    let Some((record, charter)) = chartered(disk, root, lineage, (node, marker.as_ref()))? else {
+    let Some((record, charter)) = chartered(disk, root, lineage, node, marker.as_ref())? else {
         return Ok(None);
     };
     if let Some(marker) = &marker
@@ -165,7 +154,8 @@ fn chartered(
     disk: &Arc<dyn Disk>,
     root: &Path,
     lineage: Option<&Lineage>,
-    (node, marker): (&str, Option<&Marker>),
+    node: &str,
+    marker: Option<&Marker>,
 ) -> Result<Option<(Record, Charter)>, RecordError> {
     let dir = match (marker, lineage) {
         (Some(marker), _) => marker.record.clone(),
@@ -178,13 +168,13 @@ fn chartered(
 
 impl RecordVerdict {
     /// Why a node is not even restarted by itself.
-    pub(crate) fn forbids(&self) -> Option<String> {
+    pub(crate) fn forbids(&self) -> Option<RecordRefusal> {
         match self {
             Self::Formed => None,
-            Self::Older => Some("its dir is of a lineage that is over".to_owned()), // R3
-            Self::Fenced => Some("a recovery was promised for it".to_owned()),      // R3
-            Self::Unusable(reason) => Some(format!("its record: {reason}")),        // R13
-            Self::Unmarked => Some("its record knows of a log that is not this one".to_owned()),
+            Self::Older => Some(RecordRefusal::OldGeneration),
+            Self::Fenced => Some(RecordRefusal::Fenced),
+            Self::Unusable(reason) => Some(RecordRefusal::Unusable { reason: reason.clone() }),
+            Self::Unmarked => Some(RecordRefusal::OtherDataDir),
         }
     }
 

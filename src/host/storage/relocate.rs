@@ -8,21 +8,12 @@ mod tests;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use control::{NodeRecord, Task};
 use disk::{Disk, Folder, RealDisk};
 use plan::{Fact, MoveTarget};
 use spec::{DataPlace, Relocation};
-use supervise::{folders::make_private, process::data_dir_owner};
-
-use crate::{
-    archives::{Note, leave_note},
-    certificates,
-    host::Host,
-    storage::data_dir,
-};
+use supervise::folders::make_private;
 
 /// What a copy is called until it is whole, behind the name that it will have.
 const COPYING: &str = "moving";
@@ -30,6 +21,15 @@ const COPYING: &str = "moving";
 const COPIED: &str = "moved";
 /// Bytes to be free besides what is copied.
 const ROOM_BYTES: u64 = 64 * 1024 * 1024;
+
+/// A directory could not be moved. The move must be repeated or reversed.
+#[derive(Debug, thiserror::Error)]
+#[error("{} to {}: {error}", from.display(), to.display())]
+pub struct MoveError {
+    from: PathBuf,
+    to: PathBuf,
+    error: io::Error,
+}
 
 /// Whether a move that was not begun can be carried out.
 pub(crate) fn judge(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveTarget> {
@@ -112,7 +112,7 @@ pub(crate) fn nearest(place: &Path) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// The system's.
-fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Result<bool> {
+pub(crate) fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Result<bool> {
     let mut untouched = true;
     for (from, _) in relocation.folders() {
         // A log inside goes along with its data dir first.
@@ -131,13 +131,13 @@ fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Result<bool> {
 ///
 /// # Errors
 /// In words; then it is to be done again, or back.
-fn carry_over(relocation: &Relocation, label: &str) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn carry_over(relocation: &Relocation, label: &str) -> Result<Vec<PathBuf>, MoveError> {
     let mut archived = Vec::new();
     for (at, (from, to)) in relocation.folders().into_iter().enumerate() {
         let label = if at == 0 { label.to_owned() } else { format!("{label}-wal") };
         let moved = carry_one(&from, &to, &label);
-        let told = |error| format!("{} to {}: {error}", from.display(), to.display());
-        archived.extend(moved.map_err(told)?);
+
+        archived.extend(moved.map_err(|error| MoveError { from, to, error })?);
     }
     Ok(archived)
 }
@@ -214,74 +214,4 @@ fn make_private_parent(above: &Path) -> io::Result<()> {
     make_private(&RealDisk, above)?;
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(above, mode)
-}
-
-/// Whether a move that failed has moved nothing; what cannot be told may have been moved.
-pub(crate) fn has_moved_nothing(host: &Host, task: &Task) -> bool {
-    let Task::Move { relocation, .. } = task else { return false };
-    is_untouched(&*host.settings.disk, relocation).unwrap_or(false)
-}
-
-/// Carries it out on this host: nothing is stopped for what cannot be.
-///
-/// # Errors
-/// Why not; in the middle it is to be done again.
-pub(crate) async fn move_data(
-    host: &Arc<Host>,
-    name: &str,
-    (relocation, label): (&Relocation, &str),
-) -> Result<String, String> {
-    let told = |error: io::Error| error.to_string();
-    let disk = &*host.settings.disk;
-    for (from, to) in relocation.folders() {
-        host.permits_archive(&from)?;
-        host.permits_archive(&to)?;
-    }
-    if is_untouched(disk, relocation).map_err(told)? {
-        match judge(disk, relocation) {
-            Fact::Known(MoveTarget::Free) => {}
-            Fact::Known(MoveTarget::Taken(why)) | Fact::Unknown(why) => return Err(why),
-        }
-    }
-    // With files that cannot be used it would not come back.
-    if let Some(spec) = host.spec()?
-        && let Some(node) = spec.node(name)
-    {
-        certificates::check_certificates(&spec, node, host.settings.clock.wall())?;
-    }
-    if let Some(kept) = host.node(name) {
-        kept.supervisor.stop().await?;
-    }
-    let places = [&relocation.from, &relocation.to];
-    if let Some(owner) = places.iter().find_map(|place| data_dir_owner(&place.data_dir)) {
-        return Err(format!("its data is held by {owner}"));
-    }
-    let (work, label) = (relocation.clone(), label.to_owned());
-    let carried = tokio::task::spawn_blocking(move || carry_over(&work, &label));
-    let archived = carried.await.map_err(|error| error.to_string())??;
-    for place in &archived {
-        note(host, name, relocation, place);
-    }
-    let found = data_dir::held(disk, &relocation.to);
-    let own = host.control.state().node(name).and_then(NodeRecord::member);
-    if own.is_some() && found != own {
-        return Err(format!("{} does not hold what was moved there", relocation.to));
-    }
-    Ok(match archived.first() {
-        Some(place) => {
-            format!("its data is in {}; the old one in {}", relocation.to, place.display())
-        }
-        None => format!("its data is in {}", relocation.to),
-    })
-}
-
-fn note(host: &Host, name: &str, relocation: &Relocation, place: &Path) {
-    let note = Note {
-        at_ms: base::unix_ms(host.settings.clock.wall()),
-        node: name.to_owned(),
-        from: relocation.from.data_dir.display().to_string(),
-        reason: format!("its data was moved to {}", relocation.to),
-        ..Note::default()
-    };
-    leave_note(&*host.settings.disk, place, note);
 }

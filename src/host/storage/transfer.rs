@@ -8,18 +8,40 @@ use std::{
     time::Duration,
 };
 
-use base::hex;
+use base::{ErrorChain, hex};
 use bytes::Bytes;
 use disk::{Disk, DiskFile, Open};
 use futures::{Stream, StreamExt as _};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
+use crate::error::BoxError;
+
 const CHUNK_BYTES: usize = 512 * 1024;
 /// Pieces read ahead of the other end.
 const CHUNKS_AHEAD: usize = 4;
 /// Without a piece for so long it is given up.
 const STALL: Duration = Duration::from_secs(30);
+
+/// Why a file was not received intact. The partial file is useless.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// The sender or the connection failed.
+    #[error("{}", ErrorChain(&**.0))]
+    Interrupted(BoxError),
+    #[error("nothing came for {STALL:?}")]
+    Stalled,
+    #[error("it is longer than {expected} bytes")]
+    TooLong { expected: u64 },
+    #[error("it ends after {received} of {expected} bytes")]
+    Truncated { received: u64, expected: u64 },
+    #[error("its digest is not that of what was made")]
+    DigestMismatch,
+    #[error(transparent)]
+    Write(#[from] io::Error),
+    #[error(transparent)]
+    Panicked(#[from] tokio::task::JoinError),
+}
 
 /// A file as it is read.
 pub type Pieces = mpsc::Receiver<io::Result<Bytes>>;
@@ -55,12 +77,12 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
 ///
 /// # Errors
 /// What broke off, or that it is not what was expected; then what is there is useless.
-pub async fn write_pieces(
+pub async fn write_pieces<E: Into<BoxError>>(
     disk: Arc<dyn Disk>,
     file: PathBuf,
-    mut incoming: impl Stream<Item = Result<Bytes, String>> + Unpin,
+    mut incoming: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<(String, u64)>,
-) -> Result<(), String> {
+) -> Result<(), TransferError> {
     let (pieces, written) = mpsc::channel(CHUNKS_AHEAD);
     let writer = tokio::task::spawn_blocking(move || write(&*disk, &file, written, expected));
     let mut ended = Ok(());
@@ -73,20 +95,20 @@ pub async fn write_pieces(
             }
             Ok(None) => break,
             Ok(Some(Err(reason))) => {
-                ended = Err(reason);
+                ended = Err(TransferError::Interrupted(reason.into()));
                 break;
             }
             Err(_elapsed) => {
-                ended = Err(format!("nothing came for {STALL:?}"));
+                ended = Err(TransferError::Stalled);
                 break;
             }
         }
     }
     drop(pieces);
-    let written = writer.await.map_err(|error| error.to_string())?;
+    let written = writer.await?;
     // What broke off says more than that it is too short.
     ended?;
-    written.map_err(|error| error.to_string())
+    written
 }
 
 /// Writes what comes, and says whether it is all, and right.
@@ -95,7 +117,7 @@ fn write(
     file: &Path,
     mut pieces: mpsc::Receiver<Bytes>,
     expected: Option<(String, u64)>,
-) -> io::Result<()> {
+) -> Result<(), TransferError> {
     let file = disk.open(file, Open::Create)?;
     file.set_len(0)?;
     let longest = expected.as_ref().map_or(u64::MAX, |(_, bytes)| *bytes);
@@ -103,7 +125,7 @@ fn write(
     while let Some(piece) = pieces.blocking_recv() {
         let end = offset.saturating_add(u64::try_from(piece.len()).unwrap_or(u64::MAX));
         if end > longest {
-            return Err(io::Error::other(format!("it is longer than {longest} bytes")));
+            return Err(TransferError::TooLong { expected: longest });
         }
         hash.update(&piece);
         file.write_at(&piece, offset)?;
@@ -111,13 +133,13 @@ fn write(
     }
     if let Some((sha256, bytes)) = expected {
         if offset < bytes {
-            return Err(io::Error::other(format!("it ends after {offset} of {bytes} bytes")));
+            return Err(TransferError::Truncated { received: offset, expected: bytes });
         }
         if hex(&hash.finalize()) != sha256 {
-            return Err(io::Error::other("its digest is not that of what was made"));
+            return Err(TransferError::DigestMismatch);
         }
     }
-    file.sync()
+    Ok(file.sync()?)
 }
 
 /// SHA-256 of a file, hexadecimal.
@@ -150,8 +172,10 @@ mod tests {
             ([content.clone(), vec![7]].concat(), false),
             ([&content[1..], &[8]].concat(), false),
         ] {
-            let pieces: Vec<_> =
-                sent.chunks(CHUNK_BYTES).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+            let pieces: Vec<_> = sent
+                .chunks(CHUNK_BYTES)
+                .map(|piece| Ok::<_, io::Error>(Bytes::copy_from_slice(piece)))
+                .collect();
             let wanted = Some((sum.clone(), content.len() as u64));
             let disk = Arc::new(SimDisk::new());
             let incoming = futures::stream::iter(pieces);

@@ -6,7 +6,7 @@ use control::HookCall;
 use spec::{ClusterSpec, HookSpec};
 use supervise::hook::{self, Hook};
 
-use crate::host::Host;
+use crate::{error::NotAllowed, host::Host, tasks::error::TaskError};
 
 /// Where a hook finds its programs.
 pub const HOOK_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -18,12 +18,16 @@ pub fn hook_of<'a>(spec: &'a ClusterSpec, call: &HookCall) -> Option<&'a HookSpe
 }
 
 /// Runs the hook on this host, if it may be run here.
-pub async fn run_hook(host: &Host, spec: &ClusterSpec, call: &HookCall) -> Result<String, String> {
+pub async fn run_hook(
+    host: &Host,
+    spec: &ClusterSpec,
+    call: &HookCall,
+) -> Result<String, TaskError> {
     let Some(wanted) = hook_of(spec, call) else {
         return Ok("there is no hook any more".to_owned());
     };
     if let Some((allow, name)) = host.wanted.rules() {
-        allow.permits_hook(&wanted.program, name)?;
+        allow.permits_hook(&wanted.program, name).map_err(NotAllowed)?;
     }
     let file = if call.node.is_empty() {
         "hook.log".to_owned()

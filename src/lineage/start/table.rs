@@ -35,10 +35,10 @@ impl Row {
 }
 
 const fn row(
-    (record, held): (&'static [Record], &'static [Held]),
+    record: &'static [Record], held:  &'static [Held],
     dir: &'static [Dir],
     listed: &'static [Listed],
-    (bootstrap, spec): (&'static [Bootstrap], &'static [Spec]),
+    bootstrap: &'static [Bootstrap], spec:  &'static [Spec],
     action: Action,
 ) -> Row {
     Row { record, dir, listed, held, bootstrap, spec, action }
@@ -90,43 +90,43 @@ const UNWANTED: &[Spec] = &[Spec::Unwanted];
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     // Whatever else is so.
-    row((&[Record::Unreadable], ANY_HELD), ANY_DIR, ANY_LISTED, (ANY_BOOT, ANY), Action::WaitForRecord), // R13
-    row((READABLE, ANY_HELD), UNREAD, ANY_LISTED, (ANY_BOOT, ANY), Action::WaitForDir),
-    row((READABLE, FENCED), READ, ANY_LISTED, (ANY_BOOT, ANY), Action::WaitForRecovery), // R3
+    row(&[Record::Unreadable], ANY_HELD, ANY_DIR, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R13
+    row(READABLE, ANY_HELD, UNREAD, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForDir),
+    row(READABLE, FENCED, READ, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecovery), // R3
 
     // It has data, and its agent knows it.
-    row((RECORDED, FREE), OWN, NOT_OUT, (ANY_BOOT, ANY), Action::Start),
-    row((RECORDED, FREE), OF_THE_LINEAGE, OUT, (ANY_BOOT, WANTED), Action::AddLearner),
-    row((RECORDED, FREE), OF_THE_LINEAGE, OUT, (ANY_BOOT, UNWANTED), Action::Retire),
-    row((RECORDED, FREE), GONE, EITHER_IN, (ANY_BOOT, ANY), Action::Replace), // R17
-    row((RECORDED, FREE), GONE, UNASKED, (ANY_BOOT, ANY), Action::AttestLost),
-    row((RECORDED, FREE), CORRUPT, EITHER_IN, (ANY_BOOT, ANY), Action::RepairOrReplace),
-    row((RECORDED, FREE), CORRUPT, UNASKED, (ANY_BOOT, ANY), Action::AttestLost),
-    row((RECORDED, FREE), FOREIGN, ANY_LISTED, (ANY_BOOT, ANY), Action::Alert),
-    row((RECORDED, FREE), NEWER, ANY_LISTED, (ANY_BOOT, ANY), Action::WaitForRecord), // R17: the record was put back
+    row(RECORDED, FREE, OWN, NOT_OUT, ANY_BOOT, ANY, Action::Start),
+    row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, UNWANTED, Action::Retire),
+    row(RECORDED, FREE, GONE, EITHER_IN, ANY_BOOT, ANY, Action::Replace), // R17
+    row(RECORDED, FREE, GONE, UNASKED, ANY_BOOT, ANY, Action::AttestLost),
+    row(RECORDED, FREE, CORRUPT, EITHER_IN, ANY_BOOT, ANY, Action::RepairOrReplace),
+    row(RECORDED, FREE, CORRUPT, UNASKED, ANY_BOOT, ANY, Action::AttestLost),
+    row(RECORDED, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
+    row(RECORDED, FREE, NEWER, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R17: the record was put back
 
     // It has none, and was a member.
-    row((FORMED, FREE), EMPTY, IN, (ANY_BOOT, ANY), Action::Replace),
-    row((FORMED, FREE), EMPTY, UNSTARTED, (ANY_BOOT, ANY), Action::Join),
-    row((FORMED, FREE), EMPTY, UNASKED, (ANY_BOOT, ANY), Action::AttestLost), // R2
-    row((RECORDED, FREE), EMPTY, OUT, (ANY_BOOT, WANTED), Action::AddLearner),
-    row((RECORDED, FREE), EMPTY, OUT, (ANY_BOOT, UNWANTED), Action::Idle),
+    row(FORMED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),
+    row(FORMED, FREE, EMPTY, UNSTARTED, ANY_BOOT, ANY, Action::Join),
+    row(FORMED, FREE, EMPTY, UNASKED, ANY_BOOT, ANY, Action::AttestLost), // R2
+    row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, UNWANTED, Action::Idle),
 
     // It has none, and its bootstrap is prepared: `new` only while nobody knows a cluster (R2).
-    row((PREPARED, FREE), EMPTY, IN, (ANY_BOOT, ANY), Action::Replace),
-    row((PREPARED, FREE), EMPTY, &[Listed::Unstarted, Listed::Unknown], (UNANIMOUS, ANY), Action::StartNew),
-    row((PREPARED, FREE), EMPTY, UNSTARTED, (LATCHED, ANY), Action::Join),
-    row((PREPARED, FREE), EMPTY, UNASKED, (LATCHED, ANY), Action::WaitForQuorum),
-    row((PREPARED, FREE), EMPTY, &[Listed::Unstarted, Listed::Unknown], (SILENT, ANY), Action::WaitForHosts),
+    row(PREPARED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),
+    row(PREPARED, FREE, EMPTY, &[Listed::Unstarted, Listed::Unknown], UNANIMOUS, ANY, Action::StartNew),
+    row(PREPARED, FREE, EMPTY, UNSTARTED, LATCHED, ANY, Action::Join),
+    row(PREPARED, FREE, EMPTY, UNASKED, LATCHED, ANY, Action::WaitForQuorum),
+    row(PREPARED, FREE, EMPTY, &[Listed::Unstarted, Listed::Unknown], SILENT, ANY, Action::WaitForHosts),
 
     // Its agent knows nothing.
-    row((ABSENT, FREE), ANY_DATA, ANY_LISTED, (ANY_BOOT, ANY), Action::AskToAdopt),
-    row((ABSENT, FREE), FOREIGN, ANY_LISTED, (ANY_BOOT, ANY), Action::Alert),
-    row((ABSENT, FREE), EMPTY, EITHER_IN, (ANY_BOOT, WANTED), Action::Replace),
-    row((ABSENT, FREE), EMPTY, EITHER_IN, (ANY_BOOT, UNWANTED), Action::Idle),
-    row((ABSENT, FREE), EMPTY, OUT, (ANY_BOOT, WANTED), Action::AddLearner),
-    row((ABSENT, FREE), EMPTY, &[Listed::Out, Listed::Unknown], (ANY_BOOT, UNWANTED), Action::Idle),
-    row((ABSENT, FREE), EMPTY, UNASKED, (UNANIMOUS, WANTED), Action::Prepare),
-    row((ABSENT, FREE), EMPTY, UNASKED, (LATCHED, WANTED), Action::WaitForQuorum), // R2
-    row((ABSENT, FREE), EMPTY, UNASKED, (SILENT, WANTED), Action::WaitForHosts), // R1
+    row(ABSENT, FREE, ANY_DATA, ANY_LISTED, ANY_BOOT, ANY, Action::AskToAdopt),
+    row(ABSENT, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
+    row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, WANTED, Action::Replace),
+    row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, UNWANTED, Action::Idle),
+    row(ABSENT, FREE, EMPTY, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(ABSENT, FREE, EMPTY, &[Listed::Out, Listed::Unknown], ANY_BOOT, UNWANTED, Action::Idle),
+    row(ABSENT, FREE, EMPTY, UNASKED, UNANIMOUS, WANTED, Action::Prepare),
+    row(ABSENT, FREE, EMPTY, UNASKED, LATCHED, WANTED, Action::WaitForQuorum), // R2
+    row(ABSENT, FREE, EMPTY, UNASKED, SILENT, WANTED, Action::WaitForHosts), // R1
 ];

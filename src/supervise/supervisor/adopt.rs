@@ -13,6 +13,7 @@ use spec::{FoundNode, Launch};
 
 use crate::{
     child::Account,
+    error::SupervisorError,
     found::{self, read_environment},
     process::{FileStamp, ProcessId, ProcessWatch},
     record::{Record, RunRecord, ShimOrder},
@@ -148,7 +149,7 @@ impl Task {
         &mut self,
         mut order: ShimOrder,
         stray: Stray,
-    ) -> Result<(), String> {
+    ) -> Result<(), SupervisorError> {
         let Stray { process, launch } = stray;
         order.launch = launch;
         let run = RunRecord {
@@ -171,17 +172,19 @@ impl Task {
             .and_then(|()| self.dir.write_order(disk, &order))
             .and_then(|()| self.dir.write_run(disk, &run));
         if let Err(error) = written {
-            let obstacle = format!("record pid {}: {error:#}", run.process.pid);
+            let obstacle = SupervisorError::RecordAdoption { pid: run.process.pid, error };
             let phase = Phase::BackingOff { launch: run.launch, crash_loop: false };
-            self.put_off(order, phase, obstacle.clone());
+            self.put_off(order, phase, obstacle.to_string());
             return Err(obstacle);
         }
         self.event(format!("adopted pid {}, which no record named", run.process.pid));
         self.take_over(run).await;
         match &self.publish.borrow().phase {
             Phase::Running(_) => Ok(()),
-            Phase::Unknown { reason } => Err(reason.clone()),
-            _ => Err("it ended while it was adopted".to_owned()),
+            Phase::Unknown { reason } => {
+                Err(SupervisorError::StateUnknown { reason: reason.clone() })
+            }
+            _ => Err(SupervisorError::ExitedDuringAdoption),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::{
     child,
+    error::SupervisorError,
     process::{ProcessId, ProcessWatch, data_dir_owner},
     record::{ExitRecord, Record, RunRecord, ShimOrder},
     state::Phase,
@@ -19,14 +20,14 @@ const RECORD_PAUSE: Duration = Duration::from_millis(3);
 /// What a shim wrote first.
 enum FirstRecord {
     /// Nothing, and it has ended: what it could not put on record it did not leave running.
-    None(String),
+    None(SupervisorError),
     Run(Box<RunRecord>),
     Exit(Box<ExitRecord>),
 }
 
 impl Task {
     /// Starts the node with this order, as the next run.
-    pub(crate) async fn launch(&mut self, mut order: ShimOrder) -> Result<(), String> {
+    pub(crate) async fn launch(&mut self, mut order: ShimOrder) -> Result<(), SupervisorError> {
         self.live = Live::Idle;
         self.publish.send_modify(|state| state.obstacle = None);
         let owner = data_dir_owner(&order.data_dir);
@@ -37,9 +38,9 @@ impl Task {
             {
                 return self.reclaim(order, stray).await;
             }
-            let owner = owner.to_string();
-            let refused = format!("data dir {} is held by {owner}", order.data_dir.display());
-            self.put_off(order, Phase::Foreign { owner }, refused.clone());
+            let phase = Phase::Foreign { owner: owner.to_string() };
+            let refused = SupervisorError::DataDirLocked { path: order.data_dir.clone(), owner };
+            self.put_off(order, phase, refused.to_string());
             return Err(refused);
         }
         let first = match self.begin(&order) {
@@ -53,7 +54,7 @@ impl Task {
                 }
                 let launch = order.launch.clone();
                 let phase = Phase::BackingOff { launch, crash_loop: false };
-                self.put_off(order, phase, obstacle.clone());
+                self.put_off(order, phase, obstacle.to_string());
                 Err(obstacle)
             }
             Ok(FirstRecord::Run(run)) => {
@@ -65,23 +66,22 @@ impl Task {
                 self.reap();
                 self.on_node_end(&exit);
                 let state = self.publish.borrow();
-                let why =
-                    state.last_end.as_ref().map(|end| format!("{} ({})", end.text, end.remedy));
-                Err(why.unwrap_or_else(|| "it ended at once".to_owned()))
+                let end = state.last_end.as_ref().expect("the exit was published just now");
+                Err(SupervisorError::Exited { exit: end.text.clone(), remedy: end.remedy })
             }
             Err(reason) => {
-                self.look_again(reason.clone());
+                self.look_again(reason.to_string());
                 Err(reason)
             }
         }
     }
 
-    fn begin(&mut self, order: &ShimOrder) -> Result<(), String> {
+    fn begin(&mut self, order: &ShimOrder) -> Result<(), SupervisorError> {
         let disk = &*self.context.disk;
         let written = disk.create_dir_all(self.dir.root()).map_err(anyhow::Error::from);
         written
             .and_then(|()| self.dir.write_order(disk, order))
-            .map_err(|error| format!("write the order of run {}: {error:#}", order.run))?;
+            .map_err(|error| SupervisorError::WriteOrder { run: order.run, error })?;
         self.spawn_shim(&[])
     }
 
@@ -112,7 +112,7 @@ impl Task {
         match taken {
             Ok(run) => self.watch(run),
             Err(reason) if Self::is_alive(&orphan.process) => {
-                self.look_again(reason);
+                self.look_again(reason.to_string());
             }
             // It was killed with its shim, and was still dying when that was noticed.
             Err(_) => {
@@ -131,18 +131,18 @@ impl Task {
         self.live = Live::Watching { run: Box::new(run), watch };
     }
 
-    fn spawn_shim(&mut self, extra: &[&str]) -> Result<(), String> {
+    fn spawn_shim(&mut self, extra: &[&str]) -> Result<(), SupervisorError> {
         let folder = self.dir.root().to_string_lossy().into_owned();
         let mut arguments = vec!["shim", &folder];
         arguments.extend(extra);
         let log = self.dir.shim_log();
         let shim = child::spawn_manager(&self.context.manager, &arguments, &log)
-            .map_err(|error| format!("start a shim: {error}"))?;
+            .map_err(SupervisorError::SpawnShim)?;
         self.shim = Some(shim);
         Ok(())
     }
 
-    async fn first_record(&mut self, run: u64) -> Result<FirstRecord, String> {
+    async fn first_record(&mut self, run: u64) -> Result<FirstRecord, SupervisorError> {
         let deadline = tokio::time::Instant::now() + RECORD_PATIENCE;
         loop {
             // Asked before the records are read: a shim writes before it ends.
@@ -160,17 +160,17 @@ impl Task {
             }
             if shim_ended {
                 let log = self.dir.shim_log();
-                let failed = format!("the shim of run {run} failed: see {}", log.display());
+                let failed = SupervisorError::ShimFailed { run, log };
                 return Ok(FirstRecord::None(failed));
             }
             if tokio::time::Instant::now() >= deadline {
-                return Err(format!("run {run} was not put on record within {RECORD_PATIENCE:?}"));
+                return Err(SupervisorError::RecordTimeout { run, limit: RECORD_PATIENCE });
             }
             tokio::time::sleep(RECORD_PAUSE).await;
         }
     }
 
-    async fn new_shim_of(&mut self, orphan: &RunRecord) -> Result<RunRecord, String> {
+    async fn new_shim_of(&mut self, orphan: &RunRecord) -> Result<RunRecord, SupervisorError> {
         let deadline = tokio::time::Instant::now() + RECORD_PATIENCE;
         loop {
             let shim_ended = self.shim_has_ended();
@@ -181,11 +181,10 @@ impl Task {
                 return Ok(run);
             }
             if shim_ended || tokio::time::Instant::now() >= deadline {
-                return Err(format!(
-                    "no shim could take over pid {}: see {}",
-                    orphan.process.pid,
-                    self.dir.shim_log().display()
-                ));
+                return Err(SupervisorError::TakeOver {
+                    pid: orphan.process.pid,
+                    log: self.dir.shim_log(),
+                });
             }
             tokio::time::sleep(RECORD_PAUSE).await;
         }

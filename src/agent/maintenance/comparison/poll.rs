@@ -154,7 +154,7 @@ pub(super) fn answering(node: &NodeObservation) -> Option<&Launch> {
 /// A client for short calls to these members.
 pub(super) fn client(cluster: &Cluster, members: &[Launch]) -> Result<Client, String> {
     let options = ClientOptions { request_timeout: CALL_MAX, ..ClientOptions::default() };
-    host::client_of(&cluster.host, members, options)
+    Ok(host::client_of(&cluster.host, members, options)?)
 }
 
 struct Voter {
@@ -168,7 +168,8 @@ impl Voter {
         let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
         Ok(Self {
             quick: client(cluster, launch).map_err(PollError::NoClient)?,
-            slow: host::client_of(&cluster.host, launch, options).map_err(PollError::NoClient)?,
+            slow: host::client_of(&cluster.host, launch, options)
+                .map_err(|error| PollError::NoClient(error.into()))?,
         })
     }
 

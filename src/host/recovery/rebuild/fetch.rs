@@ -8,9 +8,13 @@ use lineage::{Attempt, Choice};
 use wire::agentpb::ImageRequest;
 
 use crate::{
+    error::PathError,
     host::Host,
-    recovery::rebuild::{Site, is_accepted},
-    storage::transfer::{Pieces, digest, read_pieces, write_pieces},
+    recovery::{
+        error::RecoveryError,
+        rebuild::{Site, is_accepted},
+    },
+    storage::transfer::{Pieces, TransferError, digest, read_pieces, write_pieces},
 };
 
 /// Ends the name of a file that is not whole.
@@ -33,24 +37,23 @@ pub(crate) struct StageOrder {
 ///
 /// # Errors
 /// Why there is none to send.
-pub fn image_pieces(host: &Host, attempt: Attempt) -> Result<Pieces, String> {
+pub fn image_pieces(host: &Host, attempt: Attempt) -> Result<Pieces, RecoveryError> {
     open(host, attempt).map(read_pieces)
 }
 
-fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, String> {
+fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryError> {
     let state = host.control.state();
     let recovery = state.recovery.as_ref().filter(|it| it.attempt == attempt);
     let recovery = recovery.filter(|it| it.phase == Phase::Chosen);
-    let recovery = recovery.ok_or("that recovery is not under way any more")?;
-    let choice = recovery.choice().ok_or("nothing is chosen")?;
-    let asked = recovery.question.voters.get(&choice.seed).ok_or("the seed is no voter")?;
+    let recovery = recovery.ok_or(RecoveryError::AttemptOver)?;
+    let choice = recovery.choice().ok_or(RecoveryError::NoSeed)?;
+    let asked = recovery.question.voters.get(&choice.seed).ok_or(RecoveryError::SeedNotVoter)?;
     if asked.host != host.name().unwrap_or_default() {
-        return Err(format!("the seed's host is {:?}", asked.host));
+        return Err(RecoveryError::SeedElsewhere { host: asked.host.clone() });
     }
-    is_accepted(host, &asked.node, (attempt, choice))?;
+    is_accepted(host, &asked.node, attempt, choice)?;
     let image = Site::of(host, &asked.node, choice)?.image;
-    let told = |error: io::Error| format!("{}: {error}", image.display());
-    host.settings.disk.open(&image, Open::Read).map_err(told)
+    Ok(host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?)
 }
 
 /// Has the image here, whole: it was made here, was fetched before, or is fetched now.
@@ -60,44 +63,44 @@ fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, String> {
 pub(crate) async fn fetch(
     host: &Arc<Host>,
     site: &Site,
-    (attempt, choice): (Attempt, &Choice),
+    attempt: Attempt,
+    choice: &Choice,
     wanted: &StageOrder,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, RecoveryError> {
     let disk = host.settings.disk.clone();
     let own = host.name().unwrap_or_default();
     if wanted.from_host == own {
         let state = host.control.state();
         let voters = state.recovery.as_ref().map(|recovery| &recovery.question.voters);
         let seed = voters.and_then(|voters| voters.get(&choice.seed));
-        let seed = seed.ok_or("the seed is no voter")?;
+        let seed = seed.ok_or(RecoveryError::SeedNotVoter)?;
         let image = Site::of(host, &seed.node, choice)?.image;
-        return is_whole(disk, image, wanted).await?.ok_or_else(|| "the image is gone".to_owned());
+        return is_whole(disk, image, wanted).await?.ok_or(RecoveryError::ImageMissing);
     }
     if let Some(image) = is_whole(disk.clone(), site.image.clone(), wanted).await? {
         return Ok(image);
     }
-    let others = host.others.as_ref().ok_or("this agent is alone")?;
+    let others = host.others.as_ref().ok_or(RecoveryError::NoPeers)?;
     let from = &wanted.from_host;
     let spec = host.spec()?;
-    let address = host
-        .address_of(from, spec.as_deref())
-        .ok_or("the address of the seed's agent is not known")?;
+    let address =
+        host.address_of(from, spec.as_deref()).ok_or(RecoveryError::SeedAddressUnknown)?;
     let request = ImageRequest {
         group: host.control.membership().map_or(0, |(_, group)| group),
         min_index: host.control.state().applied,
-        attempt: serde_json::to_string(&attempt).map_err(|error| error.to_string())?,
+        attempt: serde_json::to_string(&attempt)?,
     };
-    let told = |error: String| format!("the image of {from} is not to be had: {error}");
-    let incoming = others.image((from.clone(), address), request).await.map_err(told)?;
+    let failed = |error| RecoveryError::Fetch { host: from.clone(), error };
+    let incoming = others.image(from.clone(), address, request).await;
+    let incoming = incoming.map_err(|error| failed(TransferError::Interrupted(error)))?;
     let mut part = site.image.clone().into_os_string();
     part.push(PART);
     let part = PathBuf::from(part);
     let expected = (wanted.sha256.clone(), wanted.bytes);
-    write_pieces(disk.clone(), part.clone(), incoming, Some(expected)).await.map_err(told)?;
+    write_pieces(disk.clone(), part.clone(), incoming, Some(expected)).await.map_err(failed)?;
     let image = site.image.clone();
     let named = tokio::task::spawn_blocking(move || disk.rename(&part, &image)).await;
-    let named = named.map_err(|error| error.to_string())?;
-    named.map_err(|error| told(error.to_string()))?;
+    named?.map_err(|error| failed(error.into()))?;
     Ok(site.image.clone())
 }
 
@@ -106,7 +109,7 @@ async fn is_whole(
     disk: Arc<dyn Disk>,
     path: PathBuf,
     wanted: &StageOrder,
-) -> Result<Option<PathBuf>, String> {
+) -> Result<Option<PathBuf>, RecoveryError> {
     let (sha256, bytes) = (wanted.sha256.clone(), wanted.bytes);
     let looked = tokio::task::spawn_blocking(move || {
         let file = match disk.open(&path, Open::Read) {
@@ -116,5 +119,5 @@ async fn is_whole(
         let right = file.len()? == bytes && digest(&*file)? == sha256;
         Ok::<_, io::Error>(right.then_some(path))
     });
-    looked.await.map_err(|error| error.to_string())?.map_err(|error| format!("the image: {error}"))
+    looked.await?.map_err(RecoveryError::ImageUnreadable)
 }

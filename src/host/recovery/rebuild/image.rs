@@ -14,8 +14,10 @@ use spec::Binary;
 use tokio::runtime::Handle;
 
 use crate::{
+    error::PathError,
     host::Host,
     recovery::{
+        error::RecoveryError,
         promise,
         rebuild::{
             Site,
@@ -36,37 +38,36 @@ use crate::{
 pub(crate) async fn image(
     host: &Arc<Host>,
     name: &str,
-    (attempt, choice): (Attempt, &Choice),
+    attempt: Attempt,
+    choice: &Choice,
     salvager: &dyn Salvager,
-) -> Result<String, String> {
-    let (member, _) = promise::asked(host, name, (attempt, Phase::Chosen))?;
+) -> Result<String, RecoveryError> {
+    let (member, _) = promise::asked(host, name, attempt, Phase::Chosen)?;
     if member != choice.seed {
-        return Err(format!("the seed is {}, and {name} is {member}", choice.seed));
+        return Err(RecoveryError::NotSeed { node: name.to_owned(), member, seed: choice.seed });
     }
-    is_accepted(host, name, (attempt, choice))?;
+    is_accepted(host, name, attempt, choice)?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
     let member = ScratchMember::new(host, site.verified.clone(), "image");
     let runtime = Handle::current();
     let made = match source(host, &site, choice) {
         Source::Snapshot(path) => tokio::task::spawn_blocking(move || {
-            take(&path, &site, (&member, &runtime)).map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-            })
+            take(&path, &site, &member, &runtime)
+                .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
         }),
         Source::Log(log) => {
             // An agent of an earlier build would neither read the record of a salvage nor wait for a later verification.
             let is_current = host.control.state().group.understands(SALVAGE_VERSION);
             let facts = if is_current {
-                salvager.salvage(attempt, &log).await
+                salvager.salvage(attempt, &log).await.map_err(RecoveryError::Salvage)
             } else {
-                log.image(None).await.map(|image| image.file).map_err(|error| error.to_string())
+                log.image(None).await.map(|image| image.file).map_err(RecoveryError::Io)
             };
             tokio::task::spawn_blocking(move || {
-                let facts = facts.map_err(|reason| {
+                let facts = facts.inspect_err(|_| {
                     // The draft may not exist, and the first error is the one to report.
                     RealDisk.remove_file(log.draft()).unwrap_or_default();
-                    io::Error::other(reason)
                 })?;
                 RealDisk.rename(log.draft(), &site.image)?;
                 if !is_current {
@@ -76,9 +77,7 @@ pub(crate) async fn image(
             })
         }
     };
-    let facts =
-        made.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    serde_json::to_string(&facts).map_err(|error| error.to_string())
+    Ok(serde_json::to_string(&made.await??)?)
 }
 
 /// What the image is made of.
@@ -93,7 +92,8 @@ enum Source {
 fn take(
     path: &Path,
     site: &Site,
-    (member, runtime): (&ScratchMember, &Handle),
+    member: &ScratchMember,
+    runtime: &Handle,
 ) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     has_room(site, bytes).map_err(io::Error::other)?;

@@ -10,15 +10,16 @@ use std::{
     sync::Arc,
 };
 
-use base::{ClusterId, ErrorChain, MemberId};
+use base::{ClusterId, MemberId};
 use disk::{Disk, Folder};
 use lineage::{Choice, Fence};
-use records::{Record, RecordError, record_dir};
+use records::{Record, record_dir};
 
 use crate::{
     archives::{self, Note, has_note, leave_note},
+    error::PathError,
     host::Host,
-    recovery::rebuild::Site,
+    recovery::{error::RecoveryError, rebuild::Site},
 };
 
 /// Name of the image in the archive of the dir that it was made of.
@@ -31,17 +32,19 @@ const KEPT_IMAGE: &str = "snapshot.db";
 pub(crate) async fn install(
     host: &Arc<Host>,
     name: &str,
-    (choice, label): (&Choice, &str),
-) -> Result<String, String> {
+    choice: &Choice,
+    label: &str,
+) -> Result<String, RecoveryError> {
     let state = host.control.state();
     let opened = state.lineage().filter(|lineage| {
         (lineage.uuid, lineage.epoch) == (choice.lineage.cluster, choice.lineage.epoch)
     });
-    let opened = opened.ok_or("that lineage is not in force")?;
-    let own = opened.member(name).ok_or("it is none of its members")?;
+    let opened = opened.ok_or(RecoveryError::GenerationNotOpen)?;
+    let own = opened.member(name).ok_or(RecoveryError::NotNewMember)?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
-    let kept = host.node(name).ok_or_else(|| format!("there is no node {name} here"))?;
+    let kept =
+        host.node(name).ok_or_else(|| RecoveryError::NotSupervised { node: name.to_owned() })?;
     let settings = &host.settings;
     let recovery = state.recovery.as_ref();
     let is_seed = recovery.and_then(|recovery| recovery.member_of(name)) == Some(choice.seed);
@@ -60,7 +63,7 @@ pub(crate) async fn install(
         kept.supervisor.stop().await?;
     }
     let done = tokio::task::spawn_blocking(move || work.carry_out()).await;
-    let places = done.map_err(|error| error.to_string())??;
+    let places = done??;
     let kept = places.first().map(|place| place.join(KEPT_IMAGE));
     let kept = kept.filter(|kept| settings.disk.exists(kept).unwrap_or(false));
     let places: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
@@ -94,25 +97,25 @@ struct Installation {
 
 impl Installation {
     /// Whether nothing is left to do but to remove the image.
-    fn is_done(&self) -> Result<bool, String> {
+    fn is_done(&self) -> Result<bool, RecoveryError> {
         let beside = self.beside()?;
         Ok(!beside.0 && !beside.1 && self.is_own(&self.site.place.log()))
     }
 
     /// Whether data dir and outside log are still where they were built, in part at least.
-    fn beside(&self) -> Result<(bool, bool), String> {
+    fn beside(&self) -> Result<(bool, bool), RecoveryError> {
         let (is_home_filling, is_log_filling) = self.filling()?;
-        let there = |path: &Path| self.disk.exists(path).map_err(|error| told(path, &error));
+        let there = |path: &Path| self.disk.exists(path).map_err(PathError::at(path));
         let staged = &self.site.staged;
         let has_log = staged.wal_dir.as_deref().map_or(Ok(false), there)?;
         Ok((is_home_filling || there(&staged.data_dir)?, is_log_filling || has_log))
     }
 
     /// Whether the content of one of them is on its way into a folder that stays: that is the last thing done with it.
-    fn filling(&self) -> Result<(bool, bool), String> {
+    fn filling(&self) -> Result<(bool, bool), RecoveryError> {
         let Site { home, log, staged, .. } = &self.site;
         let is_filling = |folder: &Folder, from: &Path| {
-            folder.is_filling(&*self.disk, from).map_err(|error| told(from, &error))
+            folder.is_filling(&*self.disk, from).map_err(PathError::at(from))
         };
         let has_log = match (log, &staged.wal_dir) {
             (Some(log), Some(from)) => is_filling(log, from)?,
@@ -127,7 +130,7 @@ impl Installation {
         })
     }
 
-    fn carry_out(&self) -> Result<Vec<PathBuf>, String> {
+    fn carry_out(&self) -> Result<Vec<PathBuf>, RecoveryError> {
         if !self.is_done()? && self.filling()? == (false, false) {
             self.is_whole()?;
             self.open_fence()?;
@@ -150,7 +153,7 @@ impl Installation {
     }
 
     /// Before anything is given up: what takes its place is there, and is of this member of the new lineage.
-    fn is_whole(&self) -> Result<(), String> {
+    fn is_whole(&self) -> Result<(), RecoveryError> {
         let (data_dir, log) = self.beside()?;
         let staged = &self.site.staged;
         let place = &self.site.place;
@@ -164,49 +167,46 @@ impl Installation {
             return Ok(());
         }
         let (cluster, member) = self.own;
-        let dir = staged.data_dir.display();
-        Err(format!("{dir} is not there, or not built as member {member} of cluster {cluster}"))
+        Err(RecoveryError::NotStaged { path: staged.data_dir.clone(), cluster, member })
     }
 
     /// R3: from here on nothing of the old lineage runs here.
-    fn open_fence(&self) -> Result<(), String> {
-        let told = |error: RecordError| ErrorChain(&error).to_string();
-        let folder =
-            record_dir(&self.records, self.choice.lineage.cluster, &self.node).map_err(told)?;
-        let record = Record::seize(self.disk.clone(), &folder).map_err(told)?;
-        let fence = record.read::<Fence>().map_err(told)?.ok_or("its fence is gone")?;
+    fn open_fence(&self) -> Result<(), RecoveryError> {
+        let folder = record_dir(&self.records, self.choice.lineage.cluster, &self.node)?;
+        let record = Record::seize(self.disk.clone(), &folder)?;
+        let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
         let opened = fence.open(&self.choice);
         if opened.lineage != self.choice.lineage.epoch {
-            let (own, wanted) = (opened.lineage, self.choice.lineage.epoch);
-            return Err(format!("lineage {own} is in force here, not {wanted}")); // R3
+            let (current, wanted) = (opened.lineage, self.choice.lineage.epoch);
+            return Err(RecoveryError::WrongGeneration { current, wanted }); // R3
         }
         if opened != fence {
-            record.write(&opened).map_err(told)?;
+            record.write(&opened)?;
         }
         Ok(())
     }
 
     /// What the old member remembered goes with its data; the new one begins with a record of its own at its start.
-    fn retire(&self) -> Result<(), String> {
-        let member = (self.choice.lineage.cluster, self.node.as_str());
-        let retired = Record::retire(&*self.disk, &self.records, member, &self.label);
-        retired.map(drop).map_err(|error| ErrorChain(&error).to_string())
+    fn retire(&self) -> Result<(), RecoveryError> {
+        let cluster = self.choice.lineage.cluster;
+        Record::retire(&*self.disk, &self.records, cluster, &self.node, &self.label)?;
+        Ok(())
     }
 
     /// The data dir last: while it is beside, the rest is still to be done.
-    fn put_in_place(&self) -> Result<Vec<PathBuf>, String> {
+    fn put_in_place(&self) -> Result<Vec<PathBuf>, RecoveryError> {
         let Site { home, log, staged, .. } = &self.site;
         let mut places = Vec::new();
         places.extend(self.put_away(home, &staged.data_dir, &self.label)?);
         if let (Some(log), Some(from)) = (log, &staged.wal_dir) {
             places.extend(self.put_away(log, from, &format!("{}-wal", self.label))?);
             if self.beside()?.1 {
-                log.fill(&*self.disk, from).map_err(|error| told(log.path(), &error))?;
+                log.fill(&*self.disk, from).map_err(PathError::at(log.path()))?;
             }
         }
         if self.beside()?.0 {
             let filled = home.fill(&*self.disk, &staged.data_dir);
-            filled.map_err(|error| told(home.path(), &error))?;
+            filled.map_err(PathError::at(home.path()))?;
         }
         Ok(places)
     }
@@ -217,7 +217,7 @@ impl Installation {
         folder: &Folder,
         new: &Path,
         label: &str,
-    ) -> Result<Option<PathBuf>, String> {
+    ) -> Result<Option<PathBuf>, RecoveryError> {
         let disk = &*self.disk;
         let found = disk.exists(new).and_then(|waits| {
             let old = if waits { folder.archive(disk, label)? } else { None }; // R4
@@ -226,7 +226,7 @@ impl Installation {
                 None => archives::of_member(disk, &folder.archive_root(), label),
             }
         });
-        let old = found.map_err(|error| told(folder.path(), &error))?;
+        let old = found.map_err(PathError::at(folder.path()))?;
         if let Some(old) = &old {
             self.note(old, folder.path());
         }
@@ -246,8 +246,4 @@ impl Installation {
         };
         leave_note(&*self.disk, archived, note);
     }
-}
-
-fn told(path: &Path, error: &io::Error) -> String {
-    format!("{}: {error}", path.display())
 }

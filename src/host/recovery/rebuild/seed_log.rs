@@ -10,6 +10,8 @@ use lineage::{Attempt, SeedState};
 use serde::{Deserialize, Serialize};
 use supervise::child;
 
+use crate::error::BoxError;
+
 /// The file that all members of a new lineage are built from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageFacts {
@@ -70,5 +72,5 @@ pub trait Salvager: Send + Sync {
         &'a self,
         attempt: Attempt,
         log: &'a SeedLog,
-    ) -> BoxFuture<'a, Result<ImageFacts, String>>;
+    ) -> BoxFuture<'a, Result<ImageFacts, BoxError>>;
 }

@@ -1,14 +1,13 @@
 //! `Task::Stage`: the image is fetched and restored into a dir beside the one that is there. Nothing of the old one is
 //! touched, and nothing starts from the new one before it is installed.
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc};
+use std::{io, sync::Arc};
 
-use base::ErrorChain;
 use control::{
     Entry,
     recovery::{Phase, RecoveryEntry},
 };
-use disk::{Disk, PURGING, RealDisk};
+use disk::{Disk, RealDisk};
 use lineage::{Attempt, Choice};
 use spec::{Binary, DataPlace};
 use supervise::{
@@ -18,8 +17,10 @@ use supervise::{
 use tokio::runtime::Handle;
 
 use crate::{
+    error::PathError,
     host::Host,
     recovery::{
+        error::RecoveryError,
         promise,
         rebuild::{
             self, Site,
@@ -28,15 +29,13 @@ use crate::{
         },
         scratch_member::ScratchMember,
     },
+    storage::scratch::clear,
 };
 
 /// Clients never see a revision go back, whatever the old lineage had answered and lost.
 const BUMP: u64 = 1_000_000_000;
 /// More than the revisions of one lineage, with all that recoveries from logs add.
 const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
-/// What a dir that is being staged may hold, and nothing else.
-const OWN: [&str; 2] = ["member", "member.restoring"];
-
 /// Builds the dir; what an earlier try left of it goes. The seed's host also verifies the image, if that is still to be done.
 ///
 /// # Errors
@@ -44,16 +43,17 @@ const OWN: [&str; 2] = ["member", "member.restoring"];
 pub(crate) async fn stage(
     host: &Arc<Host>,
     name: &str,
-    (attempt, choice): (Attempt, &Choice),
+    attempt: Attempt,
+    choice: &Choice,
     wanted: &StageOrder,
-) -> Result<String, String> {
-    let (member, _) = promise::asked(host, name, (attempt, Phase::Chosen))?;
-    is_accepted(host, name, (attempt, choice))?;
+) -> Result<String, RecoveryError> {
+    let (member, _) = promise::asked(host, name, attempt, Phase::Chosen)?;
+    is_accepted(host, name, attempt, choice)?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
     let state = host.control.state();
     let image = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
-    let built = Box::pin(build(host, name, site.clone(), (attempt, choice), wanted));
+    let built = Box::pin(build(host, name, site.clone(), attempt, choice, wanted));
     if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
         return built.await;
     }
@@ -69,28 +69,28 @@ pub(crate) async fn stage(
 }
 
 /// Has a temporary member serve the image, and commits that it did.
-async fn verify(host: &Host, site: &Site, attempt: Attempt) -> Result<(), String> {
+async fn verify(host: &Host, site: &Site, attempt: Attempt) -> Result<(), RecoveryError> {
     let member = ScratchMember::new(host, site.verified.clone(), "image");
     let (image, runtime) = (site.image.clone(), Handle::current());
     let verified = tokio::task::spawn_blocking(move || member.verify(&image, &runtime)).await;
-    verified.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let committed = host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await;
-    committed.map(drop).map_err(|error| ErrorChain(&error).to_string())
+    verified??;
+    host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
+    Ok(())
 }
 
 async fn build(
     host: &Arc<Host>,
     name: &str,
     site: Site,
-    (attempt, choice): (Attempt, &Choice),
+    attempt: Attempt,
+    choice: &Choice,
     wanted: &StageOrder,
-) -> Result<String, String> {
-    let own = wanted.members.get(name).ok_or("it is none of the new members")?;
+) -> Result<String, RecoveryError> {
+    let own = wanted.members.get(name).ok_or(RecoveryError::NotNewMember)?;
     let user = host.spec()?.and_then(|spec| spec.user.clone());
-    let account = user.as_deref().map(Account::find).transpose();
-    let account = account.map_err(|error| error.to_string())?;
+    let account = user.as_deref().map(Account::find).transpose()?;
     can_be_replaced(&site, wanted.bytes)?;
-    let image = fetch(host, &site, (attempt, choice), wanted).await?;
+    let image = fetch(host, &site, attempt, choice, wanted).await?;
     let urls: Vec<String> = wanted
         .members
         .iter()
@@ -118,8 +118,7 @@ async fn build(
         give_staged(&site.staged, account.as_ref())?;
         Ok::<_, io::Error>(said)
     });
-    let made = made.await.map_err(|error| error.to_string())?;
-    let said = made.map_err(|error| error.to_string())?;
+    let said = made.await??;
     Ok(String::from_utf8_lossy(&said).trim().to_owned())
 }
 
@@ -151,75 +150,30 @@ fn bump(choice: &Choice, revision: i64, seen: i64) -> u64 {
 }
 
 /// What cannot be put away is told before anything is decided, and so is a full disk.
-fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), String> {
-    let told = |place: &Path, error: io::Error| format!("{}: {error}", place.display());
+fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
     for folder in std::iter::once(&site.home).chain(&site.log) {
         let place = folder.path();
-        if let Some(why) = folder.hindrance().map_err(|error| told(place, error))? {
-            return Err(format!("{} cannot be put away: {why}", place.display()));
+        if let Some(reason) = folder.hindrance().map_err(PathError::at(place))? {
+            return Err(RecoveryError::CannotArchive { path: place.to_owned(), reason });
         }
-        if let Some(why) = folder.obstacle().map_err(|error| told(place, error))? {
-            return Err(why);
+        if let Some(reason) = folder.obstacle().map_err(PathError::at(place))? {
+            return Err(RecoveryError::CannotCreate { reason });
         }
         let above = place.parent().unwrap_or(place);
-        RealDisk.create_dir_all(above).map_err(|error| told(above, error))?;
+        RealDisk.create_dir_all(above).map_err(PathError::at(above))?;
     }
     has_room(site, bytes)
 }
 
 /// Whether an image of so many bytes, and what is made of it, finds room.
-pub(crate) fn has_room(site: &Site, bytes: u64) -> Result<(), String> {
+pub(crate) fn has_room(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
     let above = site.image.parent().unwrap_or(&site.image);
-    let free = RealDisk.free_bytes(above);
-    let free = free.map_err(|error| format!("{}: {error}", above.display()))?;
+    let free = RealDisk.free_bytes(above).map_err(PathError::at(above))?;
     let needed = rebuild::rebuild_bytes(bytes);
     if free < needed {
-        let above = above.display();
-        return Err(format!("{free} bytes are free in {above}, and it takes up to {needed}"));
+        return Err(RecoveryError::NoSpace { path: above.to_owned(), free, needed });
     }
     Ok(())
-}
-
-/// Removes what an earlier try left: it has never been in use. What does not look like it stays, and is an error.
-fn clear(staged: &DataPlace) -> io::Result<()> {
-    clear_member(&staged.data_dir)?;
-    let Some(wal) = &staged.wal_dir else { return Ok(()) };
-    let is_log = |name: &str| name.ends_with(".wal") || name.ends_with(".tmp");
-    let mut restoring = wal.file_name().unwrap_or_default().to_owned();
-    restoring.push(".restoring");
-    clear_one(wal, &is_log)?;
-    clear_one(&wal.with_file_name(restoring), &is_log)
-}
-
-/// Removes a folder that holds nothing but what a restore or a node of ours makes.
-///
-/// # Errors
-/// `AlreadyExists` if it holds anything else; else the system's.
-pub fn clear_member(folder: &Path) -> io::Result<()> {
-    // Nothing is deleted through a link, but the configured parent directory may be one.
-    let parent = folder.parent().and_then(|parent| parent.canonicalize().ok());
-    let real = parent.zip(folder.file_name()).map(|(parent, name)| parent.join(name));
-    clear_one(real.as_deref().unwrap_or(folder), &|name| OWN.contains(&name))
-}
-
-fn clear_one(folder: &Path, is_own: &dyn Fn(&str) -> bool) -> io::Result<()> {
-    let above = folder.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    let name =
-        folder.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidInput)?;
-    let doomed = format!("{name}{PURGING}");
-    if RealDisk.exists(&above.join(&doomed))? {
-        disk::purge(above, &doomed)?;
-    }
-    if !RealDisk.exists(folder)? {
-        return Ok(());
-    }
-    let names: BTreeSet<String> =
-        RealDisk.list(folder)?.into_iter().map(|item| item.name).collect();
-    if let Some(foreign) = names.iter().find(|name| !is_own(name)) {
-        let text = format!("{} holds {foreign:?}, which no recovery put there", folder.display());
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
-    }
-    disk::purge(above, name)
 }
 
 /// The node's user owns what it will write.
@@ -239,29 +193,8 @@ fn give_staged(staged: &DataPlace, account: Option<&Account>) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
-
-    #[test]
-    fn what_an_earlier_try_left_goes_and_what_is_not_of_a_recovery_stays() {
-        let root = tempfile::tempdir().unwrap();
-        let at = |name: &str| root.path().join(name);
-        let staged = DataPlace { data_dir: at("n1.e2"), wal_dir: Some(at("wal.e2")) };
-        for folder in
-            ["n1.e2/member.restoring/kv", "n1.e2.purging/member", "wal.e2", "wal.e2.restoring"]
-        {
-            fs::create_dir_all(at(folder)).unwrap();
-        }
-        disk::replace(&RealDisk, &at("wal.e2/0.wal"), b"log").unwrap();
-        clear(&staged).unwrap();
-        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
-        clear(&staged).unwrap();
-        fs::create_dir_all(at("n1.e2/member")).unwrap();
-        disk::replace(&RealDisk, &at("n1.e2/mine"), b"precious").unwrap();
-        assert!(clear(&staged).unwrap_err().to_string().contains("mine"));
-        assert!(fs::exists(at("n1.e2/member")).unwrap());
-    }
 
     #[test]
     fn revisions_never_go_back_whichever_backup_is_taken_again() {

@@ -1,10 +1,13 @@
 //! What a record says about a dir, for every state of both.
 
+use std::path::PathBuf;
+
 use base::{Epoch, Index, Term};
 use disk::RealDisk;
 use lineage::{Attempt, EntryId};
 use spec::agent_file::default_record_dir;
 use tempfile::TempDir;
+use uuid::Uuid;
 
 use super::*;
 use crate::fixture::spec;
@@ -37,12 +40,12 @@ impl Host {
         }
     }
 
-    fn prepare(&self, dir: &str) -> Result<(), String> {
+    fn prepare(&self, dir: &str) -> Result<(), StartError> {
         prepare(&self.disk, &self.records(), &self.charter(dir), None)
     }
 
     fn record_verdict(&self, dir: &str) -> Option<RecordVerdict> {
-        record_verdict(&self.disk, &self.records(), Some(&self.lineage), ("n1", &self.dir(dir)))
+        record_verdict(&self.disk, &self.records(), Some(&self.lineage), "n1", &self.dir(dir))
     }
 
     fn record(&self) -> Record {
@@ -69,8 +72,9 @@ fn a_node_is_started_again_by_its_own_record_only() {
     host.prepare("d").unwrap();
     assert_eq!(host.record_verdict("d"), Some(RecordVerdict::Formed));
     assert_eq!(host.record_verdict("other"), Some(RecordVerdict::Unmarked), "R17");
-    assert!(host.prepare("other").unwrap_err().contains("E-NODE-03"));
-    let retired = retire(&host.disk, &host.records(), (host.lineage.uuid, "n1"), "n1-2").unwrap();
+    assert!(host.prepare("other").unwrap_err().to_string().contains("E-NODE-03"));
+    let retired =
+        Record::retire(&*host.disk, &host.records(), host.lineage.uuid, "n1", "n1-2").unwrap();
     assert!(retired.unwrap().ends_with("n1-2"));
     host.prepare("other").unwrap();
     assert!(
@@ -114,7 +118,7 @@ fn a_dir_of_a_lineage_that_is_over_is_put_away_and_never_started_r3() {
     host.record().write(&Fence { lineage: Epoch::new(5), ..fence }).unwrap();
     let verdict = host.record_verdict("d").unwrap();
     assert_eq!(verdict, RecordVerdict::Older);
-    assert!(verdict.forbids().is_some_and(|why| why.contains("is over")));
+    assert_eq!(verdict.forbids(), Some(RecordRefusal::OldGeneration));
     assert_eq!(verdict.judge(Fact::Known(FORMED), true), Fact::Known(DataDir::Stale));
     assert_eq!(verdict.judge(Fact::Known(FORMED), false), Fact::Known(DataDir::Stale));
 }
@@ -203,5 +207,5 @@ fn a_record_and_its_marker_belong_to_the_nodes_user_who_can_reach_them() {
     }
     prepare(&host.disk, &host.records(), &host.charter("d"), Some("nobody")).unwrap();
     let unknown = prepare(&host.disk, &host.records(), &host.charter("e"), Some("no-such-user"));
-    assert!(unknown.unwrap_err().contains("no-such-user"));
+    assert!(unknown.unwrap_err().to_string().contains("no-such-user"));
 }

@@ -179,5 +179,8 @@ fn nothing_goes_where_something_is_or_inside_itself() {
     assert!(taken("old/n1/deeper") && taken("file") && taken("file/n1"));
     let onto = Relocation { from: host.place("old/n1", None), to: host.place("used", None) };
     assert!(is_untouched(&RealDisk, &onto).unwrap(), "so it is judged before the node is stopped");
-    assert!(carry_over(&onto, "x").unwrap_err().contains("both"));
+    assert!(
+        carry_over(&onto, "x")
+            .is_err_and(|failed| failed.error.kind() == io::ErrorKind::AlreadyExists)
+    );
 }

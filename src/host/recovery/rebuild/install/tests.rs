@@ -41,8 +41,8 @@ fn site(layout: Layout) -> Site {
         Layout::Mounted => Folder::mounted(path),
         Layout::Inside | Layout::Outside => Folder::find(path).unwrap(),
     };
-    let folders = (folder(&place.data_dir), place.wal_dir.as_deref().map(folder));
-    Site::new(&place, folders, Epoch::new(2))
+    let (home, log) = (folder(&place.data_dir), place.wal_dir.as_deref().map(folder));
+    Site::new(&place, home, log, Epoch::new(2))
 }
 
 fn write(disk: &SimDisk, path: &Path, content: &[u8]) {
@@ -187,7 +187,7 @@ fn an_installation_cut_off_at_any_step_comes_to_the_same_end_and_loses_nothing_r
 fn before_what_takes_its_place_is_whole_nothing_is_given_up() {
     let other = (OWN.0, MemberId::new(99));
     let (disk, work) = host(Layout::Inside, other);
-    assert!(work.carry_out().unwrap_err().contains("not built as member"));
+    assert!(matches!(work.carry_out(), Err(RecoveryError::NotStaged { .. })));
     let (gone, nothing) = host(Layout::Inside, OWN);
     gone.rename(Path::new("/d/n1.e2"), Path::new("/d/elsewhere")).unwrap();
     assert!(nothing.carry_out().is_err());
@@ -205,7 +205,11 @@ fn a_host_whose_fence_is_of_a_later_lineage_installs_nothing_r3() {
     let folder = record_dir(&work.records, CLUSTER, "n1").unwrap();
     let record = Record::look(work.disk.clone(), &folder);
     record.write(&Fence::new(CLUSTER, Epoch::new(3))).unwrap();
-    assert!(work.carry_out().unwrap_err().contains("lineage 3"));
+    let refused = work.carry_out().unwrap_err();
+    assert!(
+        matches!(refused, RecoveryError::WrongGeneration { current, .. } if current.get() == 3)
+    );
+    assert_eq!(refused.kind(), crate::error::FailureKind::Refused);
     assert_eq!(content(&disk, "/d/n1/member/kv"), b"old");
 }
 

@@ -1,0 +1,78 @@
+//! Deletes member directories that a restore built but that never served clients.
+
+use std::{collections::BTreeSet, io, path::Path};
+
+use disk::{Disk, PURGING, RealDisk};
+use spec::DataPlace;
+
+/// What a dir that is being staged may hold, and nothing else.
+const OWN: [&str; 2] = ["member", "member.restoring"];
+
+/// Removes what an earlier try left: it has never been in use. What does not look like it stays, and is an error.
+pub(crate) fn clear(staged: &DataPlace) -> io::Result<()> {
+    clear_member(&staged.data_dir)?;
+    let Some(wal) = &staged.wal_dir else { return Ok(()) };
+    let is_log = |name: &str| name.ends_with(".wal") || name.ends_with(".tmp");
+    let mut restoring = wal.file_name().unwrap_or_default().to_owned();
+    restoring.push(".restoring");
+    clear_one(wal, &is_log)?;
+    clear_one(&wal.with_file_name(restoring), &is_log)
+}
+
+/// Removes a folder that holds nothing but what a restore or a node of ours makes.
+///
+/// # Errors
+/// `AlreadyExists` if it holds anything else; else the system's.
+pub fn clear_member(folder: &Path) -> io::Result<()> {
+    // Nothing is deleted through a link, but the configured parent directory may be one.
+    let parent = folder.parent().and_then(|parent| parent.canonicalize().ok());
+    let real = parent.zip(folder.file_name()).map(|(parent, name)| parent.join(name));
+    clear_one(real.as_deref().unwrap_or(folder), &|name| OWN.contains(&name))
+}
+
+fn clear_one(folder: &Path, is_own: &dyn Fn(&str) -> bool) -> io::Result<()> {
+    let above = folder.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let name =
+        folder.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidInput)?;
+    let doomed = format!("{name}{PURGING}");
+    if RealDisk.exists(&above.join(&doomed))? {
+        disk::purge(above, &doomed)?;
+    }
+    if !RealDisk.exists(folder)? {
+        return Ok(());
+    }
+    let names: BTreeSet<String> =
+        RealDisk.list(folder)?.into_iter().map(|item| item.name).collect();
+    if let Some(foreign) = names.iter().find(|name| !is_own(name)) {
+        let text = format!("{} holds {foreign:?}, which no recovery put there", folder.display());
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
+    }
+    disk::purge(above, name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn what_an_earlier_try_left_goes_and_what_is_not_of_a_recovery_stays() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join(name);
+        let staged = DataPlace { data_dir: at("n1.e2"), wal_dir: Some(at("wal.e2")) };
+        for folder in
+            ["n1.e2/member.restoring/kv", "n1.e2.purging/member", "wal.e2", "wal.e2.restoring"]
+        {
+            fs::create_dir_all(at(folder)).unwrap();
+        }
+        disk::replace(&RealDisk, &at("wal.e2/0.wal"), b"log").unwrap();
+        clear(&staged).unwrap();
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+        clear(&staged).unwrap();
+        fs::create_dir_all(at("n1.e2/member")).unwrap();
+        disk::replace(&RealDisk, &at("n1.e2/mine"), b"precious").unwrap();
+        assert!(clear(&staged).unwrap_err().to_string().contains("mine"));
+        assert!(fs::exists(at("n1.e2/member")).unwrap());
+    }
+}

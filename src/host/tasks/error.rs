@@ -1,0 +1,111 @@
+//! Errors of the tasks that this host runs. The message becomes the task's committed outcome.
+
+use std::{io, path::PathBuf};
+
+use base::ErrorChain;
+use records::RecordError;
+use spec::DataPlace;
+use supervise::{SupervisorError, hook::HookError};
+use tokio::task::JoinError;
+
+use crate::{
+    boot::BootError,
+    certificates::CertificateError,
+    error::{FailureKind, InvalidSpec, NotAllowed, PathError},
+    member_client::ConnectError,
+    probe::programs::WAL_DIR_IS_MOUNT_POINT,
+    recovery::error::RecoveryError,
+    start_error::StartError,
+    storage::relocate::MoveError,
+    tasks::leader::LeaderTransferError,
+};
+
+/// Why a task did not take effect. [`Self::kind`] classifies the variants.
+#[derive(Debug, thiserror::Error)]
+pub enum TaskError {
+    #[error("no spec was applied")]
+    NoSpec,
+    #[error("{node} is not in the spec")]
+    NotInSpec { node: String },
+    /// R3: the task was issued for a cluster generation that has been replaced.
+    #[error("it was to be started for epoch {epoch}, which is over")]
+    EpochOver { epoch: u64 },
+    #[error("the operator stopped it")]
+    StoppedByOperator,
+    /// The previous configuration no longer fits the node's directories or peers.
+    #[error("{reason}")]
+    CannotRollBack { reason: String },
+    /// R4: upstream etcd would delete the archives in the mount point.
+    #[error("{WAL_DIR_IS_MOUNT_POINT}: name a folder below {}", path.display())]
+    WalDirIsMountPoint { path: PathBuf },
+    #[error("{reason}")]
+    MoveTargetUnusable { reason: String },
+    #[error(transparent)]
+    NotAllowed(#[from] NotAllowed),
+    #[error(transparent)]
+    Certificates(#[from] CertificateError),
+
+    #[error("there is no node {node} here")]
+    NotSupervised { node: String },
+    #[error("the leader does not run")]
+    LeaderNotRunning,
+    #[error(transparent)]
+    LeaderTransfer(#[from] LeaderTransferError),
+
+    #[error("its last order is unreadable")]
+    LastStartUnreadable,
+    #[error("its data is held by {owner}")]
+    DataDirLocked { owner: String },
+    #[error("{place} does not hold what was moved there")]
+    WrongMemberAfterMove { place: DataPlace },
+    #[error("{}", ErrorChain(.0))]
+    ArchiveRecord(RecordError),
+    #[error(transparent)]
+    Move(#[from] MoveError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Supervisor(#[from] SupervisorError),
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    #[error(transparent)]
+    Boot(#[from] BootError),
+    #[error(transparent)]
+    Hook(#[from] HookError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Spec(#[from] InvalidSpec),
+    #[error(transparent)]
+    Path(#[from] PathError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
+}
+
+impl TaskError {
+    #[must_use]
+    pub fn kind(&self) -> FailureKind {
+        match self {
+            Self::Start(StartError::Io(_) | StartError::UnknownUser(_)) => FailureKind::Failed,
+            Self::Start(StartError::AgentStopping)
+            | Self::NotSupervised { .. }
+            | Self::LeaderNotRunning
+            | Self::LeaderTransfer(_) => FailureKind::Retry,
+            Self::Supervisor(error) if error.is_transient() => FailureKind::Retry,
+            Self::NoSpec
+            | Self::NotInSpec { .. }
+            | Self::EpochOver { .. }
+            | Self::StoppedByOperator
+            | Self::CannotRollBack { .. }
+            | Self::WalDirIsMountPoint { .. }
+            | Self::MoveTargetUnusable { .. }
+            | Self::NotAllowed(_)
+            | Self::Certificates(_)
+            | Self::Start(_) => FailureKind::Refused,
+            Self::Recovery(error) => error.kind(),
+            _ => FailureKind::Failed,
+        }
+    }
+}

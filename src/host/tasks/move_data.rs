@@ -1,0 +1,91 @@
+//! `Task::Move`: stops a node and moves its data directory or WAL directory. `storage::relocate` does the file operations.
+
+use std::{path::Path, sync::Arc};
+
+use control::{NodeRecord, Task};
+use plan::{Fact, MoveTarget};
+use spec::Relocation;
+use supervise::process::data_dir_owner;
+
+use crate::{
+    archives::{Note, leave_note},
+    certificates,
+    host::Host,
+    storage::{
+        data_dir,
+        relocate::{carry_over, is_untouched, judge},
+    },
+    tasks::error::TaskError,
+};
+
+/// Whether a move that failed has moved nothing; what cannot be told may have been moved.
+pub(crate) fn has_moved_nothing(host: &Host, task: &Task) -> bool {
+    let Task::Move { relocation, .. } = task else { return false };
+    is_untouched(&*host.settings.disk, relocation).unwrap_or(false)
+}
+
+/// Carries it out on this host: nothing is stopped for what cannot be.
+///
+/// # Errors
+/// Why not; in the middle it is to be done again.
+pub(crate) async fn move_data(
+    host: &Arc<Host>,
+    name: &str,
+    relocation: &Relocation,
+    label: &str,
+) -> Result<String, TaskError> {
+    let disk = &*host.settings.disk;
+    for (from, to) in relocation.folders() {
+        host.permits_archive(&from)?;
+        host.permits_archive(&to)?;
+    }
+    if is_untouched(disk, relocation)? {
+        match judge(disk, relocation) {
+            Fact::Known(MoveTarget::Free) => {}
+            Fact::Known(MoveTarget::Taken(reason)) | Fact::Unknown(reason) => {
+                return Err(TaskError::MoveTargetUnusable { reason });
+            }
+        }
+    }
+    // With files that cannot be used it would not come back.
+    if let Some(spec) = host.spec()?
+        && let Some(node) = spec.node(name)
+    {
+        certificates::check_certificates(&spec, node, host.settings.clock.wall())?;
+    }
+    if let Some(kept) = host.node(name) {
+        kept.supervisor.stop().await?;
+    }
+    let places = [&relocation.from, &relocation.to];
+    if let Some(owner) = places.iter().find_map(|place| data_dir_owner(&place.data_dir)) {
+        return Err(TaskError::DataDirLocked { owner: owner.to_string() });
+    }
+    let (work, label) = (relocation.clone(), label.to_owned());
+    let carried = tokio::task::spawn_blocking(move || carry_over(&work, &label));
+    let archived = carried.await??;
+    for place in &archived {
+        note(host, name, relocation, place);
+    }
+    let found = data_dir::held(disk, &relocation.to);
+    let own = host.control.state().node(name).and_then(NodeRecord::member);
+    if own.is_some() && found != own {
+        return Err(TaskError::WrongMemberAfterMove { place: relocation.to.clone() });
+    }
+    Ok(match archived.first() {
+        Some(place) => {
+            format!("its data is in {}; the old one in {}", relocation.to, place.display())
+        }
+        None => format!("its data is in {}", relocation.to),
+    })
+}
+
+fn note(host: &Host, name: &str, relocation: &Relocation, place: &Path) {
+    let note = Note {
+        at_ms: base::unix_ms(host.settings.clock.wall()),
+        node: name.to_owned(),
+        from: relocation.from.data_dir.display().to_string(),
+        reason: format!("its data was moved to {}", relocation.to),
+        ..Note::default()
+    };
+    leave_note(&*host.settings.disk, place, note);
+}

@@ -1,0 +1,35 @@
+//! Event texts that other agents parse. Do not reword them.
+//!
+//! The replicated event log stores a node event as plain text. Every agent, including releases 23db566 and e3bad29, recognises
+//! the events after which a node is down by these prefixes.
+
+const EXITED: &str = "ended: ";
+const NOT_RESTARTED: &str = "not restarted: ";
+
+pub(crate) fn exit_event(details: &str) -> String {
+    format!("{EXITED}{details}")
+}
+
+pub(crate) fn restart_refused_event(reason: &str) -> String {
+    format!("{NOT_RESTARTED}{reason}")
+}
+
+/// Whether a node is down after the event with this text.
+#[must_use]
+pub fn is_down_event(text: &str) -> bool {
+    [EXITED, NOT_RESTARTED].iter().any(|prefix| text.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn down_events_keep_the_prefixes_that_released_agents_match() {
+        assert_eq!(exit_event("x"), "ended: x");
+        assert_eq!(restart_refused_event("x"), "not restarted: x");
+        assert!(is_down_event("ended: stopped: signal 15 (SIGTERM)"));
+        assert!(is_down_event("not restarted: x"));
+        assert!(!is_down_event("started as pid 7"));
+    }
+}

@@ -1,0 +1,59 @@
+//! Errors of starting and stopping a supervised node.
+
+use std::{io, path::PathBuf, time::Duration};
+
+use crate::process::Owner;
+
+/// Why a supervisor could not start or stop its node. The message is complete: no variant has a separate source.
+#[derive(Debug, thiserror::Error)]
+pub enum SupervisorError {
+    /// The supervisor's task has exited, which is a bug.
+    #[error("the supervisor of this node has ended")]
+    Gone,
+    #[error("it is being stopped")]
+    Stopping,
+    /// The node's records are unreadable or contradict the running processes (R13).
+    #[error("{reason}")]
+    StateUnknown { reason: String },
+    #[error("data dir {} is held by {owner}", path.display())]
+    DataDirLocked { path: PathBuf, owner: Owner },
+    /// The marker of a released node could not be removed.
+    #[error("{0}")]
+    ClearReleased(io::Error),
+    #[error("write the order of run {run}: {error:#}")]
+    WriteOrder { run: u64, error: anyhow::Error },
+    #[error("start a shim: {0}")]
+    SpawnShim(io::Error),
+    #[error("signal shim {pid}: {error}")]
+    SignalShim { pid: i32, error: io::Error },
+    /// The shim exited without writing a record, so it left no process running.
+    #[error("the shim of run {run} failed: see {}", log.display())]
+    ShimFailed { run: u64, log: PathBuf },
+    /// The shim is alive but has not recorded the start. The node may be running.
+    #[error("run {run} was not put on record within {limit:?}")]
+    RecordTimeout { run: u64, limit: Duration },
+    #[error("no shim could take over pid {pid}: see {}", log.display())]
+    TakeOver { pid: i32, log: PathBuf },
+    #[error("record pid {pid}: {error:#}")]
+    RecordAdoption { pid: i32, error: anyhow::Error },
+    #[error("it ended while it was adopted")]
+    ExitedDuringAdoption,
+    /// The process could not be spawned, or exited before its start was seen.
+    #[error("{exit} ({remedy})")]
+    Exited { exit: String, remedy: &'static str },
+}
+
+impl SupervisorError {
+    /// Whether the same request can succeed later without operator action.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Stopping | Self::StateUnknown { .. } | Self::RecordTimeout { .. })
+    }
+}
+
+/// Temporary, for callers whose error type is still `String`.
+impl From<SupervisorError> for String {
+    fn from(error: SupervisorError) -> Self {
+        error.to_string()
+    }
+}

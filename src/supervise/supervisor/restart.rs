@@ -1,0 +1,164 @@
+//! Handles the exit of a node or its shim: classifies the exit, schedules the restart and carries it out after the backoff.
+
+use std::{path::Path, time::Duration};
+
+use nix::{
+    sys::wait::{WaitPidFlag, waitpid},
+    unistd::Pid,
+};
+
+use crate::{
+    compat,
+    exits::{Cause, Decision, End, ExitAction},
+    process::port_owner,
+    record::{ExitRecord, Record, RunRecord, ShimOrder, StopRecord},
+    state::{EndSeen, Phase},
+    supervisor::{Live, Task},
+};
+
+/// Interval between checks for a data directory that is missing.
+const DATA_POLL: Duration = Duration::from_secs(1);
+
+impl Task {
+    pub(super) async fn on_pause_over(&mut self) {
+        let Live::Pausing { order, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
+            return;
+        };
+        // Checked first, so that data which appears between the two checks is not missed.
+        let is_data_missing = self.context.policy.is_data_missing(&order);
+        match self.context.policy.restart_order(&order) {
+            // It was in the way of an order that nobody counts on any more.
+            Ok(_) if !self.context.policy.is_wanted(&self.node) => self.set_phase(Phase::Stopped),
+            Ok(order) => {
+                self.publish.send_modify(|state| state.restarts += 1);
+                if let Err(error) = self.launch(order).await {
+                    tracing::warn!(node = self.node, "not restarted: {error}");
+                }
+            }
+            Err(reason) => {
+                let is_reported = matches!(self.publish.borrow().phase, Phase::Held);
+                if !(is_data_missing && is_reported) {
+                    self.event(compat::restart_refused_event(&reason.to_string()));
+                    self.publish.send_modify(|state| state.phase = Phase::Held);
+                }
+                if is_data_missing {
+                    let until = tokio::time::Instant::now() + DATA_POLL;
+                    self.live = Live::Pausing { until, order };
+                }
+            }
+        }
+    }
+
+    /// The shim has ended: the node too, unless somebody killed the shim.
+    pub(super) async fn on_shim_end(&mut self) {
+        let Live::Watching { run, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
+            return;
+        };
+        if self.shim.is_none() {
+            // This process may have started it before it became another program; else it is no child of its.
+            let _reaped = waitpid(Pid::from_raw(run.shim.pid), Some(WaitPidFlag::WNOHANG));
+        }
+        self.reap();
+        match self.dir.exit(&*self.context.disk) {
+            Record::Known(exit) if exit.run == run.run => self.on_node_end(&exit),
+            _ if run.process.is_alive().unwrap_or(true) => {
+                self.event(format!("its shim {} was killed; a new one takes over", run.shim.pid));
+                self.take_over(*run).await;
+            }
+            _ => self.on_node_end(&self.unseen_end(&run)),
+        }
+    }
+
+    /// Decides what follows from an end.
+    pub(super) fn on_node_end(&mut self, exit: &ExitRecord) {
+        let mut seen = EndSeen::of(exit);
+        let port = exit.facts().port_refused();
+        if let Some(owner) = port.and_then(|port| Some((port, port_owner(port)?))) {
+            seen.text = format!("{}; port {} is held by {}", seen.text, owner.0, owner.1);
+        }
+        let text = seen.text.clone();
+        let asked = !self.stop_answers.is_empty() || !self.context.policy.is_wanted(&self.node);
+        let (live, phase, then) = if asked {
+            (Live::Idle, Phase::Stopped, String::new())
+        } else if seen.cause == Cause::Stopped {
+            // Somebody else told the shim to stop: the machine going down, most often.
+            self.decide(ExitAction::Retry, exit)
+        } else {
+            self.decide(seen.action, exit)
+        };
+        self.live = live;
+        self.publish.send_modify(|state| {
+            state.phase = phase;
+            state.last_end = Some(seen);
+            state.obstacle = None;
+        });
+        for answer in self.stop_answers.drain(..) {
+            answer.send(Ok(())).unwrap_or_default();
+        }
+        if exit.run > self.journaled_end {
+            self.journaled_end = exit.run;
+            self.event_of(compat::exit_event(&format!("{text}{then}")), Some(exit.run));
+        }
+    }
+
+    /// Something is in the way of a start: it is tried again after a pause.
+    pub(super) fn put_off(&mut self, order: ShimOrder, phase: Phase, obstacle: String) {
+        let after = match self.next_pause(ExitAction::Retry, Duration::ZERO) {
+            Decision::Restart { after } | Decision::CrashLoop { after, .. } => after,
+            Decision::StayDown => return,
+        };
+        let until = tokio::time::Instant::now() + after;
+        self.live = Live::Pausing { until, order: Box::new(order) };
+        self.publish.send_modify(|state| {
+            state.phase = phase;
+            state.obstacle = Some(obstacle);
+            // Nothing was started.
+            state.restarts = state.restarts.saturating_sub(1);
+        });
+    }
+
+    fn next_pause(&mut self, action: ExitAction, lasted: Duration) -> Decision {
+        let end = End {
+            action,
+            lasted,
+            at: self.context.clock.now().saturating_duration_since(self.origin),
+            random: rand::random(),
+        };
+        self.history.decide(&self.context.policy.limits(), end)
+    }
+
+    fn decide(&mut self, action: ExitAction, exit: &ExitRecord) -> (Live, Phase, String) {
+        let (after, crash_loop) = match self.next_pause(action, exit.lasted()) {
+            Decision::StayDown => return (Live::Idle, Phase::Held, "; it stays down".to_owned()),
+            Decision::Restart { after } => (after, false),
+            Decision::CrashLoop { after, .. } => (after, true),
+        };
+        let Record::Known(order) = self.dir.read_order(&*self.context.disk) else {
+            let reason = "its order cannot be read".to_owned();
+            let then = format!("; {reason}");
+            return (Live::unknown(), Phase::Unknown { reason }, then);
+        };
+        let phase = Phase::BackingOff { launch: order.launch.clone(), crash_loop };
+        let until = tokio::time::Instant::now() + after;
+        let looping = if crash_loop { "; crash loop" } else { "" };
+        let then = format!("{looping}; starts again in {after:.1?}");
+        (Live::Pausing { until, order: Box::new(order) }, phase, then)
+    }
+
+    /// Where no shim could write it down, most often because there was no room for it.
+    pub(super) fn unseen_end(&self, run: &RunRecord) -> ExitRecord {
+        let free = |place: &Path| self.context.disk.free_bytes(place).ok();
+        ExitRecord {
+            run: run.run,
+            code: None,
+            signal: None,
+            spawn_error: None,
+            stop: StopRecord::NotAsked,
+            oom_counter_rose: false,
+            free_bytes: [free(&run.data_dir), free(self.dir.root())].into_iter().flatten().min(),
+            lasted_ms: 0,
+            ended_at_ms: base::unix_ms(self.context.clock.wall()),
+            tail: Vec::new(),
+        }
+    }
+}
