@@ -1,5 +1,6 @@
-//!  What a member's host remembers outside the data dir, so that losing the data disk does not lose it: whose lineage the
-//! dir is of, what was promised, which configurations were acknowledged, how far acknowledgements may have gone.
+//! Member records: state that a host keeps outside a member's data directory, so that it survives the loss of the data
+//! disk. A record holds the cluster generation, the recovery fence, the acknowledged Raft configurations, and bounds on
+//! the acknowledged log index.
 //!
 //! ```text
 //!  /var/lib/etcd-manager/nodes/CLUSTER-UUID/NODE/     DATA-DIR/member/managed
@@ -7,8 +8,11 @@
 //!    reservation  mark  lock                 <────────  path and by a claim
 //! ```
 //!
-//! Each file is one JSON value behind a checksum, replaced durably as a whole. What is there and cannot be read is
-//! *unknown*, never absent (R13). docs/decisions/0009-records-outside-the-data-dir.md argues all this.
+//! The agent creates a record with [`Record::create`] and writes its fence. The node finds it through the [`Marker`] and
+//! locks it with [`Record::hold`] while it runs. The only thread is the [`Reserver`]'s, which writes the reservation.
+//!
+//! Each file is one checksummed JSON value, replaced atomically and durably. A file that exists but cannot be read is
+//! *unknown*, never absent (R13). See docs/decisions/0009-records-outside-the-data-dir.md.
 
 mod error;
 mod marker;

@@ -1,4 +1,5 @@
-//! The marker in a data dir: this dir is managed, and here is its record. Without it a dir is plain etcd's.
+//! The marker file that declares a data directory managed and points to its member record. A
+//! directory without one is plain etcd's.
 
 use std::path::{Path, PathBuf};
 
@@ -9,32 +10,31 @@ use uuid::Uuid;
 
 use crate::RecordError;
 
-/// Where it stands in a data dir. Both etcds pass over it.
+/// Path within the data directory. Upstream etcd ignores the file.
 const PLACE: &str = "member/managed";
 
-/// The content of a marker.
+/// The content of a marker file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Marker {
-    /// The record's folder.
+    /// Directory of the member record.
     pub record: PathBuf,
-    /// The same number as in the record's charter: a record belongs to one data dir.
+    /// Equals the claim in the record's charter, which ties the record to one data directory.
     pub claim: Uuid,
-    /// Lineage of what is in the dir.
+    /// The cluster generation of the data.
     pub identity: Identity,
 }
 
 impl Marker {
-    /// The marker's path.
     #[must_use]
     pub fn path(data_dir: &Path) -> PathBuf {
         data_dir.join(PLACE)
     }
 
-    /// Reads the marker; nothing if the dir is not managed.
+    /// Reads the marker. Returns `None` if the directory is not managed.
     ///
     /// # Errors
-    /// `Unreadable`, `Format`: whether the dir is managed, and by which record, is unknown.
+    /// `Unreadable` or `Format`: it is unknown whether the directory is managed.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Self>, RecordError> {
         let path = Self::path(data_dir);
         let Some(content) = disk::read_checked(disk, &path)? else { return Ok(None) };
@@ -42,7 +42,7 @@ impl Marker {
         marker.map(Some).map_err(|source| RecordError::Format { path, source })
     }
 
-    /// Makes the dir managed. The record must be durable before.
+    /// Marks the directory as managed. The record must already be durable.
     ///
     /// # Errors
     /// `Write`.

@@ -1,4 +1,4 @@
-//! The record of one node: its folder, its files, who may use it.
+//! The record of one member: its files, its lock, and its creation and retirement.
 
 use std::{
     io::ErrorKind,
@@ -15,56 +15,55 @@ use crate::{Marker, RecordError};
 
 const CHARTER: &str = "charter";
 const LOCK: &str = "lock";
-/// What a retired record is copied as until it is whole. No label ends so.
+/// Suffix of a retired record's copy until the copy is complete. No archive label has this suffix.
 const DRAFT: &str = ".draft";
-/// What is copied when a record is retired.
+/// Files that are copied to the archive when a record is retired.
 const COPIED: [&str; 5] = ["fence", "configurations", "reservation", "mark", CHARTER];
-/// What is of the member alone, in the order in which it goes.
+/// Files that are then deleted, in this order. The fence belongs to the host and stays.
 const RETIRED: [&str; 4] = ["configurations", "reservation", "mark", CHARTER];
 
-/// How far the first start of a lineage came here (R2). It only goes forward.
+/// Progress of the member's first start in a cluster generation (R2). It only moves forward.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum BootstrapPhase {
-    /// The record is made; the node has never had a log here.
+    /// The record exists, but the node has never had a log here.
     #[default]
     Prepared,
-    /// The node has had a log of this lineage. An empty dir is a lost disk from now on, never a fresh one.
+    /// The node has had a log of this generation. From now on an empty directory means lost data,
+    /// never a new member.
     Formed,
 }
 
-/// What the record is about.
+/// The header of a member record: which node, data directory and cluster generation it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Charter {
-    /// The data dir that the record belongs to carries the same number.
+    /// A random id that the data directory's [`Marker`] repeats.
     pub claim: Uuid,
-    /// Cluster, lineage, token, etcd's cluster id.
     pub identity: Identity,
     /// Name of the node in the spec.
     pub node: String,
-    /// Where the data dir was last. For people: a moved dir is known by its claim.
+    /// The last known path of the data directory. A directory that has moved is recognised by its
+    /// claim.
     pub data_dir: PathBuf,
-    /// How far its first start came.
     pub bootstrap: BootstrapPhase,
 }
 
-/// What a new record is made of.
+/// Input for [`Record::create`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewCharter {
-    /// Cluster, lineage, token.
     pub identity: Identity,
     /// Name of the node in the spec.
     pub node: String,
-    /// Its data dir, which gets the marker.
+    /// The directory that receives the marker.
     pub data_dir: PathBuf,
 }
 
-/// A part of a record: one file.
+/// A value that is stored as one file of a record.
 pub trait Part: Serialize + DeserializeOwned {
-    /// Its name in the record's folder.
+    /// The file's name.
     const FILE: &'static str;
 }
 
@@ -76,7 +75,8 @@ impl Part for Fence {
     const FILE: &'static str = "fence";
 }
 
-/// All configurations that may be in force as far as the node knows, oldest first, uncommitted ones too.
+/// Every Raft configuration that may be in effect as far as the node knows, oldest first, including
+/// uncommitted ones.
 impl Part for Vec<Configuration> {
     const FILE: &'static str = "configurations";
 }
@@ -85,15 +85,14 @@ impl Part for Reservation {
     const FILE: &'static str = "reservation";
 }
 
-/// The node's own mark.
 impl Part for HighWater {
     const FILE: &'static str = "mark";
 }
 
-/// The folder of a node's record.
+/// Returns the directory of a node's record.
 ///
 /// # Errors
-/// `Name`.
+/// `Name` if `node` is not a plain file name.
 pub fn record_dir(root: &Path, cluster: Uuid, node: &str) -> Result<PathBuf, RecordError> {
     let mut parts = Path::new(node).components();
     let plain = matches!(parts.next(), Some(Component::Normal(_))) && parts.next().is_none();
@@ -111,7 +110,7 @@ fn hold_lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DiskLock>, RecordErr
     })
 }
 
-/// A node's record. Several may look; one process at a time holds it.
+/// A member record. Any number of processes may read it; one at a time may hold its lock.
 #[derive(Debug)]
 pub struct Record {
     disk: Arc<dyn Disk>,
@@ -121,14 +120,16 @@ pub struct Record {
 }
 
 impl Record {
-    /// Makes the record of a node and marks its data dir: first the record with a fence that permits the lineage, then the
-    /// marker, so that a crash in between leaves a dir that is not managed yet, never one whose record is missing.
-    /// Repeating it for the same node and lineage completes what a crash interrupted, and changes nothing otherwise. A record
-    /// that only prepared an earlier lineage gives way to one of a higher epoch.
+    /// Creates a node's record and marks its data directory.
+    ///
+    /// The record and its fence are written before the marker, so a crash leaves an unmanaged
+    /// directory, never a marker without a record. Repeating the call for the same node and
+    /// generation completes an interrupted creation and otherwise changes nothing. A record that
+    /// was only prepared is replaced by one with a higher epoch.
     ///
     /// # Errors
-    /// `Exists` if there is another record, or one that knows of a log which is not of this dir; `Claimed`; `Refused` for an
-    /// epoch that is over (R3); `Name`, `Write`, `Unreadable`.
+    /// `Exists` if there is a conflicting record, or one whose log is not in this directory;
+    /// `Claimed`; `Refused` for a replaced epoch (R3); `Name`, `Write`, `Unreadable`.
     pub fn create(disk: Arc<dyn Disk>, root: &Path, new: &NewCharter) -> Result<Self, RecordError> {
         let dir = record_dir(root, new.identity.cluster, &new.node)?;
         let record = Self { disk, dir, _lock: None };
@@ -158,7 +159,8 @@ impl Record {
         Ok(record)
     }
 
-    /// The charter as it is to be.
+    /// Returns the charter to store, or an error if the existing charter or marker conflicts with
+    /// `new`.
     fn chartered(
         &self,
         before: Option<&Charter>,
@@ -176,7 +178,7 @@ impl Record {
                 return Err(exists());
             }
             return Ok(Charter {
-                // A dir whose record was lost keeps its claim.
+                // A directory whose record was lost keeps its claim.
                 claim: marker.map_or_else(Uuid::new_v4, |marker| marker.claim),
                 identity: identity.clone(),
                 node: new.node.clone(),
@@ -194,7 +196,8 @@ impl Record {
             return Err(exists());
         }
         match marker {
-            // R2, R17: it had a log, and this dir is not the one.
+            // R2, R17: the member had a log, and this unmarked directory is not the one that held
+            // it.
             None if before.bootstrap == BootstrapPhase::Formed => return Err(exists()),
             Some(marker) if marker.claim != before.claim => {
                 let (claimed_by, found) = (before.claim, marker.claim);
@@ -211,14 +214,14 @@ impl Record {
         Ok(Charter { identity, data_dir: new.data_dir.clone(), ..before.clone() })
     }
 
-    /// The fence, if it is to be written: one that was there keeps what it promised (R3).
+    /// Returns the fence to write, if it has to change. An existing fence keeps its promises (R3).
     fn fence_for(
         &self,
         before: Option<&Charter>,
         identity: &Identity,
     ) -> Result<Option<Fence>, RecordError> {
         match self.read::<Fence>()? {
-            // It is written before the charter, so it was there.
+            // The fence is written before the charter, so it has been lost.
             None if before.is_some() => Err(RecordError::NoFence { path: self.dir.clone() }),
             None => Ok(Some(Fence::new(identity.cluster, identity.epoch))),
             Some(there) if there.lineage == identity.epoch => Ok(None),
@@ -229,13 +232,22 @@ impl Record {
         }
     }
 
-    /// Puts away what is of the member whose data dir went into an archive, so that the next member of this name begins
-    /// with a record of its own. The fence stays: what the host promised, it promised (R3). Nothing is lost: all of it is copied
-    /// to `ROOT/archive/CLUSTER-UUID/LABEL` first. Can be repeated after a crash. Returns where the copy is.
+    /// Archives the record of a member whose data directory was archived, so that the next member
+    /// with this name gets a new one.
+    ///
+    /// All files are first copied to `ROOT/archive/CLUSTER-UUID/LABEL`, which is returned. The
+    /// fence stays in place, because the host's promises still bind it (R3). The call can be
+    /// repeated after a crash.
     ///
     /// # Errors
-    /// `InUse` if a node runs by it; `Name`, `Write`.
-    pub fn retire(disk: &dyn Disk, root: &Path, cluster: Uuid, node: &str, label: &str) -> Result<Option<PathBuf>, RecordError> {
+    /// `InUse` if a running node holds the record; `Name`, `Write`.
+    pub fn retire(
+        disk: &dyn Disk,
+        root: &Path,
+        cluster: Uuid,
+        node: &str,
+        label: &str,
+    ) -> Result<Option<PathBuf>, RecordError> {
         let dir = record_dir(root, cluster, node)?;
         let failed = |source| RecordError::Write { path: dir.clone(), source };
         if !disk.exists(&dir.join(CHARTER)).map_err(failed)? {
@@ -252,7 +264,7 @@ impl Record {
         }
         disk.sync_dir(&draft).map_err(failed)?;
         let place = disk::archive(disk, &draft, &archive, label).map_err(failed)?;
-        // The charter last: while it is there the rest is of its member.
+        // The charter goes last: while it exists, the other files belong to its member.
         for name in RETIRED {
             if disk.exists(&dir.join(name)).map_err(failed)? {
                 disk.remove_file(&dir.join(name)).map_err(failed)?;
@@ -261,10 +273,11 @@ impl Record {
         Ok(Some(place))
     }
 
-    /// The record that a data dir names, held until dropped.
+    /// Opens and locks the record that `marker` points to. The lock is held until the record is
+    /// dropped.
     ///
     /// # Errors
-    /// `Missing`, `Claimed`, `InUse`; `Unreadable` and `Format` where it is there and says nothing.
+    /// `Missing`, `Claimed`, `InUse`, `Unreadable` or `Format`.
     pub fn hold(disk: Arc<dyn Disk>, marker: &Marker) -> Result<(Self, Charter), RecordError> {
         let dir = marker.record.clone();
         let missing = || RecordError::Missing { path: dir.clone() };
@@ -278,11 +291,12 @@ impl Record {
         Ok((Self { _lock: Some(lock), ..record }, charter))
     }
 
-    /// The record in this folder, whatever has become of its data dir, held until dropped: no node runs by it meanwhile. The
-    /// folder is made if there is none: a host whose record was lost can promise, too.
+    /// Locks the record in `dir` regardless of its data directory, so that no node can start until
+    /// the record is dropped. Creates `dir` if necessary, because a host that has lost its record
+    /// must still be able to promise.
     ///
     /// # Errors
-    /// `InUse` if a node runs by it; `Write`.
+    /// `InUse` if a running node holds the record; `Write`.
     pub fn seize(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, RecordError> {
         disk.create_dir_all(dir)
             .map_err(|source| RecordError::Write { path: dir.to_owned(), source })?;
@@ -290,13 +304,13 @@ impl Record {
         Ok(Self { disk, dir: dir.to_owned(), _lock: Some(lock) })
     }
 
-    /// A record to look into, or for the agent to write its own parts of.
+    /// Opens a record without locking it.
     #[must_use]
     pub fn look(disk: Arc<dyn Disk>, dir: &Path) -> Self {
         Self { disk, dir: dir.to_owned(), _lock: None }
     }
 
-    /// Reads a part; nothing only if there certainly is no such file (R13).
+    /// Reads one file. Returns `None` only if the file certainly does not exist (R13).
     ///
     /// # Errors
     /// `Unreadable`, `Format`.
@@ -307,8 +321,8 @@ impl Record {
         part.map(Some).map_err(|source| RecordError::Format { path, source })
     }
 
-    /// Replaces a part durably. A part has one writer: the node has configurations, reservation, mark and the charter's
-    /// phase, the agent has the fence.
+    /// Replaces one file durably. Each has a single writer: the node writes the configurations, the
+    /// reservation, the high-water mark and the charter's phase; the agent writes the fence.
     ///
     /// # Errors
     /// `Write`.
@@ -320,7 +334,6 @@ impl Record {
             .map_err(|source| RecordError::Write { path, source })
     }
 
-    /// Its folder.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir

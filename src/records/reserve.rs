@@ -1,5 +1,5 @@
-//! The reservation: how far a node may acknowledge. It is written ahead by a thread of its own, so that the raft owner
-//! hardly ever waits for it.
+//! Maintains the reservation, a durable upper bound on the log index that a node has acknowledged.
+//! A background thread writes it ahead of time, so the Raft thread rarely waits.
 
 use std::{
     sync::Arc,
@@ -38,11 +38,11 @@ struct State {
 }
 
 impl Reserver {
-    /// Goes on from the reservation in the record. `in_background` is false for simulations: then it writes when it must,
-    /// on the caller's thread.
+    /// Resumes from the reservation in the record, keeping it `ahead` entries in front. Simulations
+    /// pass `in_background = false`, which writes on the caller's thread when necessary.
     ///
     /// # Errors
-    /// The record cannot be read, or no thread started.
+    /// The record cannot be read, or the thread cannot be spawned.
     pub fn start(
         record: Arc<Record>,
         ahead: u64,
@@ -63,11 +63,11 @@ impl Reserver {
         Ok(Self { shared, thread })
     }
 
-    /// Returns once it is durable that this member may have acknowledged entries up to `index`, in terms up to `term`. A
-    /// term of its own costs a write; else mostly none is waited for.
+    /// Blocks until the durable reservation covers `index` and `term`. A new term always waits for
+    /// a write; a new index rarely does.
     ///
     /// # Errors
-    /// The record cannot be written, now or earlier: nothing may be acknowledged any more.
+    /// This or an earlier write failed. The node must not acknowledge anything more.
     pub fn reserve(&self, term: Term, index: Index) -> Result<(), String> {
         let shared = &*self.shared;
         let mut state = shared.state.lock();
@@ -95,7 +95,7 @@ impl Reserver {
         }
     }
 
-    /// What is durable.
+    /// The reservation that is durable now.
     #[must_use]
     pub fn reserved(&self) -> Reservation {
         self.shared.state.lock().durable

@@ -1,4 +1,4 @@
-//! Records through crashes, damage, copies and moves of data dirs.
+//! Tests of member records under crashes, corruption, and copied or moved data directories.
 
 use std::{
     path::{Path, PathBuf},
@@ -55,7 +55,7 @@ fn a_dir_is_managed_by_its_marker_alone() {
 }
 
 #[test]
-fn making_a_record_may_lose_power_at_any_moment_and_be_repeated() {
+fn creating_a_record_survives_power_loss_at_any_step() {
     let counted = SimDisk::new();
     drop(create(&counted, "/d").unwrap());
     for cut in 0..counted.operations() {
@@ -63,7 +63,7 @@ fn making_a_record_may_lose_power_at_any_moment_and_be_repeated() {
         disk.power_off_after(cut);
         drop(create(&disk, "/d"));
         disk.crash(cut);
-        // Never a marker without its record.
+        // A marker never exists without its record.
         if Marker::read(&disk, Path::new("/d")).unwrap().is_some() {
             drop(hold(&disk, "/d").unwrap());
         }
@@ -89,14 +89,14 @@ fn a_record_belongs_to_one_dir_and_one_process() {
     let disk = SimDisk::new();
     drop(create(&disk, "/d").unwrap());
     let held = hold(&disk, "/d").unwrap();
-    // A copy of the dir has the same claim: it may not run beside it.
+    // A copy of the directory has the same claim, so it cannot run concurrently.
     let marker = Marker::read(&disk, Path::new("/d")).unwrap().unwrap();
     marker.write(&disk, Path::new("/copy")).unwrap();
     assert!(matches!(hold(&disk, "/copy"), Err(RecordError::InUse { .. })));
     drop(held);
-    // A moved dir is known by its claim.
+    // A moved directory is recognised by its claim.
     drop(hold(&disk, "/copy").unwrap());
-    // Another dir that names the record is refused.
+    // Another directory that points to the record is refused.
     Marker { claim: Uuid::from_u128(9), ..marker.clone() }
         .write(&disk, Path::new("/other"))
         .unwrap();
@@ -113,13 +113,13 @@ fn form(record: &Record) -> Charter {
 }
 
 #[test]
-fn a_record_that_was_in_use_is_not_made_anew() {
+fn a_formed_record_is_not_recreated() {
     let disk = SimDisk::new();
     let record = create(&disk, "/d").unwrap();
     let formed = form(&record);
     drop(create(&disk, "/d").unwrap());
     assert_eq!(record.read::<Charter>().unwrap().unwrap(), formed, "its own dir: nothing changes");
-    // R2, R17: a dir without the marker is not the one that held the log.
+    // R2, R17: a directory without the marker is not the one that held the log.
     assert!(matches!(create(&disk, "/other"), Err(RecordError::Exists { .. })));
     let marker = Marker::read(&disk, Path::new("/d")).unwrap().unwrap();
     Marker { claim: Uuid::from_u128(9), ..marker }.write(&disk, Path::new("/d")).unwrap();
@@ -134,7 +134,7 @@ fn create_in(disk: &SimDisk, epoch: u64) -> Result<Record, RecordError> {
 }
 
 #[test]
-fn a_bootstrap_that_was_given_up_gives_way_and_never_comes_back_r3() {
+fn an_aborted_bootstrap_is_replaced_and_never_returns_r3() {
     let counted = SimDisk::new();
     drop(create_in(&counted, 1).unwrap());
     let first = counted.operations();
@@ -156,7 +156,7 @@ fn a_bootstrap_that_was_given_up_gives_way_and_never_comes_back_r3() {
 }
 
 #[test]
-fn a_member_that_left_takes_its_record_along_and_the_promise_stays() {
+fn retiring_archives_the_record_and_keeps_the_fence() {
     let full = SimDisk::new();
     let retire = |disk: &SimDisk| {
         let cluster = Uuid::from_u128(7);
@@ -195,7 +195,7 @@ fn a_member_that_left_takes_its_record_along_and_the_promise_stays() {
 }
 
 #[test]
-fn a_record_that_a_node_uses_is_not_retired_and_one_without_its_fence_is_not_mended() {
+fn a_locked_record_is_not_retired_and_a_lost_fence_is_not_recreated() {
     let disk = SimDisk::new();
     drop(create(&disk, "/d").unwrap());
     let held = hold(&disk, "/d").unwrap();
@@ -209,7 +209,7 @@ fn a_record_that_a_node_uses_is_not_retired_and_one_without_its_fence_is_not_men
 }
 
 #[test]
-fn nothing_is_covered_that_is_not_durable_r17() {
+fn reserve_returns_only_once_the_reservation_is_durable_r17() {
     for in_background in [false, true] {
         let disk = SimDisk::new();
         let record = Arc::new(create(&disk, "/d").unwrap());
@@ -228,7 +228,7 @@ fn nothing_is_covered_that_is_not_durable_r17() {
 }
 
 #[test]
-fn a_reservation_that_cannot_be_written_covers_nothing_more() {
+fn a_failed_write_fails_all_later_reservations() {
     for in_background in [false, true] {
         let disk = SimDisk::new();
         let record = Arc::new(create(&disk, "/d").unwrap());
