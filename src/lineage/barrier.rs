@@ -1,5 +1,5 @@
-//! The tests of one candidate configuration: is the old lineage barred, is the configuration surely no older than the one
-//! in force, and who may decide.
+//! Safety tests for one candidate configuration: the old cluster cannot form a quorum, no newer
+//! configuration can have gone unseen, and enough agents take part in the decision.
 
 use std::collections::BTreeSet;
 
@@ -8,35 +8,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Candidates, Class, Configuration, Evidence, RecordState};
 
-/// The blocking test (R1): the voters that might still run cannot form a quorum.
+/// Whether the voters that might still be running are too few for a quorum (R1).
 ///
-/// It is necessary and not sufficient: of an even number of voters, each half blocks the other. Who may act is
-/// [`authority`]'s to say.
+/// This is necessary but not sufficient: with an even number of voters, each half blocks the other.
+/// [`authority`] determines which side may act.
 #[must_use]
 pub fn is_blocked(configuration: &Configuration, evidence: &Evidence) -> bool {
     let barred = |member: &MemberId| evidence.class(*member).is_barred();
     configuration.is_blocked_by(&configuration.voters.iter().copied().filter(barred).collect())
 }
 
-/// Whether every quorum holds a witness, so that a newer configuration could not come to be unseen. Where not, the newest
-/// voter set must be told from outside (the freshness proof).
+/// Whether every quorum contains a trusted witness, so that no newer configuration can have been
+/// committed unseen. Otherwise the newest voter set must come from [`Evidence::listed`].
 #[must_use]
 pub fn is_witnessed(configuration: &Configuration, evidence: &Evidence) -> bool {
     configuration.is_blocked_by(&trusted(evidence))
 }
 
-/// By what right a choice may be made.
+/// The grounds on which a set of agents may decide a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Authority {
-    /// The agents of a majority of the voters accept it. Two majorities share an agent, which accepts one.
+    /// The agents of a majority of the voters take part. Any two majorities share an agent, and an
+    /// agent accepts only one choice.
     Majority,
-    /// The agents that accept it, and the voters that are off or have lost their memory, are all there are.
+    /// Every other voter is confirmed powered off or has lost its record, so no competing decision
+    /// is possible.
     NobodyElse,
 }
 
-/// By what right these agents may decide for this configuration, if by any. Asked with all that promised before a choice is
-/// made, and with those that accepted before it is opened.
+/// Returns the grounds on which `agents` may decide for this configuration, if any. Called with the
+/// agents that promised before a choice is made, and with those that accepted before it is opened.
 #[must_use]
 pub fn authority(
     configuration: &Configuration,
@@ -52,12 +54,13 @@ pub fn authority(
             || matches!(evidence.class(*member), Class::Fenced | Class::Amnesiac)
     };
     let all = configuration.voters.iter().all(settled);
-    // The freshness proof: some quorum holds no witness, so the voters must be told by someone who knows.
+    // If some quorum has no witness, the newest voter set must come from outside.
     let fresh = is_witnessed(configuration, evidence) || evidence.listed.is_some();
     (all && fresh && configuration.count(&deciders) > 0).then_some(Authority::NobodyElse)
 }
 
-/// Whether the choice may be opened: those who accepted it have the right to decide in every candidate.
+/// Whether the new generation may be opened: the agents that accepted the choice have authority in
+/// every candidate configuration.
 #[must_use]
 pub fn may_open(
     candidates: &Candidates,
@@ -68,10 +71,11 @@ pub fn may_open(
     !candidates.is_empty() && each.all(|one| authority(one, evidence, accepted).is_some())
 }
 
-/// The agents whose record is surely the last one written.
+/// The witnesses whose record is certainly the latest one written.
 ///
-/// An agent that may have been put back to an older state counts only if so many others were asked that any majority it was
-/// part of is among them (R17): they tell what it promised.
+/// A host that may have been rolled back to an older state is trusted only if every majority that
+/// contains it also contains a witness with an intact record (R17). That witness reports any
+/// promise that the host has forgotten.
 pub(crate) fn trusted(evidence: &Evidence) -> BTreeSet<MemberId> {
     let candidates = Candidates::of(evidence);
     let intact: BTreeSet<MemberId> = evidence
@@ -88,7 +92,7 @@ pub(crate) fn trusted(evidence: &Evidence) -> BTreeSet<MemberId> {
     witnesses.filter(|(member, word)| is_trusted(member, word.record)).map(|(m, _)| m).collect()
 }
 
-/// Whether each majority that the member belongs to has another voter among those asked.
+/// Whether every majority that contains `member` also contains one of `others`.
 fn vouched_for(one: &Configuration, member: MemberId, others: &BTreeSet<MemberId>) -> bool {
     if !one.voters.contains(&member) {
         return true;

@@ -1,8 +1,10 @@
-//! K: every configuration that may be in force, as far as the evidence knows. All tests must hold for each of them.
+//! The Raft configurations that may be in effect according to the evidence. Every safety test must
+//! hold for each of them.
 //!
-//! From one configuration to the next leads one entry, committed by a quorum of the former. If the witnesses block the
-//! former, one of them acknowledged that entry, and told the configuration: its node recorded it before acknowledging.
-//! So a configuration that no witness knows is not in force, unless some quorum avoids all witnesses (`unwitnessed`).
+//! Each configuration change is one entry, committed by a quorum of the previous configuration. If
+//! every such quorum contains a witness, that witness recorded the new configuration before
+//! acknowledging the entry, and reports it. So a configuration that no witness knows cannot be in
+//! effect, unless some quorum contains no witness (see [`crate::is_witnessed`]).
 
 use std::collections::BTreeSet;
 
@@ -17,8 +19,8 @@ use crate::{Class, Configuration, Evidence};
 pub struct Candidates(BTreeSet<Configuration>);
 
 impl Candidates {
-    /// From the oldest configuration that a log which counts has applied last, to the newest that any witness knows,
-    /// committed or not.
+    /// Collects the configurations from the oldest one that an intact log has applied last to the
+    /// newest one that any witness knows, committed or not.
     #[must_use]
     pub fn of(evidence: &Evidence) -> Self {
         let mut known: BTreeSet<&Configuration> = evidence.listed.iter().collect();
@@ -30,7 +32,7 @@ impl Candidates {
             }
             let applied = word.configurations.iter().map(|known| known.index);
             let applied = applied.filter(|index| *index <= word.applied).max();
-            // A log whose configuration is not known excludes none.
+            // A log with no known configuration rules none out.
             let applied = applied.unwrap_or_default();
             oldest = Some(oldest.map_or(applied, |oldest: base::Index| oldest.min(applied)));
         }
@@ -38,18 +40,17 @@ impl Candidates {
         Self(known.into_iter().filter(|known| known.index >= oldest).cloned().collect())
     }
 
-    /// Each of them.
     pub fn iter(&self) -> impl Iterator<Item = &Configuration> {
         self.0.iter()
     }
 
-    /// Whether nothing is known: then nothing can be decided.
+    /// Whether no configuration is known, in which case nothing can be decided.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whoever votes in any of them.
+    /// The members that vote in at least one candidate.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<MemberId> {
         self.0.iter().flat_map(|candidate| candidate.voters.iter().copied()).collect()

@@ -1,5 +1,6 @@
-//! The decision: restart, adopt, choose or wait; and what would unblock it. Called by the control group's leader for one
-//! attempt, by `recover --dry-run`, and by the model.
+//! The recovery decision: restart the members, adopt an earlier choice, choose a seed, or wait.
+//! Also computes what would end the wait. Used by the leader agent, by `recover --dry-run` and by
+//! the model checker.
 
 use std::collections::BTreeSet;
 
@@ -12,48 +13,39 @@ use crate::{
     missing::missing,
 };
 
-/// What is to be done.
+/// The result of [`decide`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// Give the attempt up and start the members: they may have a quorum. An outage, not a disaster (R1).
+    /// Abort the attempt and start the members, because their intact logs may form a quorum (R1).
     Restart,
-    /// An agent accepted a choice under an earlier attempt, which may have been opened: go on with that one.
+    /// Continue with a choice that an agent accepted in an earlier attempt, because it may already
+    /// have been opened.
     Adopt {
-        /// That one.
         choice: Choice,
-        /// What may be lost, if it is opened only now. The old lineage may have gone on after it was accepted.
+        /// The possible loss if the choice is opened only now. The old generation may have taken
+        /// writes after it was accepted.
         loss: Loss,
     },
-    /// A new lineage may begin with this log.
-    Choose {
-        /// Whose.
-        seed: MemberId,
-        /// Where it ends.
-        log: LogPosition,
-        /// What may be lost.
-        loss: Loss,
-    },
-    /// Not yet.
-    Wait {
-        /// Why.
-        missing: Vec<Missing>,
-    },
+    /// A new cluster generation may start from the log of `seed`.
+    Choose { seed: MemberId, log: LogPosition, loss: Loss },
+    /// No decision is safe yet.
+    Wait { missing: Vec<Missing> },
 }
 
-/// Something that a host or a person can add.
+/// An event that would add evidence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// The member's agent answers, with its log.
+    /// The member's agent responds, and its log is intact.
     Answer(MemberId),
-    /// The member's agent answers, its disk lost.
+    /// The member's agent responds, but its data is lost.
     AnswerLost(MemberId),
-    /// The host is confirmed off for good.
+    /// The member's host is confirmed permanently off.
     Confirm(MemberId),
 }
 
-/// The decision on this evidence.
+/// Decides how to recover, given the evidence of one attempt.
 #[must_use]
 pub fn decide(evidence: &Evidence) -> Verdict {
     let candidates = Candidates::of(evidence);
@@ -62,7 +54,7 @@ pub fn decide(evidence: &Evidence) -> Verdict {
         return Verdict::Wait { missing: vec![newer.clone()] };
     }
     if let Some(accepted) = accepted_last(evidence) {
-        // Whatever logs there are: the choice was made.
+        // The choice has been made, so it does not matter which logs remain.
         let missing: Vec<Missing> =
             missing.into_iter().filter(|one| *one != Missing::NoLog).collect();
         return if missing.is_empty() {
@@ -92,14 +84,14 @@ pub fn decide(evidence: &Evidence) -> Verdict {
     }
 }
 
-/// Whether a backup may take the place of a log: all else that a choice needs is there, and each voter's log is known to be
-/// lost. What a person accepts then is a loss that nobody knows.
+/// Whether a backup may replace the log: every other condition for a choice holds, and every
+/// voter's log is known to be lost. The operator then accepts an unknown loss.
 #[must_use]
 pub fn lacks_only_a_log(evidence: &Evidence) -> bool {
     let is_only_that = decide(evidence) == Verdict::Wait { missing: vec![Missing::NoLog] };
     let is_lost = |voter: &MemberId| match (evidence.class(*voter), evidence.words.get(voter)) {
         (Class::Lost(_) | Class::Fenced, _) => true,
-        // Nobody remembers whose log it is, and yet it may be the best one.
+        // The member record is gone, but the log may still be the best one.
         (Class::Amnesiac, Some(VoterReport::Attested(word))) => {
             !matches!(word.log, LogState::Intact(_) | LogState::Unread(_))
         }
@@ -108,21 +100,23 @@ pub fn lacks_only_a_log(evidence: &Evidence) -> bool {
     is_only_that && Candidates::of(evidence).voters().iter().all(is_lost)
 }
 
-/// Whether a backup may take the place of the logs because a person wants an earlier state, however whole they are: the old
-/// lineage is barred, and the right to decide is there (R1). What was accepted before may have been opened, and is gone on with.
+/// Whether a backup may replace the logs, even intact ones, because the operator wants an earlier
+/// state. The old generation must be blocked, and the agents must have authority (R1). A choice
+/// that was accepted earlier takes precedence, because it may have been opened.
 #[must_use]
 pub fn may_restore(evidence: &Evidence) -> bool {
     let missing = missing(&Candidates::of(evidence), evidence);
     accepted_last(evidence).is_none() && missing.iter().all(|one| *one == Missing::NoLog)
 }
 
-/// What was accepted under the highest attempt: it may have been opened.
+/// The choice accepted under the highest attempt. It may have been opened.
 fn accepted_last(evidence: &Evidence) -> Option<&Accepted> {
     let accepted = evidence.witnesses().filter_map(|(_, word)| word.fence.accepted());
     accepted.max_by_key(|accepted| accepted.attempt)
 }
 
-/// Whether the intact logs are a quorum: of every candidate, or of one and it was not tried yet.
+/// Whether the intact logs form a quorum of every candidate or, before a restart has been tried, of
+/// any candidate.
 fn can_restart(candidates: &Candidates, evidence: &Evidence) -> bool {
     let live = |member: &MemberId| matches!(evidence.class(*member), Class::Live(_));
     let live: BTreeSet<MemberId> = candidates.voters().into_iter().filter(live).collect();
@@ -134,8 +128,8 @@ fn can_restart(candidates: &Candidates, evidence: &Evidence) -> bool {
     }
 }
 
-/// The smallest sets of things of which each would end the waiting, if nothing else is found out thereby. At most three
-/// things; empty if no such set is known.
+/// Returns the smallest sets of events that would each end the wait, assuming that they reveal no
+/// other obstacle. Sets have at most three events; the result is empty if there is none.
 #[must_use]
 pub fn unblocked_by(evidence: &Evidence) -> Vec<Vec<Step>> {
     let members = Candidates::of(evidence).voters();
@@ -161,14 +155,14 @@ pub fn unblocked_by(evidence: &Evidence) -> Vec<Vec<Step>> {
     Vec::new()
 }
 
-/// Each set with one more step of a later member.
+/// Extends `before` by each step that concerns a member with a higher id.
 fn extended<'a>(before: &'a [Step], steps: &'a [Step]) -> impl Iterator<Item = Vec<Step>> + 'a {
     let last = before.last().map(Step::member);
     let later = steps.iter().filter(move |step| last.is_none_or(|last| step.member() > last));
     later.map(|step| before.iter().copied().chain([*step]).collect())
 }
 
-/// Where an answer without a log is enough, an answer with one need not be named.
+/// Drops sets that ask for an intact log where a response without one is enough.
 fn without_weaker(found: &[Vec<Step>]) -> Vec<Vec<Step>> {
     let enough = |set: &Vec<Step>| {
         let with_less: Vec<Vec<Step>> = (0..set.len())
@@ -190,7 +184,7 @@ fn ends_the_waiting(evidence: &Evidence, steps: &[Step]) -> bool {
     for step in steps {
         after.words.insert(step.member(), step.word(evidence));
         if matches!(step, Step::Confirm(_)) && after.listed.is_none() {
-            // A confirmation comes with the list of the voters.
+            // A confirmation includes the list of voters.
             after.listed = newest(evidence);
         }
     }
@@ -202,7 +196,6 @@ fn newest(evidence: &Evidence) -> Option<Configuration> {
 }
 
 impl Step {
-    /// Whom it is about.
     #[must_use]
     pub const fn member(&self) -> MemberId {
         match self {
@@ -210,7 +203,7 @@ impl Step {
         }
     }
 
-    /// The least that would be heard then.
+    /// The weakest report that this event would produce.
     fn word(self, evidence: &Evidence) -> VoterReport {
         let log = match self {
             Self::Confirm(_) => {
@@ -241,7 +234,7 @@ impl Step {
     }
 }
 
-/// A log that passes every mark.
+/// A log position that satisfies every reported high-water mark.
 fn assumed_log(evidence: &Evidence) -> LogPosition {
     let marks = evidence.words.values().filter_map(|word| match word {
         VoterReport::Attested(word) => word.mark.as_ref(),

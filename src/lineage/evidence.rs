@@ -1,4 +1,5 @@
-//! What is known of each voter, and the class that follows. Silence is UNKNOWN, never dead (R1, R8).
+//! The evidence about each voter, and its classification. An unreachable voter is unknown, never
+//! assumed dead (R1, R8).
 
 use std::{collections::BTreeMap, fmt};
 
@@ -10,136 +11,130 @@ use crate::{
     Attempt, Configuration, Fence, HighWater, Hold, LogPosition, Reservation, Stale, staleness,
 };
 
-/// Everything one attempt has gathered.
+/// All evidence collected by one recovery attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evidence {
-    /// The cluster.
     pub cluster: Uuid,
-    /// The lineage that would be replaced.
+    /// The epoch of the cluster generation to be replaced.
     pub replaces: Epoch,
     /// The attempt under which the promises were made.
     pub attempt: Attempt,
-    /// A word from or about each member. A member without one is silent.
+    /// The report from or about each member. A member without one is unreachable.
     pub words: BTreeMap<MemberId, VoterReport>,
-    /// The newest voter set, told from outside (a person's statement, the manager's own record of each change), no older
-    /// than the last of the confirmations. Needed only where the witnesses do not suffice.
+    /// The newest voter set according to an outside source: the operator, or the manager's own
+    /// record of changes. It must be no older than the last confirmation. Needed only if the
+    /// witnesses do not suffice.
     pub listed: Option<Configuration>,
-    /// A restart of these very members was tried, and no leader came.
+    /// Whether these members were already restarted without electing a leader.
     pub restart_failed: bool,
 }
 
-/// What was heard from or about one member.
+/// The report from or about one member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VoterReport {
-    /// Its agent followed the FENCE order, or says why not.
+    /// Its agent ran the fence task and reported the member's state.
     Attested(Box<Attestation>),
-    /// Its host is off and boots only wiped: reported by a fence hook, or promised by a person under this attempt.
+    /// Its host is off and will be wiped before it boots again, according to a fence hook or the
+    /// operator.
     Confirmed {
-        /// Who says so.
+        /// The source of the confirmation.
         by: String,
-        /// The attempt it was said for: it does not count for another.
+        /// A confirmation is valid for this attempt only.
         attempt: Attempt,
     },
-    /// Nothing was heard.
-    Silent {
-        /// What was tried.
-        reason: String,
-    },
+    /// Its agent did not respond.
+    Silent { reason: String },
 }
 
-/// What an agent tells after its node has ended, with the lock of the data dir held.
+/// An agent's report about its member, taken after the node has exited and while the member is
+/// locked against a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attestation {
-    /// The state of its own record.
     pub record: RecordState,
-    /// The fence as it is now durable. Without the promise of this attempt the word counts nothing.
+    /// The durable fence. The report counts only if the fence holds this attempt's promise.
     pub fence: Fence,
-    /// Epoch of the lineage that the data dir is of, if it holds one.
+    /// Epoch of the data in the data directory, if there is any.
     pub dir_lineage: Option<Epoch>,
-    /// The log.
     pub log: LogState,
-    /// The index it has applied.
     pub applied: Index,
-    /// Every configuration its log or its record knows, uncommitted ones too.
+    /// Every configuration in the member's log or record, including uncommitted ones.
     pub configurations: Vec<Configuration>,
-    /// Its own mark.
     pub mark: Option<HighWater>,
-    /// How far its node may have acknowledged. Only the owner's: a copy at a peer may lag behind what was acknowledged.
+    /// Upper bound on what the node acknowledged. Only the member's own reservation is valid: a
+    /// peer's copy could lag.
     pub reservation: Option<Reservation>,
-    /// The agent saw the node end and read the log since, with no boot of the host between: what was acknowledged is there.
+    /// Whether the node exited and its log was read within the same boot of the host. The log then
+    /// holds everything that was acknowledged.
     pub saw_the_end: bool,
 }
 
-/// The agent's own record: fence, configurations, marks.
+/// The state of the member record, which holds the fence, the configurations and the high-water
+/// mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RecordState {
-    /// It can be read, and is the one last written.
+    /// Readable, and certainly the latest one written.
     Intact,
-    /// It can be read, but may be an older one: its host booted and nobody who would know was asked yet (R17).
+    /// Readable, but the host has rebooted since the node ran, so it may have been rolled back
+    /// (R17).
     Unproven,
-    /// There is none.
     Absent,
-    /// It is there and cannot be read (R13).
+    /// Present but unreadable (R13).
     Unreadable,
 }
 
-/// A log, judged apart from the state.
+/// The state of a member's Raft log, checked separately from its database.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LogState {
-    /// Every record passed its check.
+    /// Every WAL record passed its checksum.
     Intact(LogPosition),
-    /// There is nothing.
     Empty,
-    /// A check failed.
     Corrupt(String),
-    /// It is of another cluster, lineage or member.
+    /// The log belongs to another cluster, generation or member.
     Foreign(String),
-    /// It was not read.
+    /// The log could not be read, so nothing is known about it.
     Unread(String),
 }
 
-/// What a voter is to the recovery.
+/// A voter's status in a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Class {
-    /// Fenced with an intact log.
+    /// Stopped and fenced, with an intact log.
     Live(LogPosition),
-    /// Fenced with its record, but without a log that counts.
+    /// Stopped and fenced, with its member record but no usable log.
     Lost(LostBecause),
-    /// Off, and boots only wiped.
+    /// Its host is confirmed off, and will be wiped before it boots again.
     Fenced,
-    /// Its agent stopped the node, but remembers nothing: it bars the old lineage, and counts nowhere else.
+    /// Stopped and fenced, but its member record is gone. It helps to block the old generation, but
+    /// is neither a witness nor a seed.
     Amnesiac,
-    /// All else: it might be running.
+    /// Any other state. The voter might be running.
     Unknown(String),
 }
 
-/// Why a log does not count.
+/// Why a log is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LostBecause {
-    /// There is none.
     Empty,
-    /// A check failed.
     Corrupt(String),
-    /// It is older than what was acknowledged (R17).
+    /// The log lacks entries that the member acknowledged (R17).
     Stale(Stale),
-    /// It is another's.
+    /// The log belongs to another cluster, generation or member.
     Foreign(String),
 }
 
 impl Evidence {
-    /// Every member a word was heard of, with its class.
+    /// Classifies every member that has a report.
     pub fn classes(&self) -> BTreeMap<MemberId, Class> {
         self.words.keys().map(|member| (*member, self.class(*member))).collect()
     }
 
-    /// The class of a member.
     #[must_use]
     pub fn class(&self, member: MemberId) -> Class {
         match self.words.get(&member) {
@@ -183,7 +178,7 @@ impl Evidence {
         }
     }
 
-    /// The attestations of all agents that promised this attempt and kept their record.
+    /// The witnesses: members whose agent promised this attempt and still has the member record.
     pub fn witnesses(&self) -> impl Iterator<Item = (MemberId, &Attestation)> {
         self.words.iter().filter_map(|(member, word)| {
             let VoterReport::Attested(attestation) = word else { return None };
@@ -194,7 +189,7 @@ impl Evidence {
         })
     }
 
-    /// How far a member may have acknowledged: by its own record, if that is surely the last one written.
+    /// A member's reservation, provided that its record is certainly the latest one written.
     #[must_use]
     pub fn reservation_of(&self, member: MemberId) -> Option<Reservation> {
         match self.words.get(&member) {
@@ -212,7 +207,7 @@ impl Evidence {
 }
 
 impl Class {
-    /// Whether the old lineage cannot count on this voter.
+    /// Whether this voter certainly cannot take part in the old generation.
     #[must_use]
     pub const fn is_barred(&self) -> bool {
         !matches!(self, Self::Unknown(_))

@@ -1,4 +1,4 @@
-//! The fence of one host: what its agent promised, and so what its node may not run.
+//! The fence of a member: the recovery attempt that its agent has promised, which restricts what the node may run.
 //!
 //! ```text
 //!            promise(e)            accept(e, choice)
@@ -8,8 +8,8 @@
 //!    └────── abort(e) if chosen under e, open(choice) ┘
 //! ```
 //!
-//! The record stands at a fixed path of the host outside the data dir, is fsynced before the promise is told, and is read
-//! by the node at open (R3). `promised` only grows: what was promised once is never promised to another attempt.
+//! The fence is stored at a fixed path outside the data directory. It is synced before a promise is reported, and the
+//! node reads it at startup (R3). `promised` only increases, so an epoch is never promised to two attempts.
 
 use base::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
@@ -17,126 +17,104 @@ use uuid::Uuid;
 
 use crate::{EntryId, Identity, LogPosition};
 
-/// One try at a recovery. Epochs are numbers that two control groups could both take; with its author an attempt is one.
+/// One attempt at a recovery. Two control groups could pick the same epoch, so the author is part
+/// of the identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attempt {
-    /// Above every epoch that any agent asked has promised.
+    /// Higher than every epoch that the responding agents have promised.
     pub epoch: Epoch,
-    /// The control group that makes it.
+    /// The control group that runs the attempt.
     pub by: Uuid,
 }
 
-/// The fence record of one member's host.
+/// The durable fence of one member on its host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fence {
-    /// The cluster this host serves.
     pub cluster: Uuid,
-    /// The lineage in force, as far as this host knows. Its node runs no other.
+    /// Epoch of the current cluster generation, as far as this host knows. The node may run no
+    /// other.
     pub lineage: Epoch,
-    /// The attempt promised last. Its epoch never goes back.
+    /// The latest attempt that was promised. Its epoch never decreases.
     pub promised: Attempt,
-    /// Whether the node may run.
     pub hold: Hold,
 }
 
-/// What holds the node down.
+/// Whether, and why, the fence keeps the node stopped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Hold {
-    /// Nothing: the lineage in force may run.
+    /// The node may run the current generation.
     Free,
-    /// The promise of `promised`: stopped, nothing accepted.
+    /// [`Fence::promised`] is in progress, and no choice has been accepted.
     Promised,
-    /// It accepted a choice: stopped until that attempt ends.
+    /// A choice has been accepted. The node stays stopped until it is opened or aborted.
     Accepted(Accepted),
 }
 
-/// A choice, and the attempt under which it was accepted last.
+/// A choice, and the latest attempt under which it was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Accepted {
-    /// The attempt.
     pub attempt: Attempt,
-    /// What was accepted.
     pub choice: Choice,
 }
 
-/// What a recovery decides: the new lineage, and whose log it begins with.
+/// The outcome of a recovery: the new cluster generation, and the log that it starts from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Choice {
-    /// Epoch and token are new (R9). A later attempt that adopts the choice keeps both.
+    /// Has a new epoch and token (R9). A later attempt that adopts the choice keeps both.
     pub lineage: Identity,
-    /// The voter whose log is the image, or whose host has the backup.
+    /// The voter whose log becomes the recovery image, or whose host has the backup.
     pub seed: MemberId,
-    /// Where that log ended when it was chosen. What is built must end there: the disk may have been lost or put back since.
+    /// The last entry of that log when it was chosen. The image must end there, because the disk
+    /// may have been lost or rolled back since.
     pub image_end: EntryId,
 }
 
-/// FENCE: the order to stop a lineage and promise an attempt.
+/// The request to stop a cluster generation and promise an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FenceOrder {
-    /// The cluster.
     pub cluster: Uuid,
-    /// The lineage to be replaced.
+    /// Epoch of the generation to be replaced.
     pub replaces: Epoch,
-    /// The attempt to be promised.
     pub attempt: Attempt,
 }
 
-/// Why an agent does not follow an order, or a node does not run a dir.
+/// Why a fence refuses a request from a recovery, or the start of a node. `found` comes from the
+/// request or the data directory; the other field comes from the fence.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Refusal {
-    /// Another cluster's.
     #[error("it belongs to cluster {found}, and this host serves {own}")]
-    OtherCluster {
-        /// Of the order or the dir.
-        found: Uuid,
-        /// Of the record.
-        own: Uuid,
-    },
-    /// Another lineage's.
+    OtherCluster { found: Uuid, own: Uuid },
     #[error("it is of lineage {found}, and lineage {own} is in force here")]
-    OtherLineage {
-        /// Of the order or the dir.
-        found: Epoch,
-        /// Of the record.
-        own: Epoch,
-    },
-    /// An epoch that was promised away, or given up.
+    OtherLineage { found: Epoch, own: Epoch },
+    /// The attempt was aborted, or an equal or higher epoch was promised.
     #[error("epoch {found} is spent: {promised} was promised")]
-    Spent {
-        /// Of the order.
-        found: Epoch,
-        /// Of the record.
-        promised: Epoch,
-    },
-    /// The node is held down.
+    Spent { found: Epoch, promised: Epoch },
+    /// A recovery in progress keeps the node stopped.
     #[error("epoch {promised} was promised, and is neither opened nor given up")]
-    Fenced {
-        /// Of the record.
-        promised: Epoch,
-    },
-    /// The attempt carries a choice that was not made under it.
+    Fenced { promised: Epoch },
+    /// A different choice was already accepted under the same attempt.
     #[error("a choice of epoch {found} was accepted before")]
     OtherChoice {
-        /// Of the choice accepted before.
+        /// Epoch of the choice that was accepted.
         found: Epoch,
     },
 }
 
 impl Choice {
-    /// Whether this log, read again with the lock held, is still the image that was chosen.
+    /// Whether `log`, read again under the lock, still ends where it did when it was chosen.
     #[must_use]
     pub fn is_image(&self, log: &LogPosition) -> bool {
         log.last == self.image_end
     }
 
-    /// Whether a backup has taken the place of a log: that has no end.
+    /// Whether the image is a backup instead of a log, in which case `image_end` is zero.
     #[must_use]
     pub const fn is_of_snapshot(&self) -> bool {
         self.image_end.index.get() == 0
@@ -144,17 +122,18 @@ impl Choice {
 }
 
 impl Fence {
-    /// The record of a host that has promised nothing.
+    /// Creates the fence of a host that has promised nothing.
     #[must_use]
     pub const fn new(cluster: Uuid, lineage: Epoch) -> Self {
         let promised = Attempt { epoch: lineage, by: Uuid::nil() };
         Self { cluster, lineage, promised, hold: Hold::Free }
     }
 
-    /// Whether the node may open a dir of this identity. Asked by the agent and by the node itself (R3).
+    /// Checks that the node may open a data directory with this identity. Both the agent and the
+    /// node itself call this (R3).
     ///
     /// # Errors
-    /// Why not.
+    /// The data belongs to another cluster or generation, or a recovery is in progress.
     pub fn permits(&self, dir: &Identity) -> Result<(), Refusal> {
         self.is_own(dir.cluster)?;
         if dir.epoch != self.lineage {
@@ -168,11 +147,15 @@ impl Fence {
         }
     }
 
-    /// The record once the order is followed. To be made durable after the node has ended, before the promise is told.
-    /// Repeating an order changes nothing. What was accepted under an earlier attempt is kept, and must be told.
+    /// Returns the fence after promising the attempt. It must be made durable after the node has
+    /// exited and before the promise is reported.
+    ///
+    /// Repeating a request changes nothing. A choice accepted under an earlier attempt is kept, and
+    /// must be reported.
     ///
     /// # Errors
-    /// Why the order is not followed.
+    /// The request is for another cluster or generation, or its epoch is not higher than the last
+    /// one promised.
     pub fn promise(&self, order: &FenceOrder) -> Result<Self, Refusal> {
         self.is_own(order.cluster)?;
         if order.replaces != self.lineage {
@@ -191,10 +174,12 @@ impl Fence {
         Ok(Self { promised: order.attempt, hold, ..self.clone() })
     }
 
-    /// The record once a choice is accepted under the attempt that was promised. To be made durable before it is told.
+    /// Returns the fence after accepting `choice` under the promised attempt. It must be made
+    /// durable before it is reported.
     ///
     /// # Errors
-    /// If another attempt was promised since, or this one was given up: then its evidence may be out of date.
+    /// Another attempt has been promised since, or this one was aborted, so its evidence may be out
+    /// of date.
     pub fn accept(&self, attempt: Attempt, choice: &Choice) -> Result<Self, Refusal> {
         self.is_own(choice.lineage.cluster)?;
         if attempt != self.promised || self.hold == Hold::Free {
@@ -210,10 +195,11 @@ impl Fence {
         Ok(Self { hold: Hold::Accepted(accepted), ..self.clone() })
     }
 
-    /// The record once an attempt is given up for good (a committed ABORT): its lineage may run again. The epoch stays spent.
+    /// Returns the fence after the abort of `attempt` is committed. The old generation may run
+    /// again, but the epoch cannot be reused.
     ///
-    /// What was accepted is let go only if it was chosen under this very attempt. A choice that the attempt had adopted may
-    /// have been opened by the one that made it (docs/decisions/0008-holes-the-model-found.md).
+    /// An accepted choice is released only if this attempt made it. A choice that the attempt
+    /// adopted may have been opened by its author (docs/decisions/0008-holes-the-model-found.md).
     #[must_use]
     pub fn abort(&self, attempt: Attempt) -> Self {
         let ends = match &self.hold {
@@ -228,7 +214,8 @@ impl Fence {
         Self { hold, ..self.clone() }
     }
 
-    /// The record once a choice was opened (a committed OPEN). A dir of the old lineage never runs here again (R3).
+    /// Returns the fence after the opening of `choice` is committed. Data of the old generation
+    /// never runs on this host again (R3).
     #[must_use]
     pub fn open(&self, choice: &Choice) -> Self {
         if choice.lineage.cluster != self.cluster || choice.lineage.epoch <= self.lineage {
@@ -240,11 +227,11 @@ impl Fence {
         Self { cluster: self.cluster, lineage, promised, hold: Hold::Free }
     }
 
-    /// The record once a bootstrap that formed nothing is given up for another, under a higher epoch: nothing of the
-    /// earlier one runs here any more (R2, R3, R9). Repeating it changes nothing.
+    /// Returns the fence after a bootstrap that formed no cluster is replaced by one with a higher
+    /// epoch. The earlier one can never run here (R2, R3, R9). Repeating the call changes nothing.
     ///
     /// # Errors
-    /// If that epoch is spent, or a recovery was promised.
+    /// The epoch has been used, or a recovery is in progress.
     pub fn succeed(&self, cluster: Uuid, lineage: Epoch) -> Result<Self, Refusal> {
         self.is_own(cluster)?;
         if self.hold != Hold::Free {
@@ -260,7 +247,7 @@ impl Fence {
         Ok(Self { lineage, promised, ..self.clone() })
     }
 
-    /// What was accepted, if anything: it must be told with every promise.
+    /// The accepted choice, if any. It must be reported with every promise.
     #[must_use]
     pub const fn accepted(&self) -> Option<&Accepted> {
         match &self.hold {

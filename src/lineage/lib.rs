@@ -1,7 +1,15 @@
-//! What may run, and when a new lineage may take an old one's place. Pure: facts in, decisions out; no IO, no clock.
+//! Pure decision logic for starting members and for recovering from quorum loss. The crate has no
+//! I/O, clock, tasks or channels.
 //!
-//! A cluster has a UUID for life. Its data lives in a *lineage*: one raft history, with a token and an epoch of its own. A
-//! recovery fences the old lineage and opens a new one of a higher epoch. `model/` explores what can happen meanwhile
+//! A cluster keeps one UUID for life. Its data belongs to a *generation* (a lineage): one Raft
+//! history with its own token, numbered by its epoch. A recovery works like a round of Paxos. Hosts
+//! stop their voters and promise an attempt ([`Fence::promise`]), the leader agent passes their
+//! [`Evidence`] to [`decide()`], the hosts accept the [`Choice`], and the new generation is opened
+//! once [`may_open`] holds.
+//!
+//! [`bound`] limits the possible data loss, [`combine`] extends the chosen log with backups and
+//! deltas, and [`start::action`] decides what to do with a single member. The model checker in
+//! `model/` explores failures during a recovery
 //! (docs/decisions/0007-recovery-is-checked-by-a-model.md).
 
 mod barrier;

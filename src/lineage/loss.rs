@@ -1,4 +1,5 @@
-//! How much acknowledged data a choice may lose (R18). Never too little: without a proof it says "unknown".
+//! An upper bound on the acknowledged data that a choice may lose (R18). The bound is never too
+//! low: without proof it is "unknown".
 
 use std::fmt;
 
@@ -7,20 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Candidates, Class, Configuration, Evidence, LogPosition, RecordState, Reservation};
 
-/// What may be lost of what was acknowledged.
+/// The possible loss of acknowledged data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Loss {
-    /// Nothing.
     None,
-    /// At most so many log entries, the last ones before the disaster.
+    /// At most this many log entries, the last ones before the failure.
     AtMost {
-        /// Entries (a write is one; some are not writes).
+        /// Each write is one entry, but not every entry is a write.
         entries: u64,
-        /// Everything up to here is kept.
+        /// All entries up to this index are kept.
         kept: Index,
     },
-    /// No bound is known: a human decides.
+    /// No bound is known, so an operator must decide.
     Unknown,
 }
 
@@ -36,11 +36,12 @@ impl Loss {
     }
 }
 
-/// The bound for a choice of this seed, whatever the reason for choosing it.
+/// Bounds the loss if `seed` is chosen, for whatever reason.
 ///
-/// An acknowledged entry lies on a quorum. If every quorum holds a log that is proved whole and is not ahead of the seed's,
-/// the seed has the entry. Else some quorum consists of voters without such a log, and the entry's index is at most the
-/// reservation of each of them, and the end of a whole log that is ahead.
+/// An acknowledged entry is stored on a quorum. If every quorum contains a provably complete log
+/// that is not ahead of the seed's, the seed has the entry. Otherwise some quorum consists of
+/// voters without such a log. The entry's index is then at most each such voter's reservation, or
+/// the end of its log if that is complete.
 #[must_use]
 pub fn bound(candidates: &Candidates, evidence: &Evidence, seed: &LogPosition) -> Loss {
     let bounds = candidates.iter().map(|candidate| bound_in(candidate, evidence, seed));
@@ -54,7 +55,8 @@ fn bound_in(candidate: &Configuration, evidence: &Evidence, seed: &LogPosition) 
         return Loss::None;
     }
     let term = reserved.iter().map(|reserved| reserved.term).max().unwrap_or(FAR_TERM);
-    // An entry on a quorum is on `quorum` of them: so it is no higher than the quorum-th highest reservation.
+    // An acknowledged entry is on at least `quorum` of these voters, so its index is at most the
+    // quorum-th highest reservation.
     reserved.sort_by_key(|reserved| std::cmp::Reverse(reserved.index));
     let Some(highest) = reserved.get(candidate.quorum() - 1).map(|reserved| reserved.index) else {
         return Loss::Unknown;
@@ -62,8 +64,9 @@ fn bound_in(candidate: &Configuration, evidence: &Evidence, seed: &LogPosition) 
     if highest == FAR_INDEX {
         return Loss::Unknown;
     }
-    // Only if no doubtful voter acknowledged in a later term is the seed's uncommitted tail the same as theirs; else other
-    // entries may stand where the seed's tail stands, and only what the seed knows to be committed is surely kept.
+    // If one of these voters acknowledged entries in a later term, they may have overwritten the
+    // seed's uncommitted tail. Then only the entries that the seed knows to be committed are
+    // certainly kept.
     let kept = if term <= seed.last.term { seed.last.index } else { seed.commit };
     match highest.get().saturating_sub(kept.get()) {
         0 => Loss::None,
@@ -74,12 +77,13 @@ fn bound_in(candidate: &Configuration, evidence: &Evidence, seed: &LogPosition) 
 const FAR_TERM: Term = Term::new(u64::MAX);
 const FAR_INDEX: Index = Index::new(u64::MAX);
 
-/// How far a voter may have acknowledged what the seed does not have; none if its log is whole and not ahead of the seed's.
+/// Upper bound on what a voter acknowledged beyond the seed's log. `None` if its log is complete
+/// and not ahead of the seed's.
 fn reach(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Reservation> {
-    match whole_log(evidence, voter) {
+    match complete_log(evidence, voter) {
         Some(log) if log.last <= seed.last => None,
         Some(log) => Some(Reservation { term: log.term, index: log.last.index }),
-        // Unknown is above all.
+        // An unknown reservation is treated as infinite.
         None => {
             let far = Reservation { term: FAR_TERM, index: FAR_INDEX };
             Some(evidence.reservation_of(voter).unwrap_or(far))
@@ -87,10 +91,12 @@ fn reach(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Res
     }
 }
 
-/// A log that surely holds all that its owner acknowledged: the agent saw the node end and reads what it left, or the log
-/// reaches up to the reservation. To pass the marks is not enough: they lag, and a disk put back to a moment after the last
-/// mark passes (docs/decisions/0008-holes-the-model-found.md).
-fn whole_log(evidence: &Evidence, voter: MemberId) -> Option<LogPosition> {
+/// Returns the voter's log if it certainly holds everything that the voter acknowledged: either the
+/// agent saw the node exit, or the log reaches the reservation.
+///
+/// Satisfying the high-water mark is not enough. Marks lag, so a disk rolled back to just after the
+/// last mark would pass (docs/decisions/0008-holes-the-model-found.md).
+fn complete_log(evidence: &Evidence, voter: MemberId) -> Option<LogPosition> {
     let Class::Live(log) = evidence.class(voter) else { return None };
     let (_, word) = evidence.witnesses().find(|(member, _)| *member == voter)?;
     let reaches = evidence

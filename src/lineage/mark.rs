@@ -1,34 +1,34 @@
-//! High-water marks (R17): how a log is found to be older than what its owner already acknowledged.
+//! High-water marks and reservations, which detect a log that lacks entries its member has
+//! acknowledged (R17).
 
 use base::{Index, Revision, Term};
 use serde::{Deserialize, Serialize};
 
-/// Term and index of a log entry, in raft's order of logs.
+/// Term and index of a log entry, ordered as Raft compares logs.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(deny_unknown_fields)]
 pub struct EntryId {
-    /// Term of the leader that made the entry.
     pub term: Term,
-    /// Its index.
     pub index: Index,
 }
 
-/// What a log says of itself, read after its node's exit with the dir's lock held.
+/// The position of a log, read after its node has exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogPosition {
     /// Term of the hard state.
     pub term: Term,
-    /// Commit index of the hard state. All up to here is committed; more may be.
+    /// Commit index of the hard state. Later entries may be committed too.
     pub commit: Index,
     /// The last entry (of the snapshot, if no entry follows it).
     pub last: EntryId,
 }
 
-/// A lower bound of what a voter once acknowledged. Written about every second, off the commit path, outside the data
-/// dir, by its node and by its peers. It may lag; so a log that passes is not proved whole.
+/// A lower bound on what a voter has acknowledged. It is written about once a second, off the
+/// commit path and outside the data directory. It may lag, so a log that satisfies it is not proven
+/// complete.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -44,8 +44,8 @@ pub struct HighWater {
     pub revision: Revision,
 }
 
-/// An upper bound: the voter acknowledges no append or vote beyond it. Written and fsynced outside the data disk *before*
-/// the first acknowledgement that needs it, some thousand entries ahead, and anew in each term.
+/// An upper bound on what a voter has acknowledged. It is synced outside the data disk *before* the
+/// first append or vote that needs it, thousands of entries ahead, and again in each term.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -57,41 +57,27 @@ pub struct Reservation {
     pub index: Index,
 }
 
-/// What shows that a log is older than what its owner acknowledged.
+/// How a log falls short of its high-water mark. `found` comes from the log, `mark` from the
+/// high-water mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stale {
-    /// The hard state went back.
+    /// The term of the hard state has decreased.
     #[error("its term is {found}, but it was in term {mark} before")]
-    Term {
-        /// Of the hard state.
-        found: Term,
-        /// Of the mark.
-        mark: Term,
-    },
+    Term { found: Term, mark: Term },
     /// Committed entries are missing.
     #[error("its log ends at {found}, but it knew entry {mark} to be committed")]
-    Commit {
-        /// Last index of the log.
-        found: Index,
-        /// Commit index of the mark.
-        mark: Index,
-    },
-    /// Entries are missing that it acknowledged in the very term it is in.
+    Commit { found: Index, mark: Index },
+    /// Entries are missing that the member acknowledged in its current term.
     #[error("its log ends at {found}, but it acknowledged entry {mark} in the same term")]
-    Acknowledged {
-        /// Last index of the log.
-        found: Index,
-        /// Acknowledged index of the mark.
-        mark: Index,
-    },
+    Acknowledged { found: Index, mark: Index },
 }
 
-/// Whether a log is older than its mark (R17).
+/// Checks whether a log is older than its high-water mark (R17).
 ///
-/// The commit index of the hard state may go back in a crash (etcd does not sync it alone), so the mark's is compared with
-/// the end of the log. Raft truncates unacknowledged tails when a new leader comes, so an acknowledged index proves
-/// something only within one term.
+/// The hard state's commit index may decrease in a crash, because etcd does not sync it separately,
+/// so the mark's commit index is compared with the end of the log. A new leader may truncate
+/// uncommitted entries, so an acknowledged index proves something only within one term.
 #[must_use]
 pub fn staleness(log: &LogPosition, mark: Option<&HighWater>) -> Option<Stale> {
     let (mark, last) = (mark?, log.last.index);

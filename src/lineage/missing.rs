@@ -1,4 +1,4 @@
-//! What still forbids a recovery, in words a person can act on.
+//! The unmet conditions that block a recovery, with messages for the operator.
 
 use base::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
@@ -6,46 +6,38 @@ use serde::{Deserialize, Serialize};
 use crate::{Candidates, Class, Evidence};
 use crate::{Configuration, barrier};
 
-/// One thing that forbids it.
+/// One unmet condition of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Missing {
-    /// There is a newer lineage already.
+    /// A host already has a newer cluster generation.
     #[error("lineage {epoch} exists, and it is newer than the one to be replaced")]
-    NewerLineage {
-        /// Its epoch.
-        epoch: Epoch,
-    },
-    /// Nobody told a configuration.
+    NewerLineage { epoch: Epoch },
+    /// No witness reported a configuration.
     #[error("no agent could tell who votes")]
     NoConfiguration,
-    /// The blocking test fails.
+    /// The old generation could still form a quorum.
     #[error("voters that may still run could form a quorum: {}", list(free))]
     NotBlocked {
-        /// The candidate for which it fails.
         configuration: Configuration,
-        /// Its voters that may be running.
+        /// The voters that may be running.
         free: Vec<MemberId>,
     },
-    /// Nobody can vouch that the configuration is the newest.
+    /// A newer configuration could have been committed unseen.
     #[error("the newest voter set may be unknown: nobody who remembers sits in every quorum")]
-    NotWitnessed {
-        /// The candidate for which it fails.
-        configuration: Configuration,
-    },
-    /// Too few agents.
+    NotWitnessed { configuration: Configuration },
+    /// Too few agents take part for the decision to be unique.
     #[error("{have} of {voters} voters' agents can decide, {need} must")]
     NoAuthority {
-        /// The candidate for which it fails.
         configuration: Configuration,
-        /// Agents with a record that counts.
+        /// Agents with a trusted member record.
         have: usize,
-        /// Its majority.
+        /// The configuration's quorum.
         need: usize,
-        /// Its voters.
+        /// The configuration's number of voters.
         voters: usize,
     },
-    /// There is no log to begin with.
+    /// No log can serve as the seed.
     #[error("no voter's log is intact; a verified backup could take its place")]
     NoLog,
 }
@@ -55,7 +47,7 @@ fn list(members: &[MemberId]) -> String {
     names.join(", ")
 }
 
-/// Everything that forbids a choice. Empty: it may be made.
+/// Lists every unmet condition. A choice may be made if the list is empty.
 pub(crate) fn missing(candidates: &Candidates, evidence: &Evidence) -> Vec<Missing> {
     let mut all: Vec<Missing> = newer_lineage(evidence).into_iter().collect();
     if candidates.is_empty() {
@@ -87,7 +79,7 @@ fn forbids(candidate: &Configuration, evidence: &Evidence) -> Option<Missing> {
     Some(Missing::NoAuthority { configuration, have, need, voters })
 }
 
-/// A dir or a fence of a lineage above the one to be replaced.
+/// Finds a data directory or fence of a generation newer than the one to be replaced.
 fn newer_lineage(evidence: &Evidence) -> Option<Missing> {
     let words = evidence.words.values().filter_map(|word| match word {
         crate::VoterReport::Attested(word) => Some(word),
@@ -98,7 +90,6 @@ fn newer_lineage(evidence: &Evidence) -> Option<Missing> {
     Some(Missing::NewerLineage { epoch: newest })
 }
 
-/// The class that a person sees beside the table.
 impl Evidence {
     /// Members that may be running.
     #[must_use]

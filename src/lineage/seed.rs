@@ -1,4 +1,4 @@
-//! Whose log the new lineage begins with.
+//! Chooses the seed: the voter whose log the new cluster generation starts from.
 
 use std::cmp::Reverse;
 
@@ -6,9 +6,12 @@ use base::MemberId;
 
 use crate::{Candidates, Class, Evidence, LogPosition};
 
-/// Among the intact logs of voters the greatest (last term, last index), as raft compares logs in an election: by leader
-/// completeness it holds every committed entry that any of these logs holds. Not revision, not commit index, not size. Never a
-/// learner, never a log that failed a check or is older than its owner's marks (R7, R17). Equal logs: the lowest id.
+/// Picks the intact voter log with the greatest (last term, last index), as Raft does in an
+/// election. By leader completeness it holds every committed entry that any of these logs holds;
+/// revision, commit index and size give no such guarantee.
+///
+/// Learners, corrupt logs and logs older than their high-water mark are never chosen (R7, R17).
+/// Ties go to the lowest member id.
 #[must_use]
 pub fn choose(candidates: &Candidates, evidence: &Evidence) -> Option<(MemberId, LogPosition)> {
     let live = candidates.voters().into_iter().filter_map(|member| match evidence.class(member) {

@@ -1,5 +1,5 @@
-//! The member-start table: what is to become of one member, for every combination of what is known of it. Where no row says
-//! anything else: wait. A test enumerates all combinations; another compares `docs/member-start.md` with the rows.
+//! The member-start table, which maps every combination of facts about a member to one action. A
+//! test enumerates all combinations, and another compares the rows with `docs/member-start.md`.
 
 mod table;
 #[cfg(test)]
@@ -14,10 +14,9 @@ macro_rules! fact {
         pub enum $name { $($(#[doc = $about])* $variant),* }
 
         impl $name {
-            /// Every value.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Its word in the table.
+            /// The value's label in `docs/member-start.md`.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self { $(Self::$variant => $word),* }
@@ -29,147 +28,139 @@ macro_rules! fact {
 fact!(
     /// The agent's record of this member.
     Record {
-        /// There is none.
         Absent = "none",
-        /// A bootstrap is prepared with it, and it has not seen the cluster formed.
+        /// A bootstrap is prepared, and the member has not seen the cluster form.
         Prepared = "prepared",
-        /// It is a member of a cluster that was formed.
+        /// The member belongs to a cluster that has formed.
         Formed = "formed",
-        /// It is there and cannot be read: unknown, never fresh (R13).
+        /// The record exists but cannot be read. Its state is unknown, never fresh (R13).
         Unreadable = "bad",
     }
 );
 
 fact!(
-    /// The data dir, read with its lock held.
+    /// The data directory, read with its lock held.
     Dir {
-        /// It holds this member of the lineage in force, and its log passed its check and the marks.
+        /// Holds this member of the current generation, with an intact log that satisfies the
+        /// high-water mark.
         Own = "ok",
-        /// As `Own`, but older than what the member acknowledged (R17).
+        /// Like `Own`, but lacks entries that the member acknowledged (R17).
         Stale = "stale",
-        /// Nothing is there, and no log of this member ever was.
+        /// Empty, and the member never had a log.
         Empty = "empty",
-        /// Nothing is there, and the member had a log (R17).
+        /// Empty, although the member had a log (R17).
         Lost = "lost",
-        /// A check failed.
         Corrupt = "corrupt",
-        /// It is of another cluster, another member, or no member's at all.
+        /// Holds another cluster, another member or unrelated files.
         Foreign = "foreign",
-        /// It is of an older lineage of this cluster.
+        /// Holds an older generation of this cluster.
         Older = "older epoch",
-        /// It is of a lineage above the one that the record knows.
+        /// Holds a generation newer than the one in the record.
         Newer = "newer epoch",
-        /// It could not be read.
+        /// Could not be read.
         Unread = "unread",
     }
 );
 
 fact!(
-    /// The member in a linearizable member list of a live quorum.
+    /// Whether the member is in a linearizable member list.
     Listed {
-        /// It is in.
         In = "in",
-        /// It is in, and has never published itself.
+        /// Listed, but has never published its name and client URLs.
         Unstarted = "in, unstarted",
-        /// It is not in.
         Out = "out",
-        /// No quorum answers.
+        /// No quorum responds.
         Unknown = "unknown",
     }
 );
 
 fact!(
-    /// The fence of the host.
+    /// The state of the host's fence.
     Held {
-        /// The lineage in force may run.
+        /// The current generation may run.
         Free = "free",
-        /// A recovery was promised, and is neither opened nor given up (R3).
+        /// A recovery was promised, and has been neither opened nor aborted (R3).
         Fenced = "fenced",
     }
 );
 
 fact!(
-    /// What the agents of all hosts of the bootstrap say.
+    /// The combined reports of all hosts in the bootstrap.
     Bootstrap {
-        /// Each of them: the same record is prepared or none at all, the dir is empty, and no cluster was ever formed.
+        /// Every host has the same prepared record or none, has an empty directory, and has never
+        /// seen the cluster form.
         Unanimous = "unanimous",
-        /// One of them knows a cluster that was formed (R2).
+        /// At least one host has seen the cluster form (R2).
         Formed = "formed",
-        /// One of them is silent.
+        /// At least one host is unreachable.
         Silent = "one silent",
     }
 );
 
 fact!(
-    /// The member in the spec.
+    /// Whether the spec lists the member.
     Spec {
-        /// It is to be there.
         Wanted = "in",
-        /// It is not to be there.
         Unwanted = "out",
     }
 );
 
-/// All that is known of one member.
+/// All facts about one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Facts {
-    /// Its record.
     pub record: Record,
-    /// Its data dir.
     pub dir: Dir,
-    /// What a quorum says.
     pub listed: Listed,
-    /// What was promised.
     pub held: Held,
-    /// What the hosts of the bootstrap say.
     pub bootstrap: Bootstrap,
-    /// What is wanted.
     pub spec: Spec,
 }
 
 fact!(
-    /// What is to be done. What needs an empty dir archives what is there first (R4).
+    /// The action for a member. Actions that need an empty directory archive its content first
+    /// (R4).
     Action {
-        /// Start it with the data it has.
+        /// Start it with its existing data.
         Start = "start with its log",
-        /// Write the bootstrap record, as every host of the bootstrap does before any of them starts.
+        /// Write the bootstrap record. Every host does so before any member starts.
         Prepare = "prepare the bootstrap",
         /// Start it as `new`, with the prepared members and token.
         StartNew = "start as `new`",
-        /// Start it as `existing` on an empty dir: the cluster waits for this very member.
+        /// Start it as `existing` on an empty directory, because the cluster is waiting for this
+        /// member.
         Join = "join as `existing`",
         /// Add it as a learner under a new member id.
         AddLearner = "archive; add as a learner",
         /// Remove the old member id and add a learner under a new one, if R5 and R6 allow it. The old id never runs again.
         Replace = "archive; replace by a new id (R5, R6)",
-        /// Cut off a torn tail on a copy and verify it; if that is not all, replace it.
+        /// Truncate a torn WAL tail on a copy and verify the result. If that is not enough, replace
+        /// the member.
         RepairOrReplace = "repair a torn tail on a copy, else replace",
-        /// It was removed and is not wanted: archive the dir, run nothing.
+        /// The member was removed and is not in the spec: archive its directory.
         Retire = "archive; idle",
-        /// Nothing is to be done here.
         Idle = "idle",
-        /// Keep everything as it is, tell that the disk is lost, wait.
+        /// Change nothing, report that the data is lost, and wait.
         AttestLost = "attest LOST; wait",
-        /// Nothing; the recovery that was promised decides.
+        /// Wait for the outcome of the promised recovery.
         WaitForRecovery = "wait for the recovery",
-        /// Nothing, until a silent host of the bootstrap answers.
+        /// Wait for an unreachable host of the bootstrap.
         WaitForHosts = "wait for the silent host",
-        /// Nothing, until a quorum of the cluster that exists answers.
+        /// Wait for a quorum of the existing cluster.
         WaitForQuorum = "wait for a quorum",
-        /// Nothing, until the dir can be read.
+        /// Wait until the directory can be read.
         WaitForDir = "wait until the dir can be read",
-        /// Nothing, until others told what the record has forgotten.
+        /// Wait until the record has been rebuilt from the other hosts' reports.
         WaitForRecord = "wait until the record is rebuilt",
-        /// Nothing: a person says `adopt`.
+        /// Wait for the operator to run `adopt`.
         AskToAdopt = "stop; only `adopt` takes it over",
-        /// Nothing: a person looks at what lies there.
+        /// Wait for the operator to examine the directory.
         Alert = "stop; alert",
-        /// No row says anything.
+        /// The fallback if no row matches.
         Wait = "wait",
     }
 );
 
-/// What is to become of a member.
+/// Looks up the action for a member.
 #[must_use]
 pub fn action(facts: Facts) -> Action {
     ROWS.iter().find(|row| row.matches(facts)).map_or(Action::Wait, |row| row.action)

@@ -1,4 +1,4 @@
-//! Evidence as a few hosts would give it, and what follows.
+//! Builders of evidence for the unit tests.
 
 mod decisions;
 mod fences;
@@ -42,7 +42,7 @@ pub(super) const fn order(attempt: Attempt) -> FenceOrder {
     FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt }
 }
 
-/// An agent that promised, over this log.
+/// The report of an agent that has promised [`ATTEMPT`] and found `log`.
 pub(super) fn attested(log: LogState, configurations: &[Configuration]) -> Attestation {
     let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&order(ATTEMPT));
     let applied = configurations.iter().map(|known| known.index).max().unwrap_or_default();

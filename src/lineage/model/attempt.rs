@@ -1,5 +1,8 @@
-//! One coordinator: a control group that fences, gathers, chooses, and opens or aborts. There are two of them, as after a
-//! control group was rebuilt that was not dead. Its own log is in order: after ABORT it never opens, and the reverse.
+//! Models a coordinator: a control group that fences hosts, collects evidence, chooses a seed, and
+//! then opens or aborts the choice.
+//!
+//! A scenario may have two, as when a control group is re-formed while the old one is still alive.
+//! Each has a consistent log, so it never both aborts and opens an attempt.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +23,7 @@ use crate::{
 pub(crate) enum Phase {
     Idle,
     Gathering,
-    /// CHOOSE is in its log; these agents accepted.
+    /// The choice is committed, and the `accepted` hosts have accepted it.
     Chosen {
         choice: Choice,
         loss: Loss,
@@ -36,9 +39,9 @@ pub(crate) struct Coordinator {
     pub(crate) attempt: Attempt,
     pub(crate) phase: Phase,
     pub(crate) seen: Vec<Seen>,
-    /// The voters that the last confirmation named.
+    /// The voter set given with the last confirmation.
     pub(crate) listed: Option<Recorded>,
-    /// Two control groups make two tokens.
+    /// Distinguishes the cluster tokens of the two control groups.
     pub(crate) token: u8,
 }
 
@@ -53,7 +56,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes an epoch above its last one. Confirmations given before are still on its table.
+    /// Starts an attempt with a higher epoch. Confirmations from earlier attempts remain in its
+    /// evidence.
     pub(crate) fn begin(&mut self, epoch: u64) {
         self.attempt.epoch = Epoch::new(epoch);
         self.phase = Phase::Gathering;
@@ -64,7 +68,8 @@ impl Coordinator {
         }
     }
 
-    /// FENCE at one host: it stops its node, promises and attests. False if it refuses.
+    /// Fences one host, which stops its node, promises and reports. Returns false if the host
+    /// refuses.
     pub(crate) fn fence(&mut self, at: usize, host: &mut Host) -> bool {
         let order = FenceOrder { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
         let Ok(fence) = host.fence.promise(&order) else { return false };
@@ -79,7 +84,7 @@ impl Coordinator {
         evidence(setting, self.attempt, &self.seen, self.listed)
     }
 
-    /// CHOOSE, if the evidence allows it.
+    /// Makes a choice if the evidence allows one.
     pub(crate) fn decide(&mut self, setting: &Setting, truth: &mut Truth) -> bool {
         let evidence = self.evidence(setting);
         let (choice, mut loss, adopted) = match verdict(setting, &evidence) {
@@ -107,7 +112,7 @@ impl Coordinator {
         true
     }
 
-    /// One agent accepts the choice. False if it refuses.
+    /// Has one host accept the choice. Returns false if it refuses.
     pub(crate) fn accept(&mut self, setting: &Setting, at: usize, host: &mut Host) -> bool {
         let Phase::Chosen { choice, accepted, .. } = &mut self.phase else { return false };
         let mut fence = host.fence.clone();
@@ -122,7 +127,7 @@ impl Coordinator {
         true
     }
 
-    /// OPEN, if the right agents accepted and the seed still has its log.
+    /// Opens the new generation if enough agents have accepted and the seed still has its log.
     pub(crate) fn open(&mut self, setting: &Setting, hosts: &[Host], truth: &mut Truth) -> bool {
         let Phase::Chosen { choice, loss, accepted, adopted } = &self.phase else { return false };
         let seed = &hosts[host_of(choice.seed)];
@@ -143,7 +148,7 @@ impl Coordinator {
     }
 }
 
-/// Production's decision, unless its very composition is what is broken.
+/// The production decision, unless the scenario breaks a rule of the decision itself.
 fn verdict(setting: &Setting, evidence: &Evidence) -> Verdict {
     let verdict = decide(evidence);
     let candidates = Candidates::of(evidence);
@@ -184,7 +189,7 @@ fn enough(setting: &Setting, evidence: &Evidence, accepted: Hosts) -> bool {
     if setting.broken == Broken::BlockingIsEnough {
         return candidates.iter().all(|candidate| candidate.is_blocked_by(&accepted));
     }
-    // The blocked set and the deciders are asked for apart, as production does.
+    // Cross-checks `may_open` against `authority`.
     let with_right = candidates.iter().all(|one| authority(one, evidence, &accepted).is_some());
     let may = may_open(&candidates, evidence, &accepted);
     assert!(!may || with_right, "both are one rule");
@@ -213,12 +218,12 @@ impl Truth {
     }
 }
 
-/// An agent that promised and heard no more lets its node run again.
+/// An agent that promised but accepted nothing times out and restarts its node.
 pub(crate) fn lose_patience(setting: &Setting, host: &mut Host) -> bool {
     host.fence.hold == Hold::Promised && learn_abort(setting, host, host.fence.promised)
 }
 
-/// A host learns of an ABORT: its node may run again, if it is still what it was.
+/// A host learns of an abort, and restarts its node if its disk and record are unchanged.
 pub(crate) fn learn_abort(setting: &Setting, host: &mut Host, attempt: Attempt) -> bool {
     let mut fence = host.fence.abort(attempt);
     let accepted = fence.accepted().map(|accepted| accepted.attempt);
@@ -233,7 +238,7 @@ pub(crate) fn learn_abort(setting: &Setting, host: &mut Host, attempt: Attempt) 
     true
 }
 
-/// A host learns of an OPEN: its dir is built anew from the image (R3, R9).
+/// A host learns that a generation was opened, and rebuilds its directory from the image (R3, R9).
 pub(crate) fn learn_open(host: &mut Host, choice: &Choice) -> bool {
     let fence: Fence = host.fence.open(choice);
     if fence == host.fence {

@@ -1,4 +1,5 @@
-//! What a coordinator has seen, as the evidence that production's `decide` takes; and the rules that a test may break.
+//! Converts a coordinator's observations into the `Evidence` that production code takes, and lists
+//! the rules that tests can break.
 
 use std::collections::BTreeMap;
 
@@ -10,46 +11,47 @@ use lineage::{
 
 use crate::world::{CLUSTER, Host, Hosts, Kind, OLD, Reach, Recorded, each, length};
 
-/// A rule that is broken on purpose: the model must find what it is good for.
+/// A safety rule broken on purpose. The model checker must then find a violation, which shows that
+/// the rule is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Broken {
-    /// None: as in production.
+    /// Production behaviour.
     Nothing,
-    /// A silent host counts as dead (R1).
+    /// An unreachable host counts as dead (R1).
     SilenceIsDeath,
-    /// Whoever blocks the old lineage may decide, without a majority of the voters' agents.
+    /// Blocking the old generation is enough to decide, without a majority of the voters' agents.
     BlockingIsEnough,
     /// The longest log is the seed, whatever its term.
     SeedByLength,
-    /// Configurations whose entries are not committed are no candidates.
+    /// Uncommitted configurations are not candidates.
     CommittedOnly,
     /// Promises do not survive a restart of the host.
     ForgottenPromises,
-    /// An agent without a record counts like one with it.
+    /// An agent that has lost its record counts as a witness.
     AmnesiacCounts,
-    /// An agent put back to an older record counts, whoever else was asked (R17).
+    /// An agent whose record was rolled back is trusted without corroboration (R17).
     RestoredAgentCounts,
-    /// An agent put back to an older record starts its node again, though others might know better (R17).
+    /// An agent whose record was rolled back restarts its node without asking the others (R17).
     RestoredAgentStarts,
-    /// A log older than the marks counts (R17).
+    /// A log older than its high-water mark counts as intact (R17).
     StaleLogCounts,
-    /// A log that passes the marks is whole, though marks lag.
+    /// A log that satisfies its high-water mark counts as complete, although marks lag.
     MarksProveWhole,
-    /// After an abort the same attempt may still be accepted.
+    /// A choice can still be accepted after its attempt was aborted.
     AbortedIsAccepted,
-    /// What an attempt adopted is let go when the attempt is given up.
+    /// Aborting an attempt also releases a choice that it adopted.
     AdoptedIsAborted,
-    /// The seed's log is not looked at again before it is built from.
+    /// The seed's log is not checked again before the image is built.
     ImageUnchecked,
-    /// Two control groups' attempts of one epoch are the same.
+    /// Attempts of two control groups are equal if their epochs are.
     EpochsWithoutAuthor,
-    /// What was accepted under an earlier attempt is not asked for.
+    /// Choices accepted under earlier attempts are ignored.
     NothingIsAdopted,
-    /// A choice that is adopted keeps the bound that was declared when it was made.
+    /// An adopted choice keeps its original loss bound.
     AdoptedLossStands,
     /// The seed's uncommitted tail always counts as kept.
     TailIsKept,
-    /// Nobody need tell the newest voters.
+    /// The newest voter set need not be supplied when the witnesses do not suffice.
     NoFreshnessProof,
     /// The image is the seed's log alone.
     DeltasIgnored,
@@ -59,7 +61,7 @@ pub(crate) enum Broken {
     GapIgnored,
 }
 
-/// What a coordinator heard of one host under its attempt.
+/// A coordinator's information about one host in the current attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Seen {
     Nothing,
@@ -67,17 +69,18 @@ pub(crate) enum Seen {
     Confirmed(Attempt),
 }
 
-/// How the model is set up.
+/// The parameters of a scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Setting {
     pub(crate) broken: Broken,
-    /// Who votes at first.
+    /// The initial voters.
     pub(crate) first: Hosts,
-    /// Marks are as new as the acknowledgements they are of. If not, there are none at all: the worst lag.
+    /// Whether high-water marks are perfectly up to date. Otherwise there are none, which is the
+    /// worst possible lag.
     pub(crate) marks: bool,
-    /// Who led at first, elected by all.
+    /// The initial leader.
     pub(crate) leader: usize,
-    /// Agents that accepted nothing may lose patience and let their node run, without an ABORT.
+    /// Whether agents that accepted nothing may time out and restart their node without an abort.
     pub(crate) impatient: bool,
 }
 
@@ -98,7 +101,7 @@ pub(crate) fn configuration(recorded: Recorded) -> Configuration {
     }
 }
 
-/// The evidence, as one coordinator has it.
+/// Builds the evidence of one coordinator.
 pub(crate) fn evidence(
     setting: &Setting,
     attempt: Attempt,
@@ -159,7 +162,7 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
     }
 }
 
-/// Its log as production reads it.
+/// The position of the host's log.
 pub(crate) fn position(host: &Host) -> LogPosition {
     let (term, index) = host.last();
     LogPosition {
@@ -169,7 +172,7 @@ pub(crate) fn position(host: &Host) -> LogPosition {
     }
 }
 
-/// What its record and its log know, pending changes too.
+/// The configurations in the host's record and log, including uncommitted ones.
 fn configurations(setting: &Setting, host: &Host) -> Vec<Configuration> {
     let mut all = vec![Recorded { index: 0, term: 0, voters: setting.first }];
     all.extend(&host.recorded);
@@ -193,7 +196,6 @@ fn reservation(reach: Reach) -> Reservation {
     }
 }
 
-/// Its own mark.
 fn mark(setting: &Setting, host: &Host) -> Option<HighWater> {
     let is_there = setting.marks && setting.broken != Broken::StaleLogCounts;
     is_there.then(|| HighWater {

@@ -1,5 +1,6 @@
-//! Explores scenarios of the model, also those too large for every run of the tests (docs/testing.md):
-//! `cargo run -p lineage --example explore -- NAME [THREADS [SECONDS]]`, or without a name for the list.
+//! Runs one scenario of the model, including those too large for the test suite (docs/testing.md):
+//! `cargo run -p lineage --example explore -- NAME [THREADS [SECONDS]]`. Without a name it lists
+//! the scenarios.
 #![expect(clippy::print_stdout, reason = "a program that reports")]
 
 mod attempt;

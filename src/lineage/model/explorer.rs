@@ -1,4 +1,4 @@
-//! The model as the checker sees it: states, what can happen in each, and what must always hold.
+//! The `stateright` model: its states, the actions possible in each, and the properties to check.
 
 use lineage::RecordState;
 use stateright::{Model, Property};
@@ -9,7 +9,7 @@ use crate::{
     world::{Budget, Host, Hosts, Kind, Raft, Recorded, Truth, each, length, only, quorum},
 };
 
-/// How far the model goes.
+/// Limits of the explored state space.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) hosts: usize,
@@ -24,13 +24,13 @@ pub(crate) struct Bounds {
 pub(crate) struct Explorer {
     pub(crate) bounds: Bounds,
     pub(crate) setting: Setting,
-    /// What has happened before: for what lies too deep to be found.
+    /// Actions taken before the exploration starts, to reach states that are too deep to find.
     pub(crate) prelude: Vec<Action>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct State {
-    /// Who voted at first.
+    /// The initial voters.
     pub(crate) first: Hosts,
     pub(crate) hosts: Vec<Host>,
     pub(crate) coordinators: Vec<Coordinator>,
@@ -47,7 +47,7 @@ pub(crate) enum Action {
     Write {
         leader: usize,
     },
-    /// `etcdctl member add` or `remove`, behind the manager's back.
+    /// A membership change made directly with `etcdctl`, without the manager.
     Change {
         leader: usize,
         voters: Hosts,
@@ -59,14 +59,14 @@ pub(crate) enum Action {
     LoseDisk {
         host: usize,
     },
-    /// The data disk is put back to how it was an entry ago.
+    /// The data disk is rolled back by one entry.
     RestoreDisk {
         host: usize,
     },
     LoseAgent {
         host: usize,
     },
-    /// What the agent keeps is put back to how it was at first, and it does not know.
+    /// The member record is rolled back to its initial state, without the agent knowing.
     RestoreAgent {
         host: usize,
     },
@@ -78,7 +78,7 @@ pub(crate) enum Action {
         coordinator: usize,
         host: usize,
     },
-    /// Someone says truly: it is off and boots only wiped. And lists who votes now.
+    /// The host is truthfully confirmed off until wiped, and the current voters are listed.
     ConfirmOff {
         coordinator: usize,
         host: usize,
@@ -131,7 +131,7 @@ impl Model for Explorer {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        // What is broken stays broken: no need to look further.
+        // A violation is permanent, so its successors need not be explored.
         if state.truth.split || state.truth.lied || state.truth.raft_broke {
             return;
         }
@@ -190,7 +190,7 @@ impl Explorer {
         }
         if host.term < self.bounds.terms_max {
             let others = host.applied_voters(self.setting.first) & !only(at);
-            // More voters than it needs only hear of the term earlier.
+            // Minimal quorums suffice: further voters would only learn the term earlier.
             let needed = quorum(host.applied_voters(self.setting.first)) - 1;
             let subsets = (0..=others).filter(|some| some & !others == 0);
             let subsets = subsets.filter(|some| some.count_ones() == needed);
@@ -223,7 +223,7 @@ impl Explorer {
         let own = &state.coordinators[coordinator];
         match &own.phase {
             Phase::Idle | Phase::Aborted => {
-                // The second begins after the first: they are alike.
+                // The coordinators are symmetric, so the second may start only after the first.
                 let first = coordinator == 0 || state.coordinators[0].phase != Phase::Idle;
                 let epochs = own.attempt.epoch.get() + 1..=self.bounds.epoch_max;
                 let epochs = epochs.filter(|_| first);
@@ -390,7 +390,7 @@ impl State {
         true
     }
 
-    /// An attempt was given up, and something was committed by hosts that had promised it.
+    /// Whether the old generation committed entries again after an attempt was aborted.
     fn resumed(&self) -> bool {
         let aborted = self.coordinators.iter().any(|one| one.phase == Phase::Aborted);
         let released = self.hosts.iter().any(|host| {
@@ -400,7 +400,7 @@ impl State {
     }
 }
 
-/// The committed voters, as `etcdctl member list` shows them to a person who asks a living quorum.
+/// The committed voters, as `etcdctl member list` would show them.
 fn newest(truth: &Truth, first: Hosts) -> Recorded {
     let mut newest = Recorded { index: 0, term: 0, voters: first };
     for (at, entry) in truth.committed.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The model of fencing, decision and membership, with the decision code of production (docs/decisions/0007).
+//! A model check of fencing, recovery decisions and membership changes, using the production
+//! decision code (docs/decisions/0007).
 
 mod attempt;
 mod evidence;

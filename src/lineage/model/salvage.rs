@@ -1,5 +1,6 @@
-//! Backups and deltas in the model. They hold committed history and influence nothing before the image is made, so they need no state:
-//! when a lineage opens, production's `combine` is checked against every set of files that could have survived.
+//! Backups and deltas in the model. They hold only committed history and affect nothing before the
+//! image is built, so they need no state. When a generation opens, `combine` is checked against
+//! every set of files that could have survived.
 
 use lineage::{BackupReach, Base, Loss, Objection, Point, Recorded, SeedState, combine};
 
@@ -52,13 +53,14 @@ fn point(revision: usize) -> Point {
 /// The seed's log and the committed history, as writes.
 struct Case {
     log: Vec<Write>,
-    /// The seed knows so many of its writes to be committed.
+    /// The number of writes that the seed knows to be committed.
     known: usize,
     committed: Vec<Write>,
     loss: Loss,
 }
 
-/// Notes in `truth` whether the rule holds for this seed.
+/// Records in `truth` whether `combine` builds a correct image from this seed for every set of
+/// files.
 pub(crate) fn check(setting: &Setting, seed: &Host, loss: Loss, truth: &mut Truth) {
     let known = writes(&seed.log[..usize::from(seed.commit)]).len();
     let case = Case { log: writes(&seed.log), known, committed: writes(&truth.committed), loss };
@@ -74,7 +76,8 @@ pub(crate) fn check(setting: &Setting, seed: &Host, loss: Loss, truth: &mut Trut
 }
 
 impl Case {
-    /// The comparison that the agent makes, of the chains from the committed log and from the backup.
+    /// Mirrors the agent's comparison of the log with the delta chains that start at the committed
+    /// log and at the backup.
     fn recorded(&self, files: Files, broken: Broken) -> Recorded {
         let backup = files.backup.filter(|revision| *revision >= self.known);
         let from_backup = backup.into_iter().flat_map(|from| from.max(1)..=files.reach(from));

@@ -1,4 +1,5 @@
-//! The scenarios: each lets a few things happen, as often as it says. Together they cover what a recovery must survive.
+//! The scenarios of the model. Each allows a limited number of a few kinds of fault; together they
+//! cover the faults that a recovery must survive.
 
 use crate::{
     evidence::{Broken, Setting},
@@ -6,7 +7,7 @@ use crate::{
     world::{Budget, Hosts},
 };
 
-/// A part of the model, and what must be reached in it.
+/// A bounded model, and the properties that must be reachable in it.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
@@ -14,7 +15,7 @@ pub(crate) struct Scenario {
     pub(crate) reached: &'static [&'static str],
 }
 
-/// Nothing befalls.
+/// No faults.
 pub(crate) const CALM: Budget = Budget {
     changes: 0,
     lost_disks: 0,
@@ -30,7 +31,8 @@ pub(crate) const THREE: Hosts = 0b111;
 pub(crate) const FOUR: Hosts = 0b1111;
 pub(crate) const FIVE: Hosts = 0b1_1111;
 
-/// These vote, and `spare` hosts more stand by; one coordinator, two entries, two terms.
+/// A model with the voters `first` and `spare` further hosts, one coordinator, two entries and two
+/// terms.
 pub(crate) fn voters(first: Hosts, spare: usize, budget: Budget) -> Explorer {
     let count = usize::try_from(first.count_ones()).expect("a few hosts");
     Explorer {
@@ -98,7 +100,7 @@ impl Explorer {
     }
 }
 
-/// Small enough for every run of the tests.
+/// The scenarios that are small enough for the test suite.
 pub(crate) fn small() -> Vec<Scenario> {
     let scenario = |name, reached, explorer| Scenario { name, explorer, reached };
     let lost = |lost_disks| Budget { lost_disks, ..CALM };

@@ -1,4 +1,4 @@
-//! Hosts are alike: of all states that differ only in their names, one is looked at.
+//! Symmetry reduction: of all states that differ only in the numbering of hosts, one is explored.
 
 use lineage::{Choice, Hold};
 
@@ -9,7 +9,7 @@ use crate::{
     world::{Entry, Host, Hosts, Kind, each, only},
 };
 
-/// The state with its hosts in an order that depends on nothing but what they are. Those that vote at first stay so.
+/// Renumbers the hosts in an order that depends only on their state. The initial voters stay first.
 pub(crate) fn representative(state: &State) -> State {
     let mut order: Vec<usize> = (0..state.hosts.len()).collect();
     order.sort_by_cached_key(|host| key(state, *host));
@@ -23,7 +23,7 @@ pub(crate) fn representative(state: &State) -> State {
     Renaming { order, names }.state(state)
 }
 
-/// All of a host that does not hold a name of another.
+/// The parts of a host's state that do not refer to another host.
 type Key = (Vec<u8>, Vec<(u8, bool)>, Vec<u8>);
 
 fn key(state: &State, at: usize) -> Key {
@@ -73,9 +73,9 @@ fn plain(host: &Host) -> Vec<u8> {
 }
 
 struct Renaming {
-    /// The old name of each new one.
+    /// The old number of each new one.
     order: Vec<usize>,
-    /// The new name of each old one.
+    /// The new number of each old one.
     names: Vec<usize>,
 }
 

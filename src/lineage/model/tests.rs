@@ -1,4 +1,5 @@
-//! Production's rules hold in every state of the small scenarios; and each rule, broken, is found out.
+//! Checks that the safety properties hold in every state of the small scenarios, and that breaking
+//! any one rule violates them.
 
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -18,7 +19,7 @@ use crate::{
 
 const ALWAYS: [&str; 5] = [ONE_LINEAGE, DECLARED, EPOCHS, RAFT, SALVAGED];
 
-/// Every state of it, one thread: the machine is shared.
+/// Explores every state of the scenario, on one thread because other tests run concurrently.
 fn explore(scenario: &Scenario) {
     let checker = scenario.explorer.clone().checker().threads(1);
     let checker = checker.symmetry_fn(representative).spawn_dfs().join();
@@ -38,13 +39,13 @@ fn named(name: &str) -> Scenario {
     scenario.unwrap_or_else(|| panic!("there is no scenario {name}"))
 }
 
-/// The broken rule must lead to a state where the property does not hold. That it is the rule that does it, and not the
-/// ground, is shown by the scenario's own test, which explores the same ground with the rule kept.
+/// Asserts that breaking the rule violates `property`. The scenario's own test shows that the
+/// property holds with the rule intact.
 fn breaks_in(name: &str, broken: Broken, property: &'static str) {
     breaks(named(name).explorer, broken, property);
 }
 
-/// The same on a ground of its own, explored here with the rule kept first.
+/// Like [`breaks_in`] for an unnamed scenario, which is first explored with the rule intact.
 fn breaks_on(explorer: Explorer, broken: Broken, property: &'static str) {
     explore(&Scenario { name: "the rule kept", explorer: explorer.clone(), reached: &[] });
     breaks(explorer, broken, property);
@@ -79,8 +80,8 @@ macro_rules! scenarios {
 scenarios! {
     three_hosts_that_lose_disks_never_split: "disks-lost";
     one_of_two_with_its_log_loses_nothing: "half-of-two";
-    a_restored_disk_is_told_by_its_marks: "disk-restored";
-    a_restored_disk_without_marks_is_not_called_whole: "disk-restored-unmarked";
+    a_restored_disk_is_detected_by_its_marks: "disk-restored";
+    a_restored_disk_without_marks_does_not_count_as_complete: "disk-restored-unmarked";
     two_control_groups_open_one_lineage: "rivals";
     an_agent_that_lost_its_record_counts_nowhere: "rivals-agent-lost";
     an_agent_with_an_old_record_needs_the_others: "rivals-agent-restored";
@@ -90,7 +91,7 @@ scenarios! {
 }
 
 #[test]
-fn silence_taken_for_death_splits() {
+fn treating_unreachable_hosts_as_dead_splits() {
     breaks_in("rivals", Broken::SilenceIsDeath, ONE_LINEAGE); // R1
 }
 
@@ -109,7 +110,7 @@ fn deciding_without_a_majority_splits() {
 
 #[test]
 fn the_longest_log_is_not_the_best() {
-    // Host 0 wrote more than it could replicate; the others went on without it.
+    // Host 0 wrote more than it could replicate, and the others elected a new leader.
     let prelude = vec![
         Write { leader: 0 },
         Write { leader: 0 },
@@ -129,7 +130,7 @@ fn an_uncommitted_change_left_out_hides_who_votes() {
 
 #[test]
 fn voters_nobody_vouches_for_may_be_out_of_date() {
-    // Host 0 was away while the others replaced each other by host 3.
+    // Host 0 was unreachable while the other members were replaced by host 3.
     let mut prelude = Vec::new();
     for (voters, followers) in
         [(0b1111, 0b0010), (0b1110, 0b1010), (0b1100, 0b1000), (0b1000, 0b1000)]
@@ -171,7 +172,7 @@ fn starting_by_an_old_record_splits() {
 }
 
 #[test]
-fn a_stale_log_loses_what_was_acknowledged() {
+fn a_stale_log_loses_acknowledged_writes() {
     breaks_in("disk-restored", Broken::StaleLogCounts, DECLARED); // R17
 }
 
@@ -186,7 +187,7 @@ fn an_image_that_changed_since_it_was_chosen_loses_more() {
 }
 
 #[test]
-fn giving_up_what_was_adopted_splits() {
+fn releasing_an_adopted_choice_splits() {
     breaks_in("rivals", Broken::AdoptedIsAborted, ONE_LINEAGE);
 }
 
@@ -205,7 +206,8 @@ fn a_tail_of_an_older_term_is_not_kept_for_sure() {
     breaks_in("disks-lost", Broken::TailIsKept, DECLARED); // R18
 }
 
-/// Of five, host 3 leads; hosts 0 to 2 promised, host 2 without its disk; host 0's log is chosen.
+/// Of five hosts, host 3 leads, hosts 0 to 2 have promised, host 2 has lost its disk, and host 0's
+/// log is chosen.
 fn a_choice_of_three_among_five() -> Vec<Action> {
     let coordinator = 0;
     vec![
@@ -219,7 +221,7 @@ fn a_choice_of_three_among_five() -> Vec<Action> {
 }
 
 #[test]
-fn accepting_what_was_given_up_loses_what_came_between() {
+fn accepting_an_aborted_attempt_loses_later_writes() {
     let ground = voters(FIVE, 0, Budget { lost_disks: 1, ..CALM }).entries(1, 1).led_by(3);
     let ground = ground.impatient().after(a_choice_of_three_among_five());
     breaks_on(ground, Broken::AbortedIsAccepted, DECLARED);

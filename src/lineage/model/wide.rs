@@ -1,4 +1,4 @@
-//! Larger scenarios, for a machine that has the time: minutes to an hour each.
+//! Larger scenarios, which take from minutes to an hour each.
 
 use crate::{
     explorer::{ADOPTED, ANY, BOUND, NO_LOSS},
@@ -6,7 +6,6 @@ use crate::{
     world::Budget,
 };
 
-/// All of them.
 pub(crate) fn wide() -> Vec<Scenario> {
     let scenario = |name, reached, explorer| Scenario { name, explorer, reached };
     let lost = |lost_disks| Budget { lost_disks, ..CALM };

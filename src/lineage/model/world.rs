@@ -1,7 +1,9 @@
-//! The world the model explores: hosts with an agent and a node of the old lineage, and what can befall them.
+//! The modelled system: hosts with an agent and a node of the old generation, a simplified Raft,
+//! and faults.
 //!
-//! The network may lose everything: each step picks who takes part. So partitions, silent hosts and processes that crash and
-//! start again need no state of their own: a host that takes part in nothing is all of these.
+//! Each step picks the hosts that take part, so the network may lose any message. Partitions,
+//! unreachable hosts and crashed processes therefore need no state: each is a host that takes part
+//! in nothing.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +12,12 @@ use lineage::{Choice, Fence, Loss, RecordState};
 use uuid::Uuid;
 
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(0xc1);
-/// The lineage all begin in.
+/// The epoch of the initial generation.
 pub(crate) const OLD: Epoch = Epoch::new(1);
 
-/// A set of hosts, a bit each.
+/// A set of hosts, one bit each.
 pub(crate) type Hosts = u8;
 
-/// Each host of a set.
 pub(crate) fn each(hosts: Hosts) -> impl Iterator<Item = usize> {
     (0..8).filter(move |host| hosts >> host & 1 == 1)
 }
@@ -32,7 +33,7 @@ pub(crate) const fn quorum(voters: Hosts) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Kind {
     Write,
-    /// From here on these vote.
+    /// A configuration change to these voters.
     Voters(Hosts),
 }
 
@@ -42,7 +43,8 @@ pub(crate) struct Entry {
     pub(crate) kind: Kind,
 }
 
-/// How far a node went: highest term, highest index acknowledged in it, highest index ever, commit.
+/// A node's progress: its highest term, the highest index acknowledged in that term and in any
+/// term, and its commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Reach {
     pub(crate) term: u8,
@@ -51,7 +53,7 @@ pub(crate) struct Reach {
     pub(crate) commit: u8,
 }
 
-/// A configuration in the record that the node keeps off its data disk.
+/// A configuration in the member record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Recorded {
     pub(crate) index: u8,
@@ -67,24 +69,24 @@ pub(crate) struct Host {
     pub(crate) term: u8,
     pub(crate) commit: u8,
     pub(crate) log: Vec<Entry>,
-    /// The dir was built anew from the image of a new lineage.
+    /// The directory was rebuilt from the image of a new generation.
     pub(crate) rebuilt: bool,
     // The process.
     pub(crate) up: bool,
     pub(crate) leads: bool,
-    // What stands off the data disk.
+    // The member record, which is not on the data disk.
     pub(crate) record: RecordState,
     pub(crate) fence: Fence,
     pub(crate) recorded: Vec<Recorded>,
-    /// Mark and reservation: here without any lag.
+    /// The high-water mark and the reservation, both without lag.
     pub(crate) reach: Reach,
     // The machine.
-    /// It booted since its node last acknowledged something.
+    /// Whether the host has rebooted since its node last acknowledged an entry.
     pub(crate) booted: bool,
     pub(crate) off: bool,
 }
 
-/// What may still happen.
+/// How many more faults of each kind may occur.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) changes: u8,
@@ -96,20 +98,21 @@ pub(crate) struct Budget {
     pub(crate) aborts: u8,
 }
 
-/// All that was ever committed by the old lineage, and what broke.
+/// Ghost state: everything that the old generation committed, and which properties were violated or
+/// reached.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct Truth {
     pub(crate) committed: Vec<Entry>,
-    /// The choices opened.
     pub(crate) opened: Vec<Choice>,
-    /// What was declared with each choice (kept only if a test needs it).
+    /// The loss declared with each choice. Kept only if a test needs it.
     pub(crate) declared: Vec<(Choice, Loss)>,
-    /// When the first was opened: every log of the old lineage, the image, and what was declared.
+    /// All logs, the image and the declared loss at the time when the first choice was opened.
     pub(crate) at_open: Option<AtOpen>,
     /// Two choices of one epoch were opened.
     pub(crate) epoch_twice: bool,
-    /// The old lineage committed something new after another was opened, or two were opened.
+    /// The old generation committed a new entry after another was opened, or two generations were
+    /// opened.
     pub(crate) split: bool,
     /// More was lost than was declared.
     pub(crate) lied: bool,
@@ -117,9 +120,9 @@ pub(crate) struct Truth {
     pub(crate) wasted: bool,
     /// With some set of deltas, the tail of the seed's log was discarded.
     pub(crate) tail_discarded: bool,
-    /// The old lineage contradicted itself.
+    /// The old generation committed conflicting entries.
     pub(crate) raft_broke: bool,
-    /// A recovery was opened with a loss of none, with a bound, by adoption.
+    /// These three record that a recovery opened without loss, with a bounded loss, or by adoption.
     pub(crate) opened_without_loss: bool,
     pub(crate) opened_with_bound: bool,
     pub(crate) opened_by_adoption: bool,
@@ -176,7 +179,7 @@ impl Host {
         self.reach.commit = self.reach.commit.max(self.commit);
     }
 
-    /// The node records what its log says before it acknowledges.
+    /// A node records configuration changes before it acknowledges them.
     fn record_changes(&mut self) {
         if self.record == RecordState::Absent {
             return;
@@ -197,7 +200,7 @@ pub(crate) fn length(log: &[Entry]) -> u8 {
     u8::try_from(log.len()).expect("a short log")
 }
 
-/// Who votes after the first `applied` entries.
+/// The voters after the first `applied` entries.
 pub(crate) fn voters_at(log: &[Entry], applied: u8, first: Hosts) -> Hosts {
     let applied = &log[..usize::from(applied)];
     let changes = applied.iter().rev().find_map(|entry| match entry.kind {
@@ -207,7 +210,7 @@ pub(crate) fn voters_at(log: &[Entry], applied: u8, first: Hosts) -> Hosts {
     changes.unwrap_or(first)
 }
 
-/// The old lineage's raft: hosts, the voters it began with, and what it committed.
+/// The Raft group of the old generation.
 #[derive(Debug)]
 pub(crate) struct Raft<'a> {
     pub(crate) hosts: &'a mut Vec<Host>,
@@ -216,7 +219,8 @@ pub(crate) struct Raft<'a> {
 }
 
 impl Raft<'_> {
-    /// `leader` asks `others`, all grant, and it leads the next term. False if one would not.
+    /// Elects `leader` for the next term with the votes of `others`. Returns false if the election
+    /// cannot succeed.
     pub(crate) fn elect(&mut self, leader: usize, others: Hosts, terms_max: u8) -> bool {
         let candidate = &self.hosts[leader];
         let voters = candidate.applied_voters(self.first);
@@ -256,7 +260,8 @@ impl Raft<'_> {
                 .all(|entry| entry.term == host.term && entry.kind == Kind::Write)
     }
 
-    /// The follower takes over the leader's log and acknowledges it; the leader counts.
+    /// The follower copies and acknowledges the leader's log, and the leader advances its commit
+    /// index.
     pub(crate) fn replicate(&mut self, leader: usize, follower: usize) {
         let (term, log, commit) = {
             let host = &self.hosts[leader];
@@ -272,7 +277,8 @@ impl Raft<'_> {
         self.commit(leader);
     }
 
-    /// As far as a quorum of the voters it has applied acknowledged the leader's own term.
+    /// Commits the entries of the leader's term that a quorum of its applied voters has
+    /// acknowledged.
     fn commit(&mut self, leader: usize) {
         loop {
             let host = &self.hosts[leader];
@@ -311,8 +317,9 @@ impl Truth {
         }
     }
 
-    /// What is committed after the opening was on its way before: a leader that nobody fenced holds acknowledgements from
-    /// before the promises. It must be in the image, or within what was declared; and nothing new may be committed.
+    /// Checks entries committed after the opening. A leader that was not fenced may still hold
+    /// acknowledgements from before the promises. Such entries must be in the image or within the
+    /// declared loss, and no new entry may be committed.
     pub(crate) fn note_late(&mut self) {
         let Some(AtOpen { logs, image, loss }) = &self.at_open else { return };
         let kept = image.iter().zip(&self.committed).take_while(|(one, other)| one == other);
@@ -327,9 +334,8 @@ impl Truth {
     }
 }
 
-/// What befalls a host.
+/// Faults.
 impl Host {
-    /// The data disk is empty.
     pub(crate) fn lose_disk(&mut self) {
         self.disk = false;
         self.rebuilt = false;
@@ -340,7 +346,7 @@ impl Host {
         self.leads = false;
     }
 
-    /// The data disk is as it was an entry ago. The node stays down until someone asks for its log.
+    /// Rolls the data disk back by one entry. The node stays down.
     pub(crate) fn restore_disk(&mut self) {
         self.log.pop();
         self.term = self.last().0.max(1);
@@ -350,14 +356,15 @@ impl Host {
         self.leads = false;
     }
 
-    /// The agent's disk is empty. A node that runs runs on (R14); one that was fenced does not start without a record (R13).
+    /// Erases the member record. A running node keeps running (R14); a fenced one does not start
+    /// without a record (R13).
     pub(crate) fn lose_agent(&mut self) {
         self.record = RecordState::Absent;
         self.fence = Fence::new(CLUSTER, OLD);
         self.recorded.clear();
     }
 
-    /// The agent's disk is as it was in the beginning.
+    /// Rolls the member record back to its initial state.
     pub(crate) fn restore_agent(&mut self, record: RecordState, starts: bool) {
         self.record = record;
         self.fence = Fence::new(CLUSTER, OLD);
@@ -367,7 +374,7 @@ impl Host {
         self.leads = false;
     }
 
-    /// Power off; at boot it is wiped.
+    /// Powers the host off. It is wiped before it boots again.
     pub(crate) fn turn_off(&mut self) {
         self.lose_disk();
         self.lose_agent();

@@ -1,28 +1,21 @@
-//! The rows. Exactly one matches each combination, so their order does not matter.
+//! The rows of the member-start table. Exactly one matches each combination of facts, so their
+//! order does not matter.
 
 use super::{Action, Bootstrap, Dir, Facts, Held, Listed, Record, Spec};
 
-/// One row: it matches if each fact is one of those listed.
+/// A row matches if each fact is among the values that it lists.
 #[derive(Debug)]
 pub struct Row {
-    /// Its records.
     pub record: &'static [Record],
-    /// Its dirs.
     pub dir: &'static [Dir],
-    /// Its answers of a quorum.
     pub listed: &'static [Listed],
-    /// Its fences.
     pub held: &'static [Held],
-    /// Its states of the bootstrap.
     pub bootstrap: &'static [Bootstrap],
-    /// Its wishes.
     pub spec: &'static [Spec],
-    /// What follows.
     pub action: Action,
 }
 
 impl Row {
-    /// Whether it is the row for these facts.
     #[must_use]
     pub fn matches(&self, facts: Facts) -> bool {
         self.record.contains(&facts.record)
@@ -35,10 +28,12 @@ impl Row {
 }
 
 const fn row(
-    record: &'static [Record], held:  &'static [Held],
+    record: &'static [Record],
+    held: &'static [Held],
     dir: &'static [Dir],
     listed: &'static [Listed],
-    bootstrap: &'static [Bootstrap], spec:  &'static [Spec],
+    bootstrap: &'static [Bootstrap],
+    spec: &'static [Spec],
     action: Action,
 ) -> Row {
     Row { record, dir, listed, held, bootstrap, spec, action }
@@ -57,7 +52,7 @@ const EMPTY: &[Dir] = &[Dir::Empty];
 const CORRUPT: &[Dir] = &[Dir::Corrupt];
 const FOREIGN: &[Dir] = &[Dir::Foreign];
 const NEWER: &[Dir] = &[Dir::Newer];
-/// What is there must not run, and is not the lineage in force.
+/// Data of this cluster that is missing or outdated, and must not run.
 const GONE: &[Dir] = &[Dir::Stale, Dir::Lost, Dir::Older];
 const ANY_DATA: &[Dir] = &[Dir::Own, Dir::Stale, Dir::Lost, Dir::Corrupt, Dir::Older, Dir::Newer];
 #[rustfmt::skip]
@@ -86,15 +81,14 @@ const ANY: &[Spec] = Spec::ALL;
 const WANTED: &[Spec] = &[Spec::Wanted];
 const UNWANTED: &[Spec] = &[Spec::Unwanted];
 
-/// The table.
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
-    // Whatever else is so.
+    // These take precedence over all other facts.
     row(&[Record::Unreadable], ANY_HELD, ANY_DIR, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R13
     row(READABLE, ANY_HELD, UNREAD, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForDir),
     row(READABLE, FENCED, READ, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecovery), // R3
 
-    // It has data, and its agent knows it.
+    // The member has data and a record.
     row(RECORDED, FREE, OWN, NOT_OUT, ANY_BOOT, ANY, Action::Start),
     row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, WANTED, Action::AddLearner),
     row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, UNWANTED, Action::Retire),
@@ -105,21 +99,22 @@ pub const ROWS: &[Row] = &[
     row(RECORDED, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
     row(RECORDED, FREE, NEWER, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R17: the record was put back
 
-    // It has none, and was a member.
+    // The directory is empty, and the member has a record.
     row(FORMED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),
     row(FORMED, FREE, EMPTY, UNSTARTED, ANY_BOOT, ANY, Action::Join),
     row(FORMED, FREE, EMPTY, UNASKED, ANY_BOOT, ANY, Action::AttestLost), // R2
     row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, WANTED, Action::AddLearner),
     row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, UNWANTED, Action::Idle),
 
-    // It has none, and its bootstrap is prepared: `new` only while nobody knows a cluster (R2).
+    // The directory is empty and a bootstrap is prepared: start as `new` only if no host has seen
+    // the cluster form (R2).
     row(PREPARED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),
     row(PREPARED, FREE, EMPTY, &[Listed::Unstarted, Listed::Unknown], UNANIMOUS, ANY, Action::StartNew),
     row(PREPARED, FREE, EMPTY, UNSTARTED, LATCHED, ANY, Action::Join),
     row(PREPARED, FREE, EMPTY, UNASKED, LATCHED, ANY, Action::WaitForQuorum),
     row(PREPARED, FREE, EMPTY, &[Listed::Unstarted, Listed::Unknown], SILENT, ANY, Action::WaitForHosts),
 
-    // Its agent knows nothing.
+    // There is no record.
     row(ABSENT, FREE, ANY_DATA, ANY_LISTED, ANY_BOOT, ANY, Action::AskToAdopt),
     row(ABSENT, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
     row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, WANTED, Action::Replace),

@@ -1,4 +1,5 @@
-//! Every combination of facts has exactly one row, the rows keep the rules, and the document shows them.
+//! Checks that each combination of facts has exactly one row, that the rows obey the safety rules,
+//! and that the manual shows them.
 
 use std::{fs, path::Path};
 
@@ -45,11 +46,11 @@ fn those(chosen: impl Fn(&Facts) -> bool) -> impl Iterator<Item = (Facts, Action
     facts.map(|facts| (facts, action(facts)))
 }
 
-/// What starts a node.
+/// The actions that start a node.
 const STARTS: [Action; 3] = [Action::Start, Action::StartNew, Action::Join];
 
 #[test]
-fn new_is_started_only_by_a_prepared_record_on_an_empty_dir_while_nobody_knows_a_cluster() {
+fn initial_state_new_requires_a_prepared_record_an_empty_dir_and_no_formed_cluster() {
     for (facts, _) in those(|facts| action(*facts) == Action::StartNew) {
         assert_eq!(facts.record, Record::Prepared, "R2: {facts:?}");
         assert_eq!(facts.dir, Dir::Empty, "R2: {facts:?}");
@@ -101,7 +102,7 @@ fn an_unreadable_record_waits() {
 }
 
 #[test]
-fn membership_changes_only_on_a_quorums_word() {
+fn membership_changes_require_a_member_list_from_a_quorum() {
     let changes = [Action::AddLearner, Action::Replace, Action::RepairOrReplace, Action::Retire];
     for (facts, _) in those(|facts| changes.contains(&action(*facts))) {
         assert_ne!(facts.listed, Listed::Unknown, "R1, R6: {facts:?}");
@@ -118,7 +119,7 @@ fn data_without_a_record_is_touched_by_adopt_alone() {
     }
 }
 
-/// The rows as they stand in the document.
+/// Renders the rows as the Markdown table of the manual.
 fn rendered() -> String {
     let words = |all: Vec<&'static str>, count: usize| {
         if all.len() == count { "any".to_owned() } else { all.join(" / ") }

@@ -1,4 +1,4 @@
-//! Verdicts on typical disasters.
+//! Recovery decisions for typical failures.
 
 use base::Index;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[test]
-fn two_lost_disks_of_three_begin_anew_from_the_third() {
+fn the_third_voter_is_the_seed_when_two_of_three_disks_are_lost() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut gone = lost(&three);
     gone.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(12) });
@@ -23,7 +23,7 @@ fn two_lost_disks_of_three_begin_anew_from_the_third() {
 }
 
 #[test]
-fn two_silent_hosts_of_three_wait_for_either() {
+fn with_two_of_three_hosts_unreachable_either_one_unblocks_recovery() {
     let three = [configuration(1, &[1, 2, 3])];
     let seen = evidence([(1, live(log(1, 10), &three))]);
     let Verdict::Wait { missing } = decide(&seen) else { panic!("silence is not death (R1)") };
@@ -33,7 +33,7 @@ fn two_silent_hosts_of_three_wait_for_either() {
 }
 
 #[test]
-fn both_confirmed_off_a_single_survivor_may_go_on_with_unknown_loss() {
+fn a_single_survivor_recovers_with_unknown_loss_once_the_others_are_confirmed_off() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut seen = evidence([(1, live(log(1, 10), &three))]);
     seen.words.insert(member(2), confirmed());
@@ -57,7 +57,7 @@ fn half_of_an_even_number_blocks_and_may_not_decide() {
 }
 
 #[test]
-fn an_agent_without_memory_bars_but_does_not_decide() {
+fn an_agent_without_a_record_blocks_but_does_not_decide() {
     let three = [configuration(1, &[1, 2, 3])];
     let seen = evidence([(1, live(log(1, 10), &three)), (2, amnesiac())]);
     let Verdict::Wait { missing } = decide(&seen) else { panic!("one record of three decides") };
@@ -116,7 +116,7 @@ fn the_seeds_tail_counts_as_kept_only_if_nobody_was_in_a_later_term() {
 }
 
 #[test]
-fn a_log_nobody_saw_end_is_not_called_whole() {
+fn a_log_is_not_complete_unless_the_exit_was_seen() {
     let two = [configuration(1, &[1, 2])];
     let mut booted = live(log(1, 10), &two);
     booted.saw_the_end = false;
@@ -129,7 +129,7 @@ fn a_log_nobody_saw_end_is_not_called_whole() {
 }
 
 #[test]
-fn what_an_agent_accepted_is_adopted() {
+fn an_accepted_choice_is_adopted() {
     let three = [configuration(1, &[1, 2, 3])];
     let choice = Choice { lineage: identity(5), seed: member(3), image_end: log(1, 9).last };
     let mut first = lost(&three);
@@ -184,7 +184,7 @@ fn a_confirmation_for_another_attempt_counts_nothing() {
 }
 
 #[test]
-fn a_backup_takes_the_place_of_a_log_only_where_each_is_known_to_be_lost() {
+fn a_backup_replaces_the_log_only_if_every_log_is_known_to_be_lost() {
     let three = [configuration(1, &[1, 2, 3])];
     let lost = || lost(&three);
     let mut seen = evidence([(1, lost()), (2, lost()), (3, lost())]);
@@ -202,9 +202,10 @@ fn a_backup_takes_the_place_of_a_log_only_where_each_is_known_to_be_lost() {
     assert!(!lacks_only_a_log(&seen), "a log is better");
 }
 
-/// Of three hosts two must have stopped their nodes for good, and no choice have been accepted before (R1).
+/// Two of three hosts must have fenced their nodes, and no earlier choice may have been accepted
+/// (R1).
 #[test]
-fn an_earlier_state_is_restored_only_where_the_old_lineage_is_barred() {
+fn a_restore_requires_the_old_generation_to_be_blocked() {
     let three = [configuration(1, &[1, 2, 3])];
     let whole = || live(log(1, 10), &three);
     assert!(may_restore(&evidence([(1, whole()), (2, whole()), (3, whole())])));

@@ -1,4 +1,4 @@
-//! R3: what a promise forbids.
+//! R3: transitions of a fence, and the starts that it forbids.
 
 use base::Epoch;
 use uuid::Uuid;
@@ -46,7 +46,7 @@ fn an_epoch_is_promised_once() {
 }
 
 #[test]
-fn an_attempt_given_up_is_not_accepted_any_more() {
+fn an_aborted_attempt_cannot_be_accepted() {
     let released = fresh().promise(&order(attempt(2))).unwrap().abort(attempt(2));
     let late = released.accept(attempt(2), &choice(2));
     assert!(matches!(late, Err(Refusal::Spent { .. })), "the lineage may have gone on since");
@@ -55,7 +55,7 @@ fn an_attempt_given_up_is_not_accepted_any_more() {
 }
 
 #[test]
-fn what_was_accepted_is_kept_and_told() {
+fn an_accepted_choice_survives_later_promises_and_aborts() {
     let accepted = fresh().promise(&order(attempt(2))).unwrap().accept(attempt(2), &choice(2));
     let later = accepted.unwrap().promise(&order(attempt(3))).unwrap();
     assert_eq!(later.accepted().map(|kept| &kept.choice), Some(&choice(2)));
@@ -75,7 +75,7 @@ fn a_log_that_changed_since_is_not_the_image() {
 }
 
 #[test]
-fn orders_of_others_are_refused() {
+fn requests_for_another_cluster_or_generation_are_refused() {
     let other = Fence::new(Uuid::from_u128(99), Epoch::new(1));
     assert!(matches!(other.promise(&order(attempt(2))), Err(Refusal::OtherCluster { .. })));
     assert!(matches!(other.permits(&identity(1)), Err(Refusal::OtherCluster { .. })));
@@ -85,7 +85,7 @@ fn orders_of_others_are_refused() {
 }
 
 #[test]
-fn a_fence_survives_its_file() {
+fn a_fence_round_trips_through_json() {
     let accepted = fresh().promise(&order(attempt(2))).unwrap().accept(attempt(2), &choice(2));
     for fence in [fresh(), accepted.unwrap()] {
         let text = serde_json::to_string(&fence).unwrap();
@@ -94,7 +94,7 @@ fn a_fence_survives_its_file() {
 }
 
 #[test]
-fn a_bootstrap_that_was_given_up_never_comes_back() {
+fn an_aborted_bootstrap_never_returns() {
     let second = fresh().succeed(CLUSTER, Epoch::new(2)).unwrap();
     assert!(matches!(second.permits(&identity(1)), Err(Refusal::OtherLineage { .. })), "R3");
     assert_eq!(second.permits(&identity(2)), Ok(()));

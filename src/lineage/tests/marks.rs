@@ -1,4 +1,4 @@
-//! R17: what makes a log stale.
+//! R17: detection of stale logs.
 
 use super::{log, mark};
 use crate::{Stale, staleness};
