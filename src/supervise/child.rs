@@ -1,5 +1,5 @@
-//! The only place that starts processes: a node under its shim, a shim under the agent, an agent
-//! under the command line, an inspection of a stopped dir. Each gets a session of its own and a clean signal mask.
+//! The only module of the manager that spawns processes: nodes, shims, agents, hooks and offline
+//! `etcd-node` commands. Each child gets its own session and an empty signal mask.
 #![expect(clippy::disallowed_methods, reason = "this is the door to process::Command")]
 
 use std::{
@@ -24,24 +24,23 @@ use rustix::fs::getxattr;
 use spec::Launch;
 use tokio::io::AsyncReadExt;
 
-/// Most that is read of what a program says of its version.
+/// Limit on the output that is read from `--version`.
 const VERSION_BYTES_MAX: u64 = 4096;
 
-/// The account a node runs under.
+/// The Unix account that a node runs as.
 #[derive(Debug, Clone)]
 pub struct Account {
-    /// User id.
     pub uid: Uid,
-    /// Main group.
+    /// Primary group.
     pub gid: Gid,
     groups: Vec<Gid>,
 }
 
 impl Account {
-    /// Looks a user up.
+    /// Looks up a user by name.
     ///
     /// # Errors
-    /// If there is none of this name.
+    /// `NotFound` if there is no such user.
     pub fn find(name: &str) -> io::Result<Self> {
         let missing =
             || io::Error::new(io::ErrorKind::NotFound, format!("there is no user {name:?}"));
@@ -51,17 +50,17 @@ impl Account {
         Ok(Self { uid: user.uid, gid: user.gid, groups })
     }
 
-    /// Whether this process already runs under it.
+    /// Whether this process already runs as this account.
     #[must_use]
     pub fn is_own(&self) -> bool {
         Uid::effective() == self.uid
     }
 
-    /// Whether it may read a file, by the modes of the file and of the folders on the way. Where a list of rights (ACL) says more, it
-    /// may.
+    /// Whether the account may read `file`, judging by the modes of the file and its parent
+    /// directories. A path with an ACL is assumed to grant access.
     ///
     /// # Errors
-    /// The system's.
+    /// The path cannot be resolved.
     pub fn may_read(&self, file: &Path) -> io::Result<bool> {
         if self.uid.is_root() {
             return Ok(true);
@@ -85,10 +84,7 @@ impl Account {
         Ok(true)
     }
 
-    /// Gives it a file or folder; a link itself, never what it leads to.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Makes the account the owner of `path`. Does not follow symlinks.
     pub fn chown(&self, path: &Path) -> io::Result<()> {
         lchown(path, Some(self.uid.as_raw()), Some(self.gid.as_raw()))
     }
@@ -101,10 +97,10 @@ impl Account {
     }
 }
 
-/// Starts a node with exactly the environment of its launch; `output` gets what it says.
+/// Starts a node with exactly the environment in `launch`, and its stdout and stderr in `output`.
 ///
 /// # Errors
-/// If it cannot be started; the message names the program or the user.
+/// The spawn failed; the message names the binary.
 pub(crate) fn spawn_node(
     launch: &Launch,
     account: Option<Account>,
@@ -124,10 +120,8 @@ pub(crate) fn spawn_node(
     })
 }
 
-/// Starts `etcd-manager` detached from this terminal and session, its output in `log`.
-///
-/// # Errors
-/// If it cannot be started.
+/// Starts `etcd-manager` detached from this terminal and session, with its output appended to
+/// `log`.
 pub fn spawn_manager<S: AsRef<OsStr>>(
     manager: &Path,
     arguments: &[S],
@@ -147,17 +141,15 @@ pub fn spawn_manager<S: AsRef<OsStr>>(
     })
 }
 
-/// Puts `etcd-manager` in the place of this process, which is one too, with the same arguments and output. Returns only why that
-/// failed.
+/// Replaces this `etcd-manager` process with the binary at `manager`, keeping its arguments and
+/// output. Returns only on failure.
 pub fn become_again(manager: &Path) -> io::Error {
     let error = Command::new(manager).args(std::env::args_os().skip(1)).exec();
     io::Error::new(error.kind(), format!("start {} again: {error}", manager.display()))
 }
 
-/// Starts an operator's hook with exactly this environment; `output` gets what it says. Its pid is its process group.
-///
-/// # Errors
-/// If it cannot be started; the message names the program.
+/// Starts an operator's hook with exactly this environment, in its own process group, writing to
+/// the file `output`.
 pub(crate) fn spawn_hook(
     program: &Path,
     environment: &BTreeMap<String, String>,
@@ -179,10 +171,11 @@ pub(crate) fn spawn_hook(
     })
 }
 
-/// What `etcd-node inspect --json` says of a stopped dir. It changes nothing there (docs/inspect-json.md).
+/// Runs `etcd-node inspect --json` on a stopped member and returns its report
+/// (docs/inspect-json.md). Changes no data.
 ///
 /// # Errors
-/// If it cannot be run, or ends without a document.
+/// The command cannot be run, or exits without a report.
 pub fn inspect(inspector: &Path, data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<Vec<u8>> {
     run_inspector(inspector, data_dir, wal_dir, &[])
 }
@@ -206,7 +199,7 @@ fn run_inspector(
     wal_dir: Option<&Path>,
     options: &[&str],
 ) -> io::Result<Vec<u8>> {
-    /// Exit statuses that come with a whole document: sound, damaged.
+    /// Exit statuses that come with a complete report: intact and corrupt.
     const WITH_DOCUMENT: [Option<i32>; 2] = [Some(0), Some(4)];
     let mut command = Command::new(inspector);
     command.args(["inspect", "--json"]).args(options);
@@ -215,43 +208,42 @@ fn run_inspector(
     }
     command.arg(data_dir).env_clear().current_dir("/").stdin(Stdio::null());
     in_own_session(&mut command, None);
-    let said = command.output()?;
-    if WITH_DOCUMENT.contains(&said.status.code()) {
-        return Ok(said.stdout);
+    let output = command.output()?;
+    if WITH_DOCUMENT.contains(&output.status.code()) {
+        return Ok(output.stdout);
     }
-    Err(io::Error::other(String::from_utf8_lossy(&said.stderr).into_owned()))
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
 }
 
-/// Has the in-tree node do something to a stopped dir (`image`, `restore`), and returns what it says. It ends with the
-/// thread that waits for it: nobody works beside the next try.
+/// Runs a command such as `etcd-node image` or `restore` to completion and returns its stdout. The
+/// child is killed if the calling thread exits, so it cannot overlap with a later attempt.
 ///
 /// # Errors
-/// If it cannot be run, or does not end well: with what it complains of.
+/// The command cannot be run or fails. The message is its stderr; the kind is `Interrupted` if a
+/// signal killed it.
 pub fn tool(program: &Path, arguments: &[String]) -> io::Result<Vec<u8>> {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().current_dir("/").stdin(Stdio::null());
     in_own_session(&mut command, None);
     end_with_parent(&mut command);
-    let said = command.output()?;
-    if said.status.success() {
-        return Ok(said.stdout);
+    let output = command.output()?;
+    if output.status.success() {
+        return Ok(output.stdout);
     }
-    let complaint = String::from_utf8_lossy(&said.stderr);
-    // One that was killed has found nothing wrong.
-    let kind = said.status.signal().map_or(io::ErrorKind::Other, |_| io::ErrorKind::Interrupted);
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    // A killed command is no evidence that its input is bad.
+    let kind = output.status.signal().map_or(io::ErrorKind::Other, |_| io::ErrorKind::Interrupted);
     Err(io::Error::new(
         kind,
         match complaint.trim() {
-            "" => format!("{} {}: {}", program.display(), arguments.join(" "), said.status),
+            "" => format!("{} {}: {}", program.display(), arguments.join(" "), output.status),
             complaint => complaint.to_owned(),
         },
     ))
 }
 
-/// The same for one that goes on: it ends with the thread that started it at the latest. `output` gets what it says.
-///
-/// # Errors
-/// If it cannot be started.
+/// Like [`tool`] for a long-running command: returns at once, and writes the child's output to the
+/// file `output`.
 pub fn spawn_tool(program: &Path, arguments: &[String], output: &Path) -> io::Result<Child> {
     let output =
         OpenOptions::new().create(true).write(true).truncate(true).mode(0o640).open(output)?;
@@ -268,11 +260,11 @@ pub fn spawn_tool(program: &Path, arguments: &[String], output: &Path) -> io::Re
     command.spawn()
 }
 
-/// What a program prints for `--version`, within `limit`; it and what it started are ended then. One that takes no
-/// flags finds no data dir that it could use.
+/// Returns the output of `binary --version`, then kills the process group. `ETCD_DATA_DIR` is set
+/// to an unusable path in case the binary ignores the flag and starts serving.
 ///
 /// # Errors
-/// If it cannot be started, or does not end in time.
+/// The binary cannot be started, or does not close its stdout within `limit`.
 pub async fn version_text(
     binary: &Path,
     account: Option<Account>,
@@ -292,7 +284,7 @@ pub async fn version_text(
     let mut child = command.kill_on_drop(true).spawn()?;
     let group = child.id().and_then(|pid| i32::try_from(pid).ok());
     let mut text = String::new();
-    let said = match child.stdout.take() {
+    let read = match child.stdout.take() {
         Some(out) => {
             let mut out = out.take(VERSION_BYTES_MAX);
             tokio::time::timeout(limit, out.read_to_string(&mut text)).await
@@ -300,11 +292,11 @@ pub async fn version_text(
         None => Ok(Ok(0)),
     };
     if let Some(group) = group {
-        // It is its session's first process, and not waited for yet: the number is its own.
+        // The child leads the group and has not been reaped, so the id cannot have been reused.
         killpg(Pid::from_raw(group), Signal::SIGKILL).unwrap_or_default();
     }
     drop(child.wait().await);
-    match said {
+    match read {
         Ok(read) => read.map(|_| text),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {limit:?}"))),
     }
@@ -318,7 +310,7 @@ fn end_with_parent(command: &mut Command) {
     let parent = nix::unistd::getpid();
     let prepare = move || {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-        // It may have ended before that was set.
+        // The parent may have exited before the signal was set up.
         if nix::unistd::getppid() == parent {
             Ok(())
         } else {

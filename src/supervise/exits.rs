@@ -1,4 +1,5 @@
-//! How a run ended, by a table over exit code, signal and last lines, and when the node is started again.
+//! Classifies a node's exit by its status, signal and last log lines, and computes the restart
+//! backoff.
 
 #[cfg(test)]
 mod tests;
@@ -7,110 +8,105 @@ use std::{collections::VecDeque, fmt, time::Duration};
 
 use crate::logfile::is_trace_head;
 
-/// What is known about an end.
+/// The input of [`classify`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ExitFacts {
-    /// Exit code, if it exited.
     pub code: Option<i32>,
-    /// Signal, if one ended it.
     pub signal: Option<i32>,
-    /// Why it could not even be started.
+    /// Set if the process could not be spawned.
     pub spawn_error: Option<String>,
-    /// Whether we had asked it to stop.
+    /// Whether the shim had been asked to stop the node.
     pub stop_asked: bool,
-    /// Whether the kernel's out-of-memory counter rose while it ran.
+    /// Whether the kernel's out-of-memory counter rose during the run.
     pub oom_counter_rose: bool,
-    /// Bytes free in the file system of its data dir.
+    /// Free bytes in the data directory's file system.
     pub free_bytes: Option<u64>,
-    /// Its last lines, oldest first.
+    /// The last log lines, oldest first.
     pub tail: Vec<String>,
 }
 
-/// Kinds of ends.
+/// Why a node exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// We asked for it.
+    /// A stop was requested.
     Stopped,
-    /// Another member removed it from the cluster.
+    /// The member was removed from the cluster.
     Removed,
-    /// The binary could not be started.
     CannotStart,
-    /// Its arguments or environment are refused.
+    /// The node rejected its flags or environment.
     BadConfiguration,
-    /// An address it listens on is taken.
     PortInUse,
-    /// The disk is full.
     DiskFull,
-    /// Another process holds its data dir.
+    /// Another process holds the data directory.
     DataDirInUse,
-    /// Its log or store is damaged, or older than what it acknowledged.
+    /// The WAL or database is corrupt, or lacks acknowledged entries.
     DataDirDamaged,
-    /// Its initial corruption check found a peer with another hash. Either side may be wrong.
+    /// The initial corruption check found a peer with a different hash. Either side may be wrong.
     DataDiffers,
-    /// Its key space is lost, and no other member gives its own yet.
+    /// The database is lost, and no other member has supplied a copy yet.
     KeySpaceLost,
-    /// A promise forbids it to run its data dir (R3).
+    /// The fence forbids running this data directory (R3).
     Fenced,
-    /// Its record outside the data dir is missing, damaged, or of another dir (R13).
+    /// The member record is missing, corrupt or belongs to another data directory (R13).
     RecordUnusable,
-    /// Its data dir does not hold what it acknowledged (R2, R17).
+    /// The data directory lacks entries that the member acknowledged (R2, R17).
     DataLost,
-    /// It could not write its record, and so acknowledged nothing more.
+    /// The member record could not be written, so the node stopped acknowledging.
     RecordUnwritable,
-    /// It may not read or write its data dir.
+    /// Permission was denied, or the file system is read-only.
     DataDirRefused,
-    /// The kernel killed it for memory.
+    /// The kernel's OOM killer ended it.
     OutOfMemory,
-    /// A bug or an impossible state in the node.
     Panicked,
-    /// A signal that we did not send.
+    /// A signal that the manager did not send.
     Killed,
-    /// It exited with success though nobody asked.
+    /// Exit status 0, although no stop was requested.
     LeftQuietly,
-    /// It exited with a failure that no other row explains.
+    /// A non-zero status that no other row explains.
     Failed,
-    /// Nobody saw how it ended.
+    /// The exit was not observed.
     Unknown,
 }
 
-/// What the supervisor does about it.
+/// The supervisor's reaction to an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExitAction {
-    /// Stays down until an operator, a new spec or a plan starts it.
+    /// Do not restart until an operator, a new spec or a plan starts the node.
     StayDown,
-    /// Restarts after a pause; does not count towards a crash loop.
+    /// Restart after a backoff. Does not count towards a crash loop.
     Retry,
-    /// Restarts after a pause; too many of these are a crash loop.
+    /// Restart after a backoff. Too many strikes make a crash loop.
     Strike,
 }
 
-/// A row of the table.
+/// One rule of [`EXIT_TABLE`].
 #[derive(Debug)]
 pub struct Row {
-    /// What it is.
     pub cause: Cause,
-    /// What follows.
     pub action: ExitAction,
-    /// What a person may do.
+    /// Advice for the operator.
     pub remedy: &'static str,
     matches: fn(&ExitFacts) -> bool,
 }
 
-/// The table. The order matters: what we asked for first, then what the node says in so many
-/// words, then what its exit status says.
+/// The classification rules; the first match wins. Requested stops come first, then specific log
+/// messages, then the bare exit status.
+///
+/// The phrases are lower-case fragments of the log messages of upstream etcd and of `etcd-node`.
 pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Removed,
         action: ExitAction::StayDown,
         remedy: "it is no member any more: take it out of the spec",
         matches: |facts| {
-            let is_told = facts.has_ever_said("permanently removed from the cluster");
-            let panicked = facts.says(&[PANIC_OF_A_REMOVED_MEMBER]);
+            let logged_removal = facts.ever_logged("permanently removed from the cluster");
+            let panicked = facts.logged(&[PANIC_OF_A_REMOVED_MEMBER]);
             // Recent stock releases may report their own shutdown as a listener failure.
-            let stopping = facts.code == Some(1) && facts.says(&["server is stopping"]);
-            (facts.code == Some(0) || stopping) && is_told
-                || panicked && (is_told || facts.tail.iter().any(|line| is_own_removal(line)))
+            let stopping = facts.code == Some(1) && facts.logged(&["server is stopping"]);
+            (facts.code == Some(0) || stopping) && logged_removal
+                || panicked
+                    && (logged_removal || facts.tail.iter().any(|line| is_own_removal(line)))
         },
     },
     Row {
@@ -125,7 +121,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         remedy: "check `binary` and `user` in the spec",
         matches: |facts| facts.spawn_error.is_some(),
     },
-    // etcd-node's own statuses (docs/exit-codes.md); no Go etcd ends with them.
+    // Exit statuses that only etcd-node uses (docs/exit-codes.md).
     Row {
         cause: Cause::Fenced,
         action: ExitAction::StayDown,
@@ -149,7 +145,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         action: ExitAction::Retry,
         remedy: "free space on the disks of its data dir, its log and the agent's state dir",
         matches: |facts| {
-            facts.says(&["no space left on device", "disk quota exceeded"])
+            facts.logged(&["no space left on device", "disk quota exceeded"])
                 || facts.free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
         },
     },
@@ -157,40 +153,42 @@ pub const EXIT_TABLE: [Row; 21] = [
         cause: Cause::RecordUnwritable,
         action: ExitAction::StayDown,
         remedy: "mend the disk of its record, then etcd-manager start",
-        matches: |facts| facts.failed() && facts.says(&["the record cannot be written"]),
+        matches: |facts| facts.failed() && facts.logged(&["the record cannot be written"]),
     },
     Row {
         cause: Cause::PortInUse,
         action: ExitAction::Retry,
         remedy: "end the process that holds the port, or give the node another",
-        matches: |facts| facts.says(&PORT_IN_USE),
+        matches: |facts| facts.logged(&PORT_IN_USE),
     },
     Row {
         cause: Cause::DataDirInUse,
         action: ExitAction::Retry,
         remedy: "end the process that holds the data dir",
         matches: |facts| {
-            facts.says(&["file already locked", "holds the file lock", "data dir is in use"])
+            facts.logged(&["file already locked", "holds the file lock", "data dir is in use"])
         },
     },
     Row {
         cause: Cause::KeySpaceLost,
         action: ExitAction::Strike,
         remedy: "start a member whose key space is whole: this one takes it from there",
-        matches: |facts| facts.failed() && facts.says(&["no other member gives its key space now"]),
+        matches: |facts| {
+            facts.failed() && facts.logged(&["no other member gives its key space now"])
+        },
     },
     Row {
         cause: Cause::DataDiffers,
         action: ExitAction::Strike,
         remedy: "keep its data: the manager compares all members, and `etcd-manager status` reports the result",
-        matches: |facts| facts.failed() && facts.says(&["data inconsistency"]),
+        matches: |facts| facts.failed() && facts.logged(&["data inconsistency"]),
     },
     Row {
         cause: Cause::DataDirDamaged,
         action: ExitAction::StayDown,
         remedy: "keep the data dir as it is: beside a quorum etcd-manager apply archives it and adds the member anew",
         matches: |facts| {
-            facts.says(&[
+            facts.logged(&[
                 "crc mismatch",
                 "is out of range [lastindex",
                 "invalid database",
@@ -206,7 +204,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         action: ExitAction::Strike,
         remedy: "let the node's user write its data dir, and read its certificates and keys",
         matches: |facts| {
-            facts.failed() && facts.says(&["permission denied", "read-only file system"])
+            facts.failed() && facts.logged(&["permission denied", "read-only file system"])
         },
     },
     Row {
@@ -215,8 +213,8 @@ pub const EXIT_TABLE: [Row; 21] = [
         remedy: "correct the flags in the spec and apply it",
         matches: |facts| {
             // A key file that cannot be read may be on a disk that is mounted later.
-            let is_refusal = facts.says(&[HINT_AT_HELP]) && !facts.says(&["(os error "]);
-            facts.failed() && (is_refusal || facts.says(&BAD_CONFIGURATION))
+            let is_refusal = facts.logged(&[HINT_AT_HELP]) && !facts.logged(&["(os error "]);
+            facts.failed() && (is_refusal || facts.logged(&BAD_CONFIGURATION))
         },
     },
     Row {
@@ -230,7 +228,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         action: ExitAction::Strike,
         remedy: "keep the log and report it",
         matches: |facts| {
-            facts.says(&["panic:", "panicked at", "goroutine "]) || facts.signal == Some(SIGABRT)
+            facts.logged(&["panic:", "panicked at", "goroutine "]) || facts.signal == Some(SIGABRT)
         },
     },
     Row {
@@ -259,7 +257,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     },
 ];
 
-/// Below this many free bytes an end counts as a full disk.
+/// An exit with less free space than this counts as a full disk.
 const FREE_BYTES_MIN: u64 = 1024 * 1024;
 const PORT_IN_USE: [&str; 2] = ["address already in use", "address in use"];
 const BAD_CONFIGURATION: [&str; 9] = [
@@ -273,40 +271,40 @@ const BAD_CONFIGURATION: [&str; 9] = [
     "member count is unequal",
     "unmatched member while checking peerurls",
 ];
-/// Said by a Go etcd that is asked for its status between its removal and its end.
+/// Upstream etcd panics with this text if it gets a status request after its own removal.
 const PANIC_OF_A_REMOVED_MEMBER: &str = "failed to find local id";
-/// Follows the reason for which `etcd-node` refuses its configuration.
+/// `etcd-node` prints this after the reason for rejecting its configuration.
 const HINT_AT_HELP: &str = "see 'etcd-node --help'";
-/// Letters of the last words that are repeated in a status.
-const WORDS_MAX: usize = 200;
+/// Number of characters of a log line that are quoted in the status.
+const QUOTE_CHARS_MAX: usize = 200;
 const SIGABRT: i32 = 6;
 const SIGKILL: i32 = 9;
-/// Lines at the end that count as the node's last words.
-const LAST_WORDS: usize = 12;
+/// Number of final log lines that are searched for the cause.
+const FINAL_LINES: usize = 12;
 
-/// A text of a JSON line, which may be cut off.
+/// Extracts a string field from a JSON log line, which may be truncated.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = line.split_once(&format!("\"{name}\":\""))?;
     Some(rest.split_once('"').map_or(rest, |(value, _)| value))
 }
 
-/// Whether a member says here that it has taken itself out of its list.
+/// Whether this log line reports the removal of the local member.
 fn is_own_removal(line: &str) -> bool {
     let removed = field(line, "removed-remote-peer-id");
     removed.is_some() && removed == field(line, "local-member-id")
 }
 
 impl ExitFacts {
-    fn says(&self, phrases: &[&str]) -> bool {
-        self.line_saying(phrases).is_some()
+    fn logged(&self, phrases: &[&str]) -> bool {
+        self.line_containing(phrases).is_some()
     }
 
-    fn has_ever_said(&self, phrase: &str) -> bool {
+    fn ever_logged(&self, phrase: &str) -> bool {
         self.tail.iter().any(|line| line.to_lowercase().contains(phrase))
     }
 
-    fn line_saying(&self, phrases: &[&str]) -> Option<&str> {
-        let last = self.tail.iter().rev().take(LAST_WORDS);
+    fn line_containing(&self, phrases: &[&str]) -> Option<&str> {
+        let last = self.tail.iter().rev().take(FINAL_LINES);
         last.map(String::as_str).find(|line| {
             let line = line.to_lowercase();
             phrases.iter().any(|phrase| line.contains(phrase))
@@ -317,10 +315,10 @@ impl ExitFacts {
         self.code.is_some_and(|code| code != 0)
     }
 
-    /// The port that it could not have, if it names one: the last one before the complaint.
+    /// The port that could not be bound: the last one that the log line names before the error.
     #[must_use]
     pub(crate) fn port_refused(&self) -> Option<u16> {
-        let line = self.line_saying(&PORT_IN_USE)?.to_lowercase();
+        let line = self.line_containing(&PORT_IN_USE)?.to_lowercase();
         let complaint = PORT_IN_USE.iter().filter_map(|phrase| line.find(phrase)).min()?;
         line.get(..complaint)?
             .split(|c: char| c.is_whitespace() || c == '"' || c == ',')
@@ -329,15 +327,16 @@ impl ExitFacts {
             .find_map(|(_, port)| port.trim_end_matches('/').parse().ok())
     }
 
-    /// Why it refused its configuration. A Go etcd prints its usage after that.
+    /// The reason for rejecting the configuration. This is not the last line, because upstream etcd
+    /// prints its usage afterwards.
     #[must_use]
     pub(crate) fn refusal(&self) -> Option<String> {
-        self.line_saying(&BAD_CONFIGURATION).map(shortened).or_else(|| self.last_words())
+        self.line_containing(&BAD_CONFIGURATION).map(shortened).or_else(|| self.last_message())
     }
 
-    /// Its last message, shortened.
+    /// The last log message, shortened.
     #[must_use]
-    pub(crate) fn last_words(&self) -> Option<String> {
+    pub(crate) fn last_message(&self) -> Option<String> {
         let is_message = |line: &&String| {
             let is_hint = line.to_lowercase().starts_with(HINT_AT_HELP);
             !line.is_empty() && !is_trace_head(line.as_bytes()) && !is_hint
@@ -346,17 +345,17 @@ impl ExitFacts {
     }
 }
 
-/// The beginning of a line of the log; of a JSON line the message and the error.
+/// Truncates a log line. A JSON line is first reduced to its message and error.
 fn shortened(line: &str) -> String {
     let words = match (field(line, "msg"), field(line, "error")) {
         (Some(message), Some(error)) => format!("{message}: {error}"),
         (Some(message), None) => message.to_owned(),
         _ => line.to_owned(),
     };
-    words.chars().take(WORDS_MAX).collect()
+    words.chars().take(QUOTE_CHARS_MAX).collect()
 }
 
-/// The first row that fits.
+/// Returns the first matching row.
 #[must_use]
 pub(crate) fn classify(facts: &ExitFacts) -> &'static Row {
     EXIT_TABLE
@@ -409,17 +408,16 @@ impl fmt::Display for Cause {
 /// Limits of the restart policy, from `[supervise]` of the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestartLimits {
-    /// First pause.
+    /// The first backoff.
     pub backoff_min: Duration,
-    /// Longest pause; also how long a run must last to count as good.
+    /// The longest backoff. A run that lasts this long resets the backoff.
     pub backoff_max: Duration,
-    /// Strikes within the window that make a crash loop.
+    /// Number of strikes within `restart_window` that make a crash loop.
     pub restart_limit: u32,
-    /// The window.
     pub restart_window: Duration,
 }
 
-/// What an agent goes by until it has a spec.
+/// The limits that apply until the agent has a spec.
 impl Default for RestartLimits {
     fn default() -> Self {
         Self {
@@ -431,39 +429,34 @@ impl Default for RestartLimits {
     }
 }
 
-/// One end of a run, as the policy sees it.
+/// One exit, as input for [`RestartHistory::decide`].
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct End {
-    /// What the table says.
     pub action: ExitAction,
     /// How long the run lasted.
     pub lasted: Duration,
-    /// Monotonic time of the end, from any fixed origin.
+    /// Monotonic time of the exit, from any fixed origin.
     pub at: Duration,
-    /// Uniform in 0..1.
+    /// Jitter, uniform in 0..1.
     pub random: f64,
 }
 
-/// What to do.
+/// Whether and when to restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Leave it down.
     StayDown,
-    /// Start it after a pause.
     Restart {
-        /// The pause.
         after: Duration,
     },
-    /// It ends again and again: start it after the longest pause, and say so.
+    /// The node keeps exiting: restart after the longest backoff, and report the loop.
     CrashLoop {
-        /// The pause.
         after: Duration,
         /// Strikes within the window.
         strikes: u32,
     },
 }
 
-/// What the policy remembers of a node.
+/// A node's recent exits.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RestartHistory {
     strikes: VecDeque<Duration>,
@@ -471,7 +464,7 @@ pub(crate) struct RestartHistory {
 }
 
 impl RestartHistory {
-    /// Decides on an end and remembers it.
+    /// Records an exit and decides whether and when to restart.
     pub(crate) fn decide(&mut self, limits: &RestartLimits, end: End) -> Decision {
         if end.action == ExitAction::StayDown {
             *self = Self::default();
@@ -490,21 +483,21 @@ impl RestartHistory {
         }
         let strikes = u32::try_from(self.strikes.len()).unwrap_or(u32::MAX);
         if strikes >= limits.restart_limit {
-            // Bounded: the newest strikes are enough to stay over the limit.
+            // Bounds the queue: the newest strikes suffice to stay at the limit.
             self.strikes.pop_front();
             return Decision::CrashLoop { after: limits.backoff_max, strikes };
         }
         Decision::Restart { after: pause }
     }
 
-    /// Forgets everything: an operator or a new configuration starts afresh.
+    /// Resets the backoff, after an operator's start or a new configuration.
     pub(crate) fn forget(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Doubles with each short run up to the maximum; between half and all of it, at random, so that
-/// nodes that fell together do not rise together.
+/// Doubles with each short run, up to the maximum. Jitter of 50 to 100% keeps nodes that failed
+/// together from restarting together.
 fn pause(limits: &RestartLimits, short_runs: u32, random: f64) -> Duration {
     let doubled = limits.backoff_min.saturating_mul(2u32.saturating_pow(short_runs.min(20)));
     let full = doubled.min(limits.backoff_max);

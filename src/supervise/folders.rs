@@ -1,5 +1,6 @@
-//! Folders of nodes: made private below parents that other users may pass through, and given to the user that a node runs
-//! as. Nodes of another user live beside the agent's own state.
+//! Creates private directories for nodes and transfers them to the node's user. New parent
+//! directories stay traversable, because a node of another user may live next to the agent's own
+//! state.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -19,19 +20,16 @@ use rustix::{
 
 use crate::child::Account;
 
-/// Folders within folders.
+/// Limit on the nesting of directories.
 const DEPTH_MAX: usize = 32;
-/// Links on the way to a folder, as the kernel counts them.
+/// Limit on the symlinks in one path, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// Parents that had to be made.
+/// Mode of parent directories that had to be created.
 const PARENT_MODE: u32 = 0o755;
 
-/// Makes `folder` (mode 0700) durably, and its missing parents passable. One that exists is left
-/// as it is.
-///
-/// # Errors
-/// The system's.
+/// Durably creates `folder` with mode 0700, and any missing parents with 0755. Existing directories
+/// are left as they are.
 pub fn make_private(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     let missing: Vec<PathBuf> = folder
         .ancestors()
@@ -46,12 +44,15 @@ pub fn make_private(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a folder and all in it to an account, save the files that others have in it. Nothing outside of it changes hands,
-/// whatever its last user has put there: links in it are not followed, and a file with a second name is refused. Returns
-/// whether it was done: not behind a link on the way that another than root may have made.
+/// Recursively transfers a directory to `account`, except for top-level entries that are not the
+/// node's, such as `lost+found`.
+///
+/// Nothing outside the directory can change owner, whatever its previous user put there: symlinks
+/// are not followed, and hard-linked files are refused. Returns false without any change if the
+/// path crosses a symlink that a non-root user could have created.
 ///
 /// # Errors
-/// `InvalidInput` for such a file; else the system's.
+/// `InvalidInput` for a hard-linked file, or an I/O error.
 pub fn give(folder: &Path, account: &Account) -> io::Result<bool> {
     let given = open_trusted(folder).and_then(|opened| match opened {
         Some(opened) => give_open(opened.as_fd(), account, DEPTH_MAX, &is_of_others).map(|()| true),
@@ -63,7 +64,8 @@ pub fn give(folder: &Path, account: &Account) -> io::Result<bool> {
     })
 }
 
-/// What lies at a path, nothing if a link on the way is, or lies in a folder, of another than root.
+/// Opens `path`. Returns `None` if it crosses a symlink that root does not own, or whose directory
+/// root does not own.
 fn open_trusted(path: &Path) -> io::Result<Option<OwnedFd>> {
     let open = |at: BorrowedFd<'_>, name: &OsStr| {
         openat(at, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
@@ -95,7 +97,7 @@ fn open_trusted(path: &Path) -> io::Result<Option<OwnedFd>> {
     Ok(Some(at))
 }
 
-/// The parts of a path, the last one first.
+/// The components of a path, in reverse order.
 fn names(path: &Path) -> Vec<OsString> {
     let named = |part: Component<'_>| match part {
         Component::Normal(_) | Component::ParentDir => Some(part.as_os_str().to_owned()),
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn new_parents_can_be_passed_and_the_folder_is_private() {
+    fn new_parents_are_traversable_and_the_directory_is_private() {
         let root = tempfile::tempdir().unwrap();
         let before = mode(root.path());
         let folder = root.path().join("a/b/c");
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_changes_hands_with_all_of_a_node_and_nothing_else() {
+    fn ownership_changes_for_the_nodes_files_only() {
         if !nix::unistd::Uid::effective().is_root() {
             return; // Only root gives files away.
         }
@@ -185,7 +187,7 @@ mod tests {
         for kept in ["n1/.ssh", "n1/.ssh/keys", "outside", "alias"] {
             assert_eq!(owner(kept), 0, "{kept}");
         }
-        // A node that may write above its data dir could put a link there.
+        // A node with write access above its data directory could put a symlink there.
         fs::create_dir_all(at("roots/conf")).unwrap();
         symlink(at("roots"), at("n1/member/deep")).unwrap();
         assert!(!give(&at("n1/member/deep"), &nobody).unwrap());

@@ -1,5 +1,5 @@
-//! Nodes that no manager has started: which processes of this machine they are, and what they run with, by their command line,
-//! variables and configuration file.
+//! Finds running etcd processes in `/proc` and reconstructs their configuration from the command
+//! line, environment and configuration file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,8 @@ use crate::{
     record::NodeDir,
 };
 
-/// Variables that programs written in Go obey, and etcd's own HTTP client. All others of a login shell are left behind.
+/// Variables that affect the Go runtime or etcd's HTTP client. The rest of a login shell's
+/// environment is dropped.
 const OBEYED: [&str; 13] = [
     "GODEBUG",
     "GOGC",
@@ -35,17 +36,17 @@ const OBEYED: [&str; 13] = [
     "SSL_CERT_DIR",
     "SSL_CERT_FILE",
 ];
-/// Where a member has its key space: a real etcd, and ours.
+/// The database file of upstream etcd and of `etcd-node`.
 const KEY_SPACES: [&str; 2] = ["member/snap/db", "member/kv/state.redb"];
-/// Longest wait for a program to say its version.
+/// Timeout for `--version`.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Flags of etcd 3.4 that 3.5 does not know, and whether a value follows.
+/// Flags of etcd 3.4 that 3.5 removed, and whether each takes a value.
 const GONE: [(&str, bool); 3] = [
     ("debug", false),
     ("experimental-backend-bbolt-freelist-type", true),
     ("log-package-levels", true),
 ];
-/// What etcd says in front of its version.
+/// Prefix of the version line in the output of `--version`.
 const VERSION_MARK: &str = "etcd Version:";
 
 /// Why the configuration of a running etcd process cannot be determined.
@@ -79,19 +80,17 @@ pub enum SettingsError {
     AllowedClientNames { file: PathBuf },
 }
 
-/// A node and its process.
+/// A running etcd process and its configuration.
 #[derive(Debug, Clone)]
 pub struct FoundProcess {
-    /// The process.
     pub process: ProcessId,
-    /// What it runs with.
     pub node: FoundNode,
-    /// Flags of old that it was given, and that no spec can have.
+    /// Obsolete flags of the process that a spec cannot express.
     pub left_out: Vec<String>,
 }
 
-/// The processes of this machine that have a member's key space open, and may be looked at. What runs in a container, or in a network of
-/// its own, is none of them.
+/// Lists the visible processes that have an etcd database open. Processes in another PID or network
+/// namespace, such as containers, are skipped.
 #[must_use]
 pub fn member_processes() -> Vec<i32> {
     let spaces =
@@ -116,28 +115,28 @@ pub fn nodes_with_shim(state_dir: &Path) -> BTreeSet<String> {
     pids().into_iter().filter_map(node_of).collect()
 }
 
-/// What a process runs with.
+/// Reads the configuration of an etcd process.
 ///
 /// # Errors
-/// In words: it has ended, or runs with what etcd 3.4 and 3.5 do not know.
+/// The process has exited, or uses settings that etcd 3.4 and 3.5 do not have.
 pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
-    let told = |error: io::Error| ReadProcessError::Io { pid, error };
+    let io_error = |error: io::Error| ReadProcessError::Io { pid, error };
     let place = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
-    let process = ProcessId::of(pid).map_err(told)?;
-    let folder = fs::read_link(place("cwd")).map_err(told)?;
-    let words = words(&fs::read(place("cmdline")).map_err(told)?);
-    let variables = read_environment(&fs::read(place("environ")).map_err(told)?);
-    let uid = fs::metadata(place("")).map_err(told)?.uid();
+    let process = ProcessId::of(pid).map_err(io_error)?;
+    let folder = fs::read_link(place("cwd")).map_err(io_error)?;
+    let words = words(&fs::read(place("cmdline")).map_err(io_error)?);
+    let variables = read_environment(&fs::read(place("environ")).map_err(io_error)?);
+    let uid = fs::metadata(place("")).map_err(io_error)?.uid();
     let (given, left_out) = settings(&words, &variables, &folder)
         .map_err(|error| ReadProcessError::Settings { pid, error })?;
     let exe = place("exe");
-    let version = child::version_text(&exe, None, ANSWER_MAX).await.map_err(told)?;
+    let version = child::version_text(&exe, None, ANSWER_MAX).await.map_err(io_error)?;
     let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let absolute =
         |flag: &str| Some(given.text(flag)).filter(|it| !it.is_empty()).map(|it| folder.join(it));
     let node = FoundNode {
         name: given.text("name").to_owned(),
-        binary: program(&words, &exe).map_err(told)?,
+        binary: program(&words, &exe).map_err(io_error)?,
         version,
         user: user(uid)?,
         data_dir: absolute("data-dir")
@@ -149,14 +148,14 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
             .filter(|(name, _)| OBEYED.contains(&name.as_str()))
             .collect(),
     };
-    // The number may have been given to another one meanwhile.
+    // The pid may have been reused meanwhile.
     if !process.is_alive().unwrap_or(false) {
         return Err(ReadProcessError::Exited { pid });
     }
     Ok(FoundProcess { process, node, left_out })
 }
 
-/// The file that a process writes what it says to; none if that is no file, as under a shim.
+/// The regular file that receives a process's stdout or stderr. `None` for a pipe, as under a shim.
 #[must_use]
 pub fn log_file(pid: i32) -> Option<PathBuf> {
     [1, 2].iter().find_map(|descriptor| {
@@ -166,7 +165,7 @@ pub fn log_file(pid: i32) -> Option<PathBuf> {
     })
 }
 
-/// Where a node says what it has to say: into the manager's file, or into that of whoever has started it.
+/// A node's log file: the manager's, or the one that an adopted process was started with.
 #[must_use]
 pub fn log_of(spec: &ClusterSpec, node: &str) -> PathBuf {
     let owner = spec.node(node).and_then(|node| data_dir_owner(&node.data_dir));
@@ -174,7 +173,7 @@ pub fn log_of(spec: &ClusterSpec, node: &str) -> PathBuf {
     others.unwrap_or_else(|| spec.log_path(node))
 }
 
-/// Whether a process says what it has to say to a shim.
+/// Whether a process's stdout is a shim's pipe.
 #[must_use]
 pub fn has_shim(pid: i32) -> bool {
     let output = fs::read_link(format!("/proc/{pid}/fd/1"));
@@ -183,14 +182,15 @@ pub fn has_shim(pid: i32) -> bool {
     })
 }
 
-/// The version in what etcd says for `--version`: `etcd Version: 3.5.1`.
+/// Extracts the version from output such as `etcd Version: 3.5.1`.
 #[must_use]
 pub fn version_in(text: &str) -> Option<String> {
     let version = text.lines().find_map(|line| line.trim().strip_prefix(VERSION_MARK))?.trim();
     version.starts_with(|it: char| it.is_ascii_digit()).then(|| version.to_owned())
 }
 
-/// What was given, and which flags of old were, too. A file counts alone, and a flag before its variable.
+/// Returns the effective settings and the obsolete flags. As in etcd, a configuration file
+/// overrides everything else, and a flag overrides its variable.
 fn settings(
     words: &[String],
     variables: &BTreeMap<String, String>,
@@ -224,7 +224,7 @@ fn settings(
     Ok((given, [read.ignored, gone].concat()))
 }
 
-/// The arguments that etcd 3.5 knows, and the names of the other flags.
+/// Splits the arguments into those that etcd 3.5 knows and the names of obsolete flags.
 fn without_gone(words: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut known, mut gone) = (Vec::new(), Vec::new());
     let mut words = words.iter();
@@ -246,7 +246,7 @@ fn without_gone(words: &[String]) -> (Vec<String>, Vec<String>) {
     (known, gone)
 }
 
-/// With paths that mean the same from every folder.
+/// Returns the flags with relative paths made absolute.
 fn flags_of(given: &Given, folder: &Path) -> BTreeMap<String, String> {
     let placed = |kind: Kind, value: &str| {
         if kind == Kind::Path && !value.is_empty() {
@@ -258,7 +258,8 @@ fn flags_of(given: &Given, folder: &Path) -> BTreeMap<String, String> {
     given.iter().map(|(flag, value)| (flag.name.to_owned(), placed(flag.kind, value))).collect()
 }
 
-/// As it was called, if that is the file; else where the file is.
+/// The binary's path: `argv[0]` if that resolves to the running executable, otherwise the
+/// executable's own path.
 fn program(words: &[String], exe: &Path) -> io::Result<PathBuf> {
     let running = fs::read_link(exe)?;
     let called = words.first().map(PathBuf::from).filter(|called| called.is_absolute());
@@ -269,7 +270,7 @@ fn program(words: &[String], exe: &Path) -> io::Result<PathBuf> {
     Ok(PathBuf::from(text.strip_suffix(" (deleted)").unwrap_or(&text)))
 }
 
-/// None for the agent's own.
+/// The name of a user, or `None` for the agent's own.
 fn user(uid: u32) -> Result<Option<String>, ReadProcessError> {
     if Uid::effective().as_raw() == uid {
         return Ok(None);
@@ -279,13 +280,13 @@ fn user(uid: u32) -> Result<Option<String>, ReadProcessError> {
     found.map(|user| Some(user.name)).ok_or(ReadProcessError::UnnamedUser { uid })
 }
 
-/// Texts, each ended by a zero.
+/// Splits NUL-terminated strings.
 fn words(bytes: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(bytes);
     text.strip_suffix('\0').unwrap_or(&text).split('\0').map(str::to_owned).collect()
 }
 
-/// `NAME=VALUE`, each ended by a zero.
+/// Parses NUL-terminated `NAME=VALUE` pairs.
 pub(crate) fn read_environment(bytes: &[u8]) -> BTreeMap<String, String> {
     let pairs = words(bytes).into_iter();
     pairs
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_counts_before_its_variable_and_paths_are_made_absolute() {
+    fn a_flag_overrides_its_variable_and_paths_become_absolute() {
         let variables = [("ETCD_NAME", "other"), ("ETCD_WAL_DIR", "wal"), ("ETCDCTL_API", "3")];
         let line =
             "/usr/local/bin/etcd --name n1 --debug --log-package-levels x=DEBUG --data-dir=d";
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_process_with_a_configuration_file_the_file_counts_alone() {
+    fn a_configuration_file_overrides_flags_and_variables() {
         let folder = tempfile::tempdir().unwrap();
         #[expect(clippy::disallowed_methods, reason = "test input")]
         fs::write(folder.path().join("etcd.yml"), "name: filed\nsnapshot-count: 7\n").unwrap();
@@ -337,10 +338,10 @@ mod tests {
     }
 
     #[test]
-    fn the_version_is_what_follows_etcds_own_words() {
-        let said = |text| version_in(text);
-        assert_eq!(said("etcd Version: 3.4.23\nGit SHA: x\n").as_deref(), Some("3.4.23"));
-        assert_eq!(said("etcdctl version: 3.5.1"), None);
-        assert_eq!(said("etcd Version: unknown"), None);
+    fn the_version_is_parsed_from_the_version_line() {
+        let version = |text| version_in(text);
+        assert_eq!(version("etcd Version: 3.4.23\nGit SHA: x\n").as_deref(), Some("3.4.23"));
+        assert_eq!(version("etcdctl version: 3.5.1"), None);
+        assert_eq!(version("etcd Version: unknown"), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Runs an operator's hook: a program of its own process group, for a bounded time, its output kept in a file of which
-//! the last lines are told. One that takes too long ends with all that it has started.
+//! Runs an operator's hook in its own process group, with a timeout that kills the whole group. The
+//! output goes to a file, whose last lines are quoted if the hook fails.
 
 use std::{
     collections::BTreeMap,
@@ -17,24 +17,22 @@ use nix::{
 
 use crate::child;
 
-/// From SIGTERM to SIGKILL.
+/// Time between SIGTERM and SIGKILL.
 pub const GRACE: Duration = Duration::from_secs(2);
-/// Between two looks whether the group is gone.
+/// Interval between checks whether the process group is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Of what it says so much is told.
+/// Limit on the output that is quoted in an error.
 const TAIL_BYTES: u64 = 4096;
 const TAIL_LINES: usize = 10;
 
-/// What to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {
-    /// The program, absolute.
+    /// Absolute path.
     pub program: PathBuf,
-    /// Its whole environment.
+    /// The complete environment; nothing is inherited.
     pub environment: BTreeMap<String, String>,
-    /// How long it may take.
     pub timeout: Duration,
-    /// Where its output is kept until the next run.
+    /// File that holds the output until the next run.
     pub output: PathBuf,
 }
 
@@ -85,12 +83,12 @@ pub async fn run(hook: &Hook) -> Result<(), HookError> {
             if let Some(group) = group {
                 signal(group, Signal::SIGTERM);
             }
-            // One that handles SIGTERM may tidy up.
+            // Give a hook that handles SIGTERM time to clean up.
             drop(tokio::time::timeout(GRACE, running.wait()).await);
             if let Some(group) = group {
                 signal(group, Signal::SIGKILL);
             }
-            // Reaped: what is left of the group is init's.
+            // Reap the hook itself. Its orphaned children are reaped by init.
             drop(running.wait().await);
             if let Some(group) = group {
                 await_gone(group).await;
@@ -102,7 +100,7 @@ pub async fn run(hook: &Hook) -> Result<(), HookError> {
     Err(HookError::Failed { program: hook.program.clone(), failure, output })
 }
 
-/// What it has started ends too: the next step must not begin beside it.
+/// Kills the hook's children and waits for them, so that they do not overlap with the next step.
 async fn await_gone(group: Pid) {
     let begun = tokio::time::Instant::now();
     while signal(group, Signal::SIGKILL) && begun.elapsed() < GRACE {
@@ -110,7 +108,7 @@ async fn await_gone(group: Pid) {
     }
 }
 
-/// False if there is no such group any more.
+/// Signals the group. Returns false if it no longer exists.
 fn signal(group: Pid, signal: Signal) -> bool {
     killpg(group, signal) != Err(Errno::ESRCH)
 }
@@ -158,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_hook_tells_its_last_lines() {
+    async fn a_failed_hook_reports_its_last_lines() {
         let dir = tempfile::tempdir().unwrap();
         let script = "seq 1 500; echo 'the balancer does not answer' >&2; exit 3";
         let error = run(&hook(dir.path(), script)).await.unwrap_err();
@@ -175,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_hook_ends_with_all_that_it_started() {
+    async fn a_slow_hook_is_killed_with_its_children() {
         let dir = tempfile::tempdir().unwrap();
         let script = "trap '' TERM; sleep 1000 & echo $! $$; wait; sleep 1000";
         let hook = Hook { timeout: Duration::from_millis(300), ..hook(dir.path(), script) };

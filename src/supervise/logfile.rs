@@ -1,4 +1,5 @@
-//! A node's log file: rotated by size while it is written, and read from its last lines on, also after it was rotated away.
+//! A node's log file: a writer that rotates by size, and a reader that follows it across rotations
+//! like `tail -F`.
 
 use std::{
     collections::VecDeque,
@@ -13,20 +14,19 @@ use disk::Disk;
 
 use crate::{folders::make_private, record::LogFile};
 
-/// Lines remembered.
-/// etcd says some twenty lines more after the reason it leaves for.
+/// Number of lines kept in memory. etcd logs about twenty more lines after its reason for exiting.
 const TAIL_LINES: usize = 60;
-/// Bytes remembered of one line.
+/// Number of bytes kept of each line.
 const TAIL_LINE_BYTES: usize = 500;
-/// Pause between two looks for more.
+/// Interval between checks for new output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Bytes read at once, and at most looked back for the first lines.
+/// Size of one read.
 const CHUNK_BYTES: usize = 64 * 1024;
 const LOOK_BACK_BYTES: u64 = 16 * 1024 * 1024;
-/// Most rotations between two looks that lose no line.
+/// Number of rotations between two polls that the reader can follow without losing lines.
 const ROTATED_MAX: u32 = 1000;
 
-/// The writer. A full disk costs log lines, never the node.
+/// Writes a size-rotated log. A full disk loses log lines, but never stops the node.
 #[derive(Debug)]
 pub struct RotatingLog<'a> {
     disk: &'a dyn Disk,
@@ -36,8 +36,8 @@ pub struct RotatingLog<'a> {
     tail: Tail,
 }
 
-/// The last lines of a stream. Of stack traces of Go only the first head: the rest would push out why
-/// the process ended.
+/// The last lines of a stream. Go stack traces are reduced to their first line, so that they do not
+/// displace the reason for the exit.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     lines: VecDeque<Vec<u8>>,
@@ -46,13 +46,10 @@ pub(crate) struct Tail {
 }
 
 impl<'a> RotatingLog<'a> {
-    /// Opens or makes the file and its folder.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Opens the file, creating it and its directory if necessary.
     pub fn open(disk: &'a dyn Disk, settings: LogFile) -> io::Result<Self> {
         if let Some(folder) = settings.path.parent() {
-            // Beside the logs may lie the data dirs of a node that runs as another user.
+            // The parent directory may also hold the data of a node that runs as another user.
             make_private(disk, folder)?;
         }
         let mut log = Self { disk, settings, file: None, bytes: 0, tail: Tail::default() };
@@ -68,10 +65,10 @@ impl<'a> RotatingLog<'a> {
         Ok(())
     }
 
-    /// Appends; rotates first if the file would grow beyond its limit.
+    /// Appends `bytes`, rotating first if the file would exceed its limit.
     ///
     /// # Errors
-    /// The system's; the bytes still count for the remembered lines.
+    /// An I/O error. The bytes are still added to the in-memory tail.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.push(bytes);
         let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -88,7 +85,7 @@ impl<'a> RotatingLog<'a> {
         Ok(())
     }
 
-    /// The remembered lines, oldest first.
+    /// The last lines, oldest first.
     #[must_use]
     pub(crate) fn tail(&self) -> Vec<String> {
         self.tail.lines()
@@ -120,12 +117,12 @@ pub(crate) fn aged(path: &Path, age: u32) -> PathBuf {
     name.into()
 }
 
-/// Whether a stack trace of Go begins here.
+/// Whether this line starts a Go stack trace.
 pub(crate) fn is_trace_head(line: &[u8]) -> bool {
     line.starts_with(b"goroutine ") && line.ends_with(b"]:")
 }
 
-/// Whether this is the call of a function, its place, or the end of a trace.
+/// Whether this line continues a Go stack trace: a call, its location, or the closing blank line.
 fn is_frame(line: &[u8]) -> bool {
     line.is_empty()
         || line.starts_with(b"\t")
@@ -163,23 +160,21 @@ impl Tail {
     }
 }
 
-/// Reads a log from its last lines on, and what is added to it, also after it was rotated away.
+/// Reads the last lines of a log and optionally follows it, across rotations.
 #[derive(Debug)]
 pub struct LogReader {
     path: PathBuf,
-    /// Whether to wait for more at its end.
+    /// Whether to wait for more output at the end of the file.
     follow: bool,
-    /// What is read now; none while there is no log yet.
+    /// The file being read; `None` until the log exists.
     file: Option<File>,
-    /// Those that came after it, the oldest first.
+    /// Files that were rotated in after `file`, oldest first.
     newer: VecDeque<File>,
 }
 
 impl LogReader {
-    /// Begins with its last `lines`.
-    ///
-    /// # Errors
-    /// The system's. One that is followed need not be there yet.
+    /// Opens the log, positioned at its last `lines` lines. With `follow`, the file need not exist
+    /// yet.
     pub fn open(path: &Path, lines: usize, follow: bool) -> io::Result<Self> {
         let mut file = match File::open(path) {
             Ok(file) => Some(file),
@@ -193,13 +188,11 @@ impl LogReader {
         Ok(Self { path: path.to_owned(), follow, file, newer: VecDeque::new() })
     }
 
-    /// The next piece; none at the end of a log that is not followed. Given up while it waits, it loses nothing.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the next chunk, or `None` at the end of a log that is not followed. Cancel-safe.
     pub async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
-            // Asked first: once it is rotated away nothing is added to it, so this reads all of it.
+            // Check before reading: a rotated file no longer grows, so the read below then drains
+            // it.
             let is_over = self.file.as_ref().is_none_or(|file| is_replaced(file, &self.path));
             if let Some(file) = &mut self.file {
                 let mut piece = vec![0; CHUNK_BYTES];
@@ -223,7 +216,8 @@ impl LogReader {
     }
 }
 
-/// The files that came after this one (all, if there was none), oldest first: it may have been rotated more than once since the last look.
+/// Opens the files that are newer than `file` (all, if it is `None`), oldest first. The log may
+/// have rotated several times since the last poll.
 fn newer(file: Option<&File>, path: &Path) -> Vec<File> {
     let identity = |file: &File| file.metadata().map(|meta| (meta.dev(), meta.ino())).ok();
     let mut found: Vec<File> = File::open(path).into_iter().collect();
@@ -232,7 +226,7 @@ fn newer(file: Option<&File>, path: &Path) -> Vec<File> {
         if file.is_some_and(|file| identity(&older) == identity(file)) {
             break;
         }
-        // Rotated between two opens: the same file under its next name.
+        // A rotation between two opens yields the same file under its next name.
         if found.last().is_none_or(|last| identity(last) != identity(&older)) {
             found.push(older);
         }
@@ -241,7 +235,7 @@ fn newer(file: Option<&File>, path: &Path) -> Vec<File> {
     found
 }
 
-/// Whether another file lies there by now.
+/// Whether `path` now names a different file.
 fn is_replaced(file: &File, path: &Path) -> bool {
     match (file.metadata(), std::fs::metadata(path)) {
         (Ok(open), Ok(named)) => open.ino() != named.ino() || open.dev() != named.dev(),
@@ -249,7 +243,7 @@ fn is_replaced(file: &File, path: &Path) -> bool {
     }
 }
 
-/// Where the last `lines` lines begin.
+/// The offset of the last `lines` lines.
 fn start_of_last_lines(file: &mut File, lines: usize) -> io::Result<u64> {
     let end = file.metadata()?.len();
     if lines == 0 {
@@ -288,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_log_folder_does_not_bar_other_users_from_what_lies_beside_it() {
+    fn a_new_log_directory_leaves_its_parent_traversable() {
         use std::os::unix::fs::PermissionsExt;
         let root = tempfile::tempdir().unwrap();
         open(&root.path().join("cluster/log"), 1);
@@ -312,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn keeping_none_starts_the_file_anew() {
+    fn keeping_no_old_files_truncates_the_log() {
         let folder = tempfile::tempdir().unwrap();
         let mut log = open(folder.path(), 0);
         log.append(b"aaaaaaa\n").unwrap();
@@ -330,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stack_trace_does_not_push_out_what_was_said_before() {
+    fn a_stack_trace_does_not_displace_earlier_lines() {
         let mut tail = Tail::default();
         tail.push(b"panic: no such member\n\ngoroutine 8 [running]:\n");
         for _ in 0..99 {
@@ -375,7 +369,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test rotates a log by hand")]
-    fn files_rotated_twice_between_two_looks_are_read_in_their_order() {
+    fn files_rotated_twice_between_polls_are_read_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("n1.log");
         std::fs::write(&path, "one").unwrap();

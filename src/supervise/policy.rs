@@ -5,19 +5,20 @@ use crate::{exits::RestartLimits, record::ShimOrder};
 /// The owner's reason for not restarting a node. The supervisor only reports it.
 pub type RestartRefusal = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a supervisor may not decide for itself.
+/// The decisions that a supervisor leaves to its owner.
 pub trait RestartPolicy: Send + Sync {
-    /// The limits of restarts in force.
+    /// The current backoff limits.
     fn limits(&self) -> RestartLimits;
-    /// The order to restart a node with after an end that nobody asked for, made from the last one.
+    /// Derives the order for an automatic restart from the last one.
     ///
     /// # Errors
-    /// Why it must not be restarted by itself.
+    /// The node must not be restarted automatically.
     fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, RestartRefusal>;
     /// Whether the node's data or log is missing, for example because its disk is not mounted yet.
     fn is_data_missing(&self, last: &ShimOrder) -> bool;
-    /// Whether committed entries want this node to run.
+    /// Whether the committed state wants this node to run.
     fn is_wanted(&self, node: &str) -> bool;
-    /// Whether the cluster ran before the manager kept it: a process that somebody else has started on a node's data is its own.
+    /// Whether the cluster was adopted. If so, a process that something else started on the node's
+    /// data is taken over as the node.
     fn is_adopted(&self) -> bool;
 }

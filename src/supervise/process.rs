@@ -1,5 +1,5 @@
-//! What the system tells about processes: identity, end, lock holders, port owners, the OOM counter, and whether the files that
-//! one was started with were replaced since.
+//! Queries about processes, mostly from `/proc`: identity, exit, owners of locks and ports, the OOM
+//! counter, and whether a process's binary or CA bundles have been replaced since it started.
 
 #[cfg(test)]
 mod tests;
@@ -24,31 +24,31 @@ use sha2::{Digest, Sha256};
 use spec::Launch;
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// A process that cannot be confused with a later one of the same pid.
+/// Identifies a process even if its pid is reused later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// Its pid.
     pub pid: i32,
-    /// Its start in clock ticks since boot.
+    /// Start time in clock ticks since boot.
     pub start_ticks: u64,
-    /// The kernel's boot id, since ticks begin anew with each boot.
+    /// The kernel's boot id, because ticks restart at each boot.
     pub boot: String,
 }
 
 impl ProcessId {
-    /// Who has this pid now.
+    /// Identifies the process that has this pid now.
     ///
     /// # Errors
-    /// `NotFound` if nobody has; else the system's.
+    /// `NotFound` if there is none.
     pub fn of(pid: i32) -> io::Result<Self> {
         let stat = read_stat(pid)?;
         Ok(Self { pid, start_ticks: stat.start_ticks, boot: read_boot_id(Path::new("/"))? })
     }
 
-    /// Whether it still runs. A zombie has ended once its last thread has.
+    /// Whether the process is still running. A zombie counts as running until its last thread has
+    /// exited.
     ///
     /// # Errors
-    /// If that cannot be told, which is not "no".
+    /// The state cannot be determined. Callers must not treat this as "no".
     pub fn is_alive(&self) -> io::Result<bool> {
         match read_stat(self.pid) {
             Ok(stat) if stat.has_ended() => Ok(false),
@@ -59,8 +59,9 @@ impl ProcessId {
         }
     }
 
-    /// In a container of systemd-nspawn the boot has one id, and another for services with a `/proc` of their own: whoever wrote this
-    /// down may have seen what the process sees.
+    /// Compares the boot id as the process itself sees it. Under systemd-nspawn, services with a
+    /// private `/proc` see a different id from the rest of the container, and either may have been
+    /// recorded.
     fn sees_this_boot(&self) -> io::Result<bool> {
         match read_boot_id(Path::new(&format!("/proc/{}/root", self.pid))) {
             Ok(boot) => Ok(boot == self.boot),
@@ -69,7 +70,7 @@ impl ProcessId {
         }
     }
 
-    /// How long it has been running, by the kernel's clock.
+    /// Time since the process started, by the kernel's clock.
     #[must_use]
     pub fn uptime(&self) -> Option<Duration> {
         let text = fs::read_to_string("/proc/uptime").ok()?;
@@ -81,10 +82,10 @@ impl ProcessId {
         Duration::try_from_secs_f64(since_boot).ok()?.checked_sub(start)
     }
 
-    /// Sends it a signal, if it is still this process.
+    /// Sends a signal, unless the pid now belongs to another process.
     ///
     /// # Errors
-    /// `NotFound` if it has ended; else the system's.
+    /// `NotFound` if the process has exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         if !self.is_alive()? {
             return Err(io::ErrorKind::NotFound.into());
@@ -92,10 +93,7 @@ impl ProcessId {
         kill(Pid::from_raw(self.pid), signal).map_err(io::Error::from)
     }
 
-    /// Sends a signal to its process group, which it leads.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Sends a signal to the process group that this process leads.
     pub(crate) fn signal_group(&self, signal: Signal) -> io::Result<()> {
         killpg(Pid::from_raw(self.pid), signal).map_err(io::Error::from)
     }
@@ -106,7 +104,6 @@ fn is_gone(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(nix::errno::Errno::ESRCH as i32)
 }
 
-/// As it is seen below this root.
 fn read_boot_id(root: &Path) -> io::Result<String> {
     let text = fs::read_to_string(root.join("proc/sys/kernel/random/boot_id"))?;
     Ok(text.trim().to_owned())
@@ -119,7 +116,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// The state is the first thread's. While others are still ending, they keep the process's locks and ports.
+    /// The state is that of the main thread. Other threads that are still exiting keep the
+    /// process's locks and ports.
     const fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }
@@ -130,7 +128,8 @@ fn read_stat(pid: i32) -> io::Result<Stat> {
     parse_stat(&text).ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat is not understood")))
 }
 
-/// The command's name may hold spaces and brackets: fields count from the last bracket.
+/// Fields are counted from the last parenthesis, because the command name may contain spaces and
+/// parentheses.
 fn parse_stat(text: &str) -> Option<Stat> {
     let (_, fields) = text.rsplit_once(')')?;
     let mut fields = fields.split_whitespace();
@@ -140,12 +139,10 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { state, threads, start_ticks })
 }
 
-/// A process that holds something.
+/// A process that holds a lock or a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
-    /// Its pid.
     pub pid: i32,
-    /// Its command's name.
     pub command: String,
 }
 
@@ -155,7 +152,7 @@ impl std::fmt::Display for Owner {
     }
 }
 
-/// Who listens on a TCP port. None if nobody, or if we may not see it.
+/// The process that listens on a TCP port, if there is one and it is visible to this user.
 #[must_use]
 pub(crate) fn port_owner(port: u16) -> Option<Owner> {
     let inodes: Vec<u64> = ["/proc/net/tcp", "/proc/net/tcp6"]
@@ -186,8 +183,7 @@ fn listening_inodes(table: &str, port: u16) -> Vec<u64> {
     rows.collect()
 }
 
-/// Who holds a lock on a file below this data dir (its own lock, the WAL's, the store's).
-/// None if nobody, or if there is no such dir.
+/// The process that holds a lock on the data directory's lock file, WAL or database, if any.
 #[must_use]
 pub fn data_dir_owner(data_dir: &Path) -> Option<Owner> {
     let member = data_dir.join("member");
@@ -195,7 +191,8 @@ pub fn data_dir_owner(data_dir: &Path) -> Option<Owner> {
     if let Ok(items) = fs::read_dir(member.join("wal")) {
         candidates.extend(items.flatten().map(|item| item.path()));
     }
-    // By what they are, not by their paths: these may lead through links, or be others for that process.
+    // Compare inodes, not paths: a path may contain symlinks, or differ in the other process's
+    // mount namespace.
     let identity = |meta: fs::Metadata| (meta.dev(), meta.ino());
     let files: Vec<(u64, u64)> =
         candidates.iter().filter_map(|path| fs::metadata(path).ok().map(identity)).collect();
@@ -204,7 +201,8 @@ pub fn data_dir_owner(data_dir: &Path) -> Option<Owner> {
     if !files.iter().any(|(_, inode)| locked.contains(inode)) {
         return None;
     }
-    // /proc/locks names no pid for locks of open files; whoever has such a file open holds it.
+    // /proc/locks has no pid for open file description locks, so look for a process that has the
+    // file open.
     let is_candidate = |target: &Path, descriptor: &Path| {
         candidates.iter().any(|path| path.file_name() == target.file_name())
             && fs::metadata(descriptor).is_ok_and(|meta| files.contains(&identity(meta)))
@@ -230,7 +228,7 @@ pub(crate) fn pids() -> Vec<i32> {
     items.flatten().filter_map(|item| item.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// Whether a process has a file open that this is true of: where its descriptor leads, and the descriptor.
+/// Whether a process has an open file for which `is_wanted(link target, descriptor path)` holds.
 pub(crate) fn has_open(pid: i32, is_wanted: &dyn Fn(&Path, &Path) -> bool) -> bool {
     let Ok(items) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     items.flatten().map(|item| item.path()).any(|descriptor| {
@@ -243,8 +241,7 @@ fn command_of(pid: i32) -> String {
     name.trim().to_owned()
 }
 
-/// How many processes the kernel has killed for memory in this process's cgroup; where there is no
-/// such count, in the machine.
+/// The number of OOM kills in this process's cgroup or, failing that, on the machine.
 #[must_use]
 pub(crate) fn oom_kills() -> Option<u64> {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -254,7 +251,7 @@ pub(crate) fn oom_kills() -> Option<u64> {
         .find_map(|text| oom_count(&text))
 }
 
-/// Where to look, best first.
+/// Files that may hold the counter, most specific first.
 fn oom_count_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
@@ -276,8 +273,8 @@ fn oom_count(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
-/// Whether an address is this machine's: a loopback address, or one of an interface. That it can be bound says nothing where
-/// `net.ipv4.ip_nonlocal_bind` is set, as beside keepalived.
+/// Whether `address` is a loopback, wildcard or interface address of this machine. A test bind
+/// would prove nothing under `net.ipv4.ip_nonlocal_bind`, which is common with keepalived.
 #[must_use]
 pub fn is_local_address(address: IpAddr) -> bool {
     address.is_loopback()
@@ -292,20 +289,19 @@ fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
     of_v4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
 }
 
-/// Tells a file from the one that is put in its place. Taken by the shim just before it starts a node, kept in the
-/// run record, and compared with what lies at the path now. `/proc/PID/exe` would not do: of a script it is the
-/// interpreter.
+/// Distinguishes a file from a replacement at the same path. The shim stamps the binary just before
+/// it starts a node. `/proc/PID/exe` would not do, because for a script it names the interpreter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStamp {
     device: u64,
     inode: u64,
     bytes: u64,
-    /// Last change of its content, in nanoseconds since 1970.
+    /// Modification time in nanoseconds since 1970.
     modified_ns: i128,
 }
 
 impl FileStamp {
-    /// The file at this path, links followed; none if there is none or it cannot be looked at.
+    /// Stamps the file at `path`, following symlinks. `None` if it is missing or inaccessible.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
@@ -313,18 +309,19 @@ impl FileStamp {
         Some(Self { device: meta.dev(), inode: meta.ino(), bytes: meta.len(), modified_ns })
     }
 
-    /// Whether another file lies at this path now. A missing one is none: nothing could be started from it.
+    /// Whether a different file is at `path` now. A missing file does not count, because nothing
+    /// could be started from it.
     #[must_use]
     pub fn was_replaced(&self, path: &Path) -> bool {
         Self::of(path).is_some_and(|now| now != *self)
     }
 }
 
-/// Variables of a node that name bundles of authorities.
+/// The variables that name a node's CA bundles.
 const BUNDLES: [&str; 2] = ["ETCD_PEER_TRUSTED_CA_FILE", "ETCD_TRUSTED_CA_FILE"];
 
-/// Hexadecimal SHA-256 of the bundles of authorities that a launch names, as they are now; none without TLS, or if one
-/// cannot be read. A Go etcd reads them only when it starts.
+/// Hexadecimal SHA-256 of the current content of a launch's CA bundles, which upstream etcd reads
+/// only at startup. `None` without TLS, or if one is unreadable.
 #[must_use]
 pub fn bundles_digest(launch: &Launch) -> Option<String> {
     let mut hash = Sha256::new();
@@ -339,10 +336,10 @@ pub fn bundles_digest(launch: &Launch) -> Option<String> {
     any.then(|| base::hex(&hash.finalize()))
 }
 
-/// How often the process is looked for where the kernel gives no pidfd.
+/// Poll interval on kernels without pidfd.
 const POLL_WITHOUT_PIDFD: Duration = Duration::from_millis(100);
 
-/// A watched process.
+/// Waits for the exit of a process that need not be a child.
 #[derive(Debug)]
 pub(crate) struct ProcessWatch {
     process: ProcessId,
@@ -350,15 +347,15 @@ pub(crate) struct ProcessWatch {
 }
 
 impl ProcessWatch {
-    /// Watches a process; one that has ended already is fine.
+    /// The process may already have exited.
     pub(crate) fn new(process: ProcessId) -> Self {
         let pidfd = open_pidfd(process.pid).ok();
         Self { process, pidfd }
     }
 
-    /// Returns when the process has ended. May be dropped and called again.
+    /// Returns when the process has exited. Cancel-safe.
     pub(crate) async fn ended(&self) {
-        // Checked after the pidfd was opened: the pid may belong to somebody else by now.
+        // Checked after opening the pidfd, because the pid may have been reused before that.
         while self.process.is_alive().unwrap_or(true) {
             match &self.pidfd {
                 Some(pidfd) => {

@@ -1,5 +1,6 @@
-//! The files of one node in the state dir: the order to its shim, the record of the run, the record
-//! of its end. Each is replaced as a whole and checksummed; an unreadable one is "unknown" (R13).
+//! A node's files in the state directory: the order for its shim, the run record and the exit
+//! record. Each is checksummed and replaced atomically. An unreadable one means "unknown", never
+//! "absent" (R13).
 
 use std::{
     io,
@@ -16,25 +17,22 @@ use crate::{
     process::{FileStamp, ProcessId},
 };
 
-/// Version of the three records.
+/// Format version of all these files.
 const RECORD_VERSION: u32 = 1;
 
-/// What a shim is told to run.
+/// The instructions from which a shim starts a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShimOrder {
-    /// Name of the node.
     pub node: String,
-    /// Number of the run, counted up for ever: ties the records together.
+    /// Run number. It only increases, and ties the order to its run and exit records.
     pub run: u64,
-    /// What to start.
     pub launch: Launch,
-    /// Its data dir; made (for the user it runs as) if absent.
+    /// Created for the node's user if it does not exist.
     pub data_dir: PathBuf,
-    /// Its WAL dir, if outside.
+    /// Set if the WAL is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Where its output goes.
     pub log: LogFile,
-    /// From SIGTERM to SIGKILL, in milliseconds.
+    /// Time between SIGTERM and SIGKILL.
     pub stop_timeout_ms: u64,
     /// Whether this one run skips etcd's initial corruption check. The recorded launch is unchanged, so no restart becomes due.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -42,7 +40,7 @@ pub struct ShimOrder {
 }
 
 impl ShimOrder {
-    /// What the process is really started with.
+    /// The launch with [`Self::skips_initial_check`] applied.
     pub(crate) fn effective_launch(&self) -> Launch {
         let mut launch = self.launch.clone();
         if self.skips_initial_check {
@@ -55,7 +53,6 @@ impl ShimOrder {
         launch
     }
 
-    /// Where its data is.
     #[must_use]
     pub fn place(&self) -> DataPlace {
         DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
@@ -67,76 +64,67 @@ impl ShimOrder {
 pub struct LogFile {
     /// The current file; older ones are `PATH.1`, `PATH.2` …
     pub path: PathBuf,
-    /// Rotated when it would grow beyond this.
+    /// The file is rotated before it would exceed this size.
     pub max_bytes: u64,
-    /// Rotated files kept.
+    /// Number of rotated files to keep.
     pub keep: u32,
 }
 
-/// A node that was started. Written by its shim before it looks at anything else.
+/// The record of a started node, written by its shim immediately after the spawn.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
-    /// The order's number.
+    /// The [`ShimOrder::run`] that was started.
     pub run: u64,
-    /// The shim.
     pub shim: ProcessId,
-    /// The node.
+    /// The node's process.
     pub process: ProcessId,
-    /// What it was started with.
     pub launch: Launch,
     /// Digest of `launch`.
     pub digest: String,
-    /// The file its binary was, if that could be read.
+    /// Stamp of the binary at the start, if it was readable.
     pub binary: Option<FileStamp>,
-    /// Digest of its bundles of authorities; absent without TLS, and in records of managers that did not keep it.
+    /// Digest of the CA bundles at the start. Absent without TLS, and in records of older releases.
     #[serde(default)]
     pub bundles: Option<String>,
-    /// Its data dir.
     pub data_dir: PathBuf,
-    /// Its WAL dir, if outside.
+    /// Set if the WAL is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Wall time of the start, in milliseconds since 1970. A label, not a measure.
+    /// Wall-clock start time in milliseconds since 1970. For display only.
     pub started_at_ms: u64,
 }
 
 impl RunRecord {
-    /// Where its data is.
     #[must_use]
     pub fn place(&self) -> DataPlace {
         DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
     }
 }
 
-/// How a run ended. Written by its shim.
+/// The record of a node's exit, written by its shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
-    /// The order's number.
+    /// The [`ShimOrder::run`] that exited.
     pub run: u64,
-    /// Exit code, if it exited.
     pub code: Option<i32>,
-    /// Signal, if one ended it.
     pub signal: Option<i32>,
-    /// Why it could not be started.
+    /// Set if the process could not be spawned.
     pub spawn_error: Option<String>,
-    /// Whether the shim had been told to stop it.
     pub stop: StopRecord,
     /// Whether the kernel's out-of-memory counter rose during the run.
     pub oom_counter_rose: bool,
-    /// Bytes free in the data dir's file system.
+    /// Free bytes in the data directory's file system.
     pub free_bytes: Option<u64>,
-    /// How long it ran, in milliseconds.
     pub lasted_ms: u64,
-    /// Wall time of the end, in milliseconds since 1970.
+    /// Wall-clock exit time in milliseconds since 1970.
     pub ended_at_ms: u64,
-    /// Its last lines, oldest first.
+    /// The last log lines, oldest first.
     pub tail: Vec<String>,
 }
 
-/// How a stop went, as far as it had come when the node ended.
+/// Whether a stop had been requested when the node exited, and what it took.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StopRecord {
-    /// Nobody had asked for one.
     #[default]
     NotAsked,
     /// SIGTERM was enough.
@@ -146,7 +134,6 @@ pub enum StopRecord {
 }
 
 impl ExitRecord {
-    /// What the classification table wants to know.
     #[must_use]
     pub(crate) fn facts(&self) -> ExitFacts {
         ExitFacts {
@@ -160,25 +147,22 @@ impl ExitRecord {
         }
     }
 
-    /// How long it ran.
     #[must_use]
     pub(crate) fn lasted(&self) -> Duration {
         Duration::from_millis(self.lasted_ms)
     }
 }
 
-/// A record as found.
+/// The result of reading a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record<T> {
-    /// There is none.
     Absent,
-    /// It is this.
     Known(T),
-    /// There is one, and it cannot be read: nothing may be concluded (R13).
+    /// The file exists but cannot be read, so nothing may be concluded (R13).
     Unreadable(String),
 }
 
-/// The folder of one node in the state dir.
+/// One node's directory within the agent's state directory.
 #[derive(Debug, Clone)]
 pub struct NodeDir {
     root: PathBuf,
@@ -191,76 +175,67 @@ struct Versioned<T> {
 }
 
 impl NodeDir {
-    /// The folder of a node below a state dir.
     #[must_use]
     pub fn of(state_dir: &Path, node: &str) -> Self {
         Self { root: Self::all(state_dir).join(node) }
     }
 
-    /// Where the folders of all nodes are.
+    /// The parent of all node directories.
     #[must_use]
     pub(crate) fn all(state_dir: &Path) -> PathBuf {
         state_dir.join("nodes")
     }
 
-    /// A folder as the shim gets it on its command line.
+    /// Wraps the path that a shim gets on its command line.
     #[must_use]
     pub fn at(root: PathBuf) -> Self {
         Self { root }
     }
 
-    /// The folder.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The pipe between the node's output and its shim. It has a name so that a new shim can take
-    /// over from one that died.
+    /// The FIFO that carries the node's output. It is named so that a new shim can take over from
+    /// one that died.
     #[must_use]
     pub(crate) fn output(&self) -> PathBuf {
         self.root.join("output")
     }
 
-    /// There while its process is somebody else's to stop.
+    /// A marker that exists while the node is released: the manager must not stop its process.
     fn left(&self) -> PathBuf {
         self.root.join("left")
     }
 
-    /// Notes that the manager has let the node go, and that it runs on.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Marks the node as released.
     pub(crate) fn leave(&self, disk: &dyn Disk) -> io::Result<()> {
         disk::replace(disk, &self.left(), b"")
     }
 
-    /// Whether the manager has let the node go.
+    /// Whether the node is marked as released.
     pub(crate) fn is_left(&self, disk: &dyn Disk) -> io::Result<bool> {
         disk.exists(&self.left())
     }
 
-    /// Notes that the manager keeps the node.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Marks the node as managed again.
     pub(crate) fn keep(&self, disk: &dyn Disk) -> io::Result<()> {
         if self.is_left(disk)? { disk.remove_file(&self.left()) } else { Ok(()) }
     }
 
-    /// Held by the shim for its life.
+    /// The lock file that the shim holds while it runs.
     #[must_use]
     pub(crate) fn lock(&self) -> PathBuf {
         self.root.join("lock")
     }
 
-    /// What a shim says on its own behalf.
+    /// The shim's own log.
     #[must_use]
     pub(crate) fn shim_log(&self) -> PathBuf {
         self.root.join("shim.log")
     }
 
-    /// Reads the order.
     #[must_use]
     pub fn read_order(&self, disk: &dyn Disk) -> Record<ShimOrder> {
         self.read(disk, "order")
@@ -272,37 +247,25 @@ impl NodeDir {
         self.read(disk, "run")
     }
 
-    /// Reads the record of the last end.
+    /// Reads the record of the last exit.
     #[must_use]
     pub fn exit(&self, disk: &dyn Disk) -> Record<ExitRecord> {
         self.read(disk, "exit")
     }
 
-    /// Writes the order.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn write_order(&self, disk: &dyn Disk, order: &ShimOrder) -> anyhow::Result<()> {
         self.write(disk, "order", order)
     }
 
-    /// Writes the record of a start.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn write_run(&self, disk: &dyn Disk, run: &RunRecord) -> anyhow::Result<()> {
         self.write(disk, "run", run)
     }
 
-    /// Writes the record of an end.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn write_exit(&self, disk: &dyn Disk, exit: &ExitRecord) -> anyhow::Result<()> {
         self.write(disk, "exit", exit)
     }
 
-    /// The version of etcd that the node last said it is; none if it has never said so, or the note cannot be read.
+    /// The etcd version that the node last reported, if one is stored and readable.
     #[must_use]
     pub fn version(&self, disk: &dyn Disk) -> Option<String> {
         match self.read(disk, "version") {
@@ -311,10 +274,7 @@ impl NodeDir {
         }
     }
 
-    /// Notes the version of etcd that the node says it is.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Stores the etcd version that the node reports.
     pub fn write_version(&self, disk: &dyn Disk, version: &str) -> anyhow::Result<()> {
         self.write(disk, "version", &version)
     }

@@ -1,8 +1,8 @@
-//! `etcd-manager shim DIR`: parent of exactly one node, and owner of its exit status and its log.
+//! `etcd-manager shim DIR`: the parent of one node, which owns its exit status and its log.
 //!
-//! It reads its order from the folder, starts the node (or, with `--adopt`, takes over one whose
-//! shim died), writes the run record, copies output to the log, answers SIGTERM by stopping the
-//! node, and ends with the exit record. It outlives the agent. One thread, no runtime.
+//! The shim reads its order from `DIR` and starts the node, or with `--adopt` takes over one whose
+//! shim died. It writes the run record, copies output to the log, stops the node on SIGTERM, and
+//! finally writes the exit record. It outlives the agent, and uses one thread and no async runtime.
 
 use std::{
     fs::{File, OpenOptions},
@@ -38,26 +38,25 @@ use crate::{
     record::{ExitRecord, NodeDir, Record, RunRecord, ShimOrder, StopRecord},
 };
 
-/// How often the end of the node is looked for where the kernel gives no pidfd.
+/// Poll interval on kernels without pidfd.
 const POLL_WITHOUT_PIDFD: Duration = Duration::from_millis(100);
 /// Longest single wait.
 const POLL_MAX: Duration = Duration::from_secs(60);
-/// Bytes read at once.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// What the shim is asked on its command line.
+/// The shim's command line.
 #[derive(Debug, Clone)]
 pub struct ShimArguments {
-    /// Folder of the node in the state dir.
+    /// The node's directory within the state directory.
     pub dir: PathBuf,
     /// Take over the node of the run record instead of starting one.
     pub adopt: bool,
 }
 
-/// Runs until the node has ended and its end is on record.
+/// Runs until the node has exited and the exit is recorded.
 ///
 /// # Errors
-/// If there is no order, another shim holds the folder, or a record cannot be written.
+/// The order is unreadable, another shim holds the directory, or a record cannot be written.
 pub fn run(arguments: ShimArguments, disk: &dyn Disk, clock: &dyn Clock) -> Result<()> {
     let dir = NodeDir::at(arguments.dir);
     let _lock = disk.lock(&dir.lock()).context("another shim holds this node")?;
@@ -85,10 +84,9 @@ pub fn run(arguments: ShimArguments, disk: &dyn Disk, clock: &dyn Clock) -> Resu
     }
 }
 
-/// The running node.
 struct Node {
     process: ProcessId,
-    /// Absent if another shim started it: then its exit status is lost.
+    /// `None` if another shim started the node, in which case its exit status is unavailable.
     child: Option<Child>,
     pidfd: Option<OwnedFd>,
     output: Option<File>,
@@ -103,9 +101,10 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     }
     mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).context("make the output pipe")?;
     let output = open_reader(dir)?;
-    // Opened for both ways, so that the node gets no SIGPIPE should its shim be killed.
+    // Opened read-write, so that the node gets no SIGPIPE if its shim is killed.
     let writer = OpenOptions::new().read(true).write(true).open(&pipe)?;
-    // Before the start: a file that is replaced in between is then seen as new, never the other way round.
+    // Stamp before the spawn: a concurrent replacement then causes a needless restart instead of a
+    // missed one.
     let binary = FileStamp::of(&order.launch.binary);
     let bundles = bundles_digest(&order.launch);
     let child = child::spawn_node(&order.effective_launch(), account, &writer)?;
@@ -133,7 +132,7 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
         dir.write_run(disk, &record)
     });
     if let Err(error) = recorded {
-        // A node that no record knows could be started twice on one data dir: rather none at all.
+        // An unrecorded node could be started a second time on the same data directory, so kill it.
         node.process.signal_group(Signal::SIGKILL)?;
         return Err(error.context("write the run record"));
     }
@@ -151,13 +150,14 @@ fn prepare_folders(order: &ShimOrder, disk: &dyn Disk, account: Option<&Account>
         if is_new {
             make_private(disk, folder).with_context(|| format!("make {}", folder.display()))?;
         }
-        // Without root's rights the start itself fails, and says so better.
+        // Without root the spawn itself fails, with a clearer message.
         let Some(account) = account.filter(|account| is_root && !account.is_own()) else {
             continue;
         };
-        // It may have run as another user before.
+        // The node may have run as another user before.
         if !give(folder, account)? && is_new {
-            // Not through a link that came in between.
+            // The path crosses an untrusted symlink, so change only the directory that was just
+            // created.
             account.chown(folder)?;
         }
     }
@@ -188,7 +188,7 @@ fn open_pidfd(process: &ProcessId) -> Option<OwnedFd> {
     rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()
 }
 
-/// What came out, before it is made a record.
+/// The parts of the exit record that depend on how the run ended.
 #[derive(Debug, Default)]
 struct End {
     status: Option<ExitStatus>,
@@ -234,7 +234,7 @@ impl Shim<'_> {
             if matches!(stop, Stop::Until(deadline) if self.clock.now() >= deadline) {
                 stop = Stop::Forced;
                 ignore_gone(node.process.signal_group(Signal::SIGKILL))?;
-                // One that somebody else has started need not lead a group.
+                // An adopted process need not lead a process group.
                 ignore_gone(node.process.signal(Signal::SIGKILL))?;
             }
             self.drain(&mut node);
@@ -275,7 +275,7 @@ impl Shim<'_> {
         }
     }
 
-    /// Copies what has been said so far. A log that cannot be written costs lines, not the node.
+    /// Copies pending output to the log. A failed write loses lines, but does not stop the node.
     fn drain(&mut self, node: &mut Node) {
         let mut chunk = [0; CHUNK_BYTES];
         while let Some(output) = &mut node.output {
@@ -308,7 +308,7 @@ impl Shim<'_> {
     }
 }
 
-/// The node's end, if it has come: `Some(None)` if nobody can know its status.
+/// Returns `Some` once the node has exited, with its status if this shim is its parent.
 fn ended(node: &mut Node) -> Result<Option<Option<ExitStatus>>> {
     match &mut node.child {
         Some(child) => Ok(child.try_wait().context("ask for the node's exit status")?.map(Some)),

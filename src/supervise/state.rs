@@ -1,4 +1,4 @@
-//! What a supervisor tells the rest of the agent about its node.
+//! The state and the events that a supervisor publishes about its node.
 
 use disk::Disk;
 use spec::Launch;
@@ -11,20 +11,20 @@ use crate::{
 /// A node as its supervisor sees it.
 #[derive(Debug, Clone)]
 pub struct NodeState {
-    /// What it does now.
     pub phase: Phase,
-    /// Restarts after an end that nobody asked for, since it was last started on purpose.
+    /// Automatic restarts since the last requested start.
     pub restarts: u64,
-    /// How the last run ended; none if it never did.
+    /// The last exit, if there was one.
     pub last_end: Option<EndSeen>,
-    /// What has kept it from being started again since.
+    /// The error that has prevented a restart since that exit.
     pub obstacle: Option<String>,
-    /// Whether the supervisor has looked for what an earlier agent left; before that, `phase` says nothing.
+    /// Whether the supervisor has checked for a process left by an earlier agent. Until then
+    /// `phase` is meaningless.
     pub is_looked_at: bool,
 }
 
 impl NodeState {
-    /// Why it does not run: how it ended, and what is in the way since.
+    /// Explains why the node is not running: its last exit, and any error since.
     #[must_use]
     pub fn ended(&self) -> Option<String> {
         match (&self.last_end, &self.obstacle) {
@@ -35,69 +35,60 @@ impl NodeState {
     }
 }
 
-/// What a node does now.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone)]
 pub enum Phase {
-    /// Not started, or stopped on request, or not yet looked at.
+    /// Never started, stopped on request, or not yet checked.
     Stopped,
-    /// Its process runs under a shim.
+    /// The process is running under a shim.
     Running(RunRecord),
-    /// It was asked to stop and has not ended yet.
+    /// A stop was requested, and the process has not exited yet.
     Stopping(RunRecord),
-    /// It ended and will be started again after a pause.
+    /// The node exited and will be restarted after a backoff.
     BackingOff {
-        /// What it will be started with.
+        /// The launch that will be used.
         launch: Launch,
-        /// Whether it ended so often that the pauses are the longest.
+        /// Whether it has exited often enough to reach the restart limit.
         crash_loop: bool,
     },
-    /// It ended in a way that forbids a restart.
+    /// The node exited and must not be restarted automatically.
     Held,
-    /// Somebody else's process holds its data dir. It is started when that has ended, if it is wanted.
-    Foreign {
-        /// Who.
-        owner: String,
-    },
-    /// Its records cannot be read or contradict what runs: nothing is done to it (R13) but to look again.
-    Unknown {
-        /// Why.
-        reason: String,
-    },
+    /// Another process holds the data directory. If the node is wanted, it starts once that process
+    /// exits.
+    Foreign { owner: String },
+    /// The records are unreadable or contradict the running processes. The supervisor only checks
+    /// again (R13).
+    Unknown { reason: String },
 }
 
-/// The end of a run.
+/// A classified exit.
 #[derive(Debug, Clone)]
 pub struct EndSeen {
-    /// Which run.
     pub run: u64,
-    /// What it is in the table of ends.
     pub cause: Cause,
-    /// What the table says of it.
     pub action: ExitAction,
     /// Whether a requested stop needed SIGKILL.
     pub was_killed: bool,
-    /// The whole story in one line.
+    /// A one-line description: the cause, the exit status and possibly the last log message.
     pub text: String,
-    /// What a person may do.
+    /// Advice for the operator.
     pub remedy: &'static str,
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// Something that happened to a node.
+/// An entry for the event log.
 #[derive(Debug, Clone)]
 pub struct NodeEvent {
-    /// Which node.
     pub node: String,
-    /// One line.
     pub text: String,
-    /// Restarts counted so far.
+    /// Automatic restarts so far.
     pub restarts: u64,
-    /// The run whose end this is, if it is one.
+    /// The run number, if this event reports an exit.
     pub ended_run: Option<u64>,
 }
 
-/// What the records say of a node that no supervisor has. Reads only.
+/// Reads the state of an unsupervised node from its records. Changes nothing.
 #[must_use]
 pub fn left_behind(dir: &NodeDir, disk: &dyn Disk) -> NodeState {
     let exit = dir.exit(disk);
@@ -121,7 +112,7 @@ pub fn left_behind(dir: &NodeDir, disk: &dyn Disk) -> NodeState {
 }
 
 impl EndSeen {
-    /// What a record of an end comes to.
+    /// Classifies an exit record.
     #[must_use]
     pub(crate) fn of(exit: &ExitRecord) -> Self {
         let facts = exit.facts();
@@ -134,7 +125,7 @@ impl EndSeen {
         let words = match (row.cause, row.action) {
             (Cause::BadConfiguration, _) => facts.refusal(),
             (_, ExitAction::StayDown) => None,
-            _ => facts.last_words(),
+            _ => facts.last_message(),
         };
         if let Some(words) = words {
             text = format!("{text}; last words: {words}");

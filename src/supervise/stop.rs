@@ -1,4 +1,5 @@
-//! Stops all nodes of a host, as when its service is stopped: those that an agent keeps, and those that one has left.
+//! Stops all nodes of a host when its service is stopped, whether or not an agent is supervising
+//! them.
 
 use std::{
     io,
@@ -19,7 +20,7 @@ use crate::{
     supervisor::{RecordedRuns, Supervisor, SupervisorContext},
 };
 
-/// Starts nothing: the next agent does.
+/// A policy that never restarts anything.
 struct StopOnly;
 
 impl RestartPolicy for StopOnly {
@@ -74,10 +75,8 @@ pub async fn stop_together(
     stopping.join_all().await.into_iter().flatten().collect()
 }
 
-/// Notes that the nodes of a state dir run on without the manager: they are somebody else's to stop.
-///
-/// # Errors
-/// The disk's.
+/// Marks all nodes of a state directory as released: they keep running, and the manager no longer
+/// stops them.
 pub fn leave_all(state_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
     node_dirs(state_dir, disk)?.iter().try_for_each(|(_, dir)| dir.leave(disk))
 }
@@ -91,11 +90,11 @@ fn node_dirs(state_dir: &Path, disk: &dyn Disk) -> io::Result<Vec<(String, NodeD
     Ok(folders.map(|item| (item.name, NodeDir::at(item.path))).collect())
 }
 
-/// Stops what an agent has left running, by the records in its state dir, and returns why some were not. It needs nothing else of that
-/// agent: what it has decided may be damaged, or its disk full.
+/// Stops the nodes that an agent left running, and returns a message for each failure. Uses only
+/// the node records, because the agent's control state may be corrupt or its disk full.
 ///
 /// # Errors
-/// The disk's: then nothing was stopped.
+/// The state directory cannot be listed. Nothing was stopped.
 pub async fn stop_left(
     state_dir: &Path,
     manager: PathBuf,
@@ -104,7 +103,7 @@ pub async fn stop_left(
 ) -> io::Result<Vec<String>> {
     let mut dirs = node_dirs(state_dir, &*disk)?;
     dirs.retain(|(_, dir)| !dir.is_left(&*disk).unwrap_or(false));
-    // Nobody reads the journal: the next agent writes into it how they ended.
+    // Events are discarded: the next agent reports these exits.
     let (events, _) = mpsc::channel(1);
     let state_dir = state_dir.to_owned();
     let policy = Arc::new(StopOnly);
@@ -126,7 +125,7 @@ pub async fn stop_left(
     for name in running {
         let node = Supervisor::begin(name.clone(), RecordedRuns::default(), context.clone());
         let mut state = node.state();
-        // It fails only if the supervisor has ended, and then so does the stop.
+        // This fails only if the supervisor has exited, and then the stop reports that.
         let looked = state.wait_for(|state| state.is_looked_at).await;
         match looked.map(|state| state.phase.clone()) {
             Ok(Phase::Unknown { reason }) => {
@@ -136,7 +135,8 @@ pub async fn stop_left(
         }
     }
     failures.extend(stop_together(supervisors).await);
-    // Whoever has a node's data all the same is not known to be its process: that is not ended, nor called nothing.
+    // A process that still holds a node's data is not known to be that node. Report it, but do not
+    // kill it.
     for (name, dir) in &dirs {
         if let Record::Known(run) = dir.run(&*disk)
             && let Some(owner) = data_dir_owner(&run.data_dir)

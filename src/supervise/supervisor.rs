@@ -1,7 +1,8 @@
-//! Keeps one node: one task that owns its process, its pauses and its restart history.
+//! The supervisor of one node: a handle, and the task that owns the node's process, backoff and
+//! restart history.
 //!
-//! It receives commands from `execute`, watches the shim, and publishes a [`NodeState`]. What it may
-//! start, and with what, it asks its [`RestartPolicy`] each time.
+//! The task receives commands through [`Supervisor`], watches the shim and publishes a
+//! [`NodeState`]. The submodules implement adoption, launching and restarts.
 
 mod adopt;
 mod launch;
@@ -32,23 +33,19 @@ use crate::{
     state::{NodeEvent, NodeState, Phase},
 };
 
-/// Pause between two looks at what cannot be made out.
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// Interval between checks while the node's state is unknown.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a supervisor works with.
+/// The dependencies of a supervisor.
 #[derive(Clone)]
 pub struct SupervisorContext {
     /// Path of `etcd-manager`.
     pub manager: PathBuf,
-    /// The agent's state dir.
     pub state_dir: PathBuf,
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Decisions.
     pub policy: Arc<dyn RestartPolicy>,
-    /// Where events go.
+    /// Events are dropped, and only logged, if this channel is full.
     pub events: mpsc::Sender<NodeEvent>,
 }
 
@@ -60,12 +57,12 @@ impl fmt::Debug for SupervisorContext {
     }
 }
 
-/// What the journal knows of a node when its supervisor begins.
+/// The event log's information about a node when its supervisor starts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RecordedRuns {
-    /// Restarts counted so far.
+    /// Automatic restarts so far.
     pub restarts: u64,
-    /// The last run whose end is known; 0 if none.
+    /// The last run whose exit is in the event log; 0 if none.
     pub ended_run: u64,
 }
 
@@ -77,7 +74,7 @@ enum Command {
     RetryNow { answer: Answer },
 }
 
-/// Handle of a supervisor. The supervisor ends (and the node runs on) when all handles are gone.
+/// Handle of a supervisor. The task exits when all handles are dropped; the node keeps running.
 #[derive(Debug, Clone)]
 pub struct Supervisor {
     commands: mpsc::Sender<Command>,
@@ -85,8 +82,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Looks for a node left by an earlier agent, adopts it, and goes on from there.
-    /// Must run inside a tokio runtime.
+    /// Spawns the task, which first adopts any process left by an earlier agent. Must be called
+    /// within a tokio runtime.
     #[must_use]
     pub fn begin(node: String, recorded: RecordedRuns, context: SupervisorContext) -> Self {
         let (commands, inbox) = mpsc::channel(8);
@@ -116,37 +113,32 @@ impl Supervisor {
         supervisor
     }
 
-    /// The node's state, followed as it changes.
+    /// Subscribes to the node's state.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<NodeState> {
         self.state.clone()
     }
 
-    /// Starts the node and returns when its process runs and is on record.
-    ///
-    /// # Errors
-    /// Why it could not be started.
+    /// Starts the node, and returns once its process is running and recorded. Succeeds if it is
+    /// running already.
     pub async fn start(&self, order: ShimOrder) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::Start { order: Box::new(order), answer }).await
     }
 
-    /// Stops the node gracefully and returns when it has ended.
-    ///
-    /// # Errors
-    /// Why it could not be stopped.
+    /// Stops the node gracefully, and returns once it has exited.
     pub async fn stop(&self) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::Stop { answer }).await
     }
 
-    /// Ends a pause at once: an operator has come and may have mended what was wrong.
+    /// Ends the backoff at once, because an operator may have fixed the cause.
     ///
     /// # Errors
-    /// Why it could not be started.
+    /// Only [`SupervisorError::Gone`]. A failed restart shows in the node's state.
     pub async fn retry_now(&self) -> Result<(), SupervisorError> {
         self.ask(|answer| Command::RetryNow { answer }).await
     }
 
-    /// Whether its task is gone, which only a fault of ours explains.
+    /// Whether the task has exited, which indicates a bug.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.commands.is_closed()
@@ -159,7 +151,7 @@ impl Supervisor {
     }
 }
 
-/// What the task waits for.
+/// The event that the task is waiting for, besides commands.
 enum Live {
     Idle,
     Watching {
@@ -170,7 +162,7 @@ enum Live {
         until: tokio::time::Instant,
         order: Box<ShimOrder>,
     },
-    /// What cannot be made out now is looked at again.
+    /// The node's state is unknown, and is checked again at `until`.
     Unknown {
         until: tokio::time::Instant,
     },
@@ -178,7 +170,7 @@ enum Live {
 
 impl Live {
     fn unknown() -> Self {
-        Self::Unknown { until: tokio::time::Instant::now() + LOOK_PAUSE }
+        Self::Unknown { until: tokio::time::Instant::now() + RECHECK_INTERVAL }
     }
 }
 
@@ -189,10 +181,10 @@ struct Task {
     publish: watch::Sender<NodeState>,
     history: RestartHistory,
     origin: Instant,
-    /// The run whose end is in the journal already.
+    /// The last run whose exit is already in the event log.
     journaled_end: u64,
     live: Live,
-    /// The shim, if this agent started it: it must be reaped.
+    /// The shim, if it is a child of this process and must be reaped.
     shim: Option<Child>,
     stop_answers: Vec<Answer>,
 }
@@ -214,7 +206,7 @@ impl Task {
                 },
                 Live::Unknown { until } => tokio::select! {
                     command = inbox.recv() => Happened::from_command(command),
-                    () = tokio::time::sleep_until(*until) => Happened::LookDue,
+                    () = tokio::time::sleep_until(*until) => Happened::RecheckDue,
                 },
             };
             match happened {
@@ -237,7 +229,7 @@ impl Task {
                 }
                 Happened::ShimEnded => self.on_shim_end().await,
                 Happened::PauseOver => self.on_pause_over().await,
-                Happened::LookDue => self.adopt().await,
+                Happened::RecheckDue => self.adopt().await,
             }
         }
     }
@@ -270,7 +262,7 @@ impl Task {
         };
         match run.shim.signal(Signal::SIGTERM) {
             Ok(()) => self.stop_answers.push(answer),
-            // It has just ended: `ended` fires next, and then the answer is due.
+            // The shim has just exited. Its watch fires next, and the answer is sent then.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 self.stop_answers.push(answer);
             }
@@ -286,13 +278,13 @@ impl Task {
 
     fn reap(&mut self) {
         if let Some(mut shim) = self.shim.take() {
-            // It has ended, so this does not block.
+            // The shim has exited, so this does not block.
             drop(shim.wait());
         }
     }
 
-    /// R13: nothing is done to it before it is known what runs.
-    fn look_again(&mut self, reason: String) {
+    /// R13: takes no action until it is known what is running.
+    fn mark_unknown(&mut self, reason: String) {
         self.live = Live::unknown();
         self.set_phase(Phase::Unknown { reason });
     }
@@ -312,17 +304,17 @@ impl Task {
         tracing::info!(node = self.node, "{text}");
         let restarts = self.publish.borrow().restarts;
         let event = NodeEvent { node: self.node.clone(), text, restarts, ended_run };
-        // Never waits: the journal's reader may be waiting for this supervisor.
+        // Never block: the receiver may itself be waiting for this supervisor.
         if let Err(TrySendError::Full(_)) = self.context.events.try_send(event) {
             tracing::warn!(node = self.node, "the journal is full; this event is only in the log");
         }
-        // Closed: the agent ends. The next one tells how a node ended meanwhile.
+        // A closed channel means that the agent is stopping. The next agent reports any exit.
     }
 }
 
 enum Happened {
     HandlesGone,
-    LookDue,
+    RecheckDue,
     Command(Command),
     ShimEnded,
     PauseOver,

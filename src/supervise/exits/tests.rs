@@ -1,4 +1,4 @@
-//! Every row of the table, by an example, and the order where two rows could match; how long a restart waits.
+//! Tests each row of the exit table, the precedence between rows, and the restart backoff.
 
 use proptest::prelude::*;
 
@@ -125,17 +125,17 @@ fn a_removed_node_is_held_even_if_we_were_stopping_it() {
     assert_eq!(classify(&facts).cause, Cause::Removed);
 }
 
-/// As etcd 3.4 to 3.6 do if they are asked for their status between their removal and their end.
+/// etcd 3.4 to 3.6 panic if they get a status request after their own removal.
 #[test]
-fn a_removed_node_that_panics_at_its_end_is_removed() {
+fn a_removed_node_that_panics_while_exiting_is_removed() {
     let panic = "panic: failed to find local ID in cluster members";
     let trace = ["", "goroutine 308 [running]:"];
     let removed = "the member has been permanently removed from the cluster";
     let facts = exited(2, &[&[removed, panic][..], &trace].concat());
     assert_eq!(classify(&facts).cause, Cause::Removed);
-    assert_eq!(facts.last_words().unwrap(), panic);
+    assert_eq!(facts.last_message().unwrap(), panic);
     assert_eq!(classify(&exited(2, &[panic])).cause, Cause::Panicked);
-    // It may be asked before it says so in words.
+    // The request may arrive before the "permanently removed" message is logged.
     let took_out = |member: &str| {
         format!(
             r#"{{"msg":"removed member","local-member-id":"f9","removed-remote-peer-id":"{member}"}}"#
@@ -154,7 +154,7 @@ fn a_removed_node_that_exits_with_a_listener_failure_is_removed() {
 }
 
 #[test]
-fn a_removed_node_is_known_by_what_it_said_before_it_tidied_up() {
+fn a_removal_is_recognised_behind_later_shutdown_messages() {
     let mut tail = vec!["the member has been permanently removed from the cluster".to_owned()];
     tail.extend((0..25).map(|n| format!("closing {n}")));
     let left = ExitFacts { code: Some(0), tail: tail.clone(), ..ExitFacts::default() };
@@ -164,7 +164,7 @@ fn a_removed_node_is_known_by_what_it_said_before_it_tidied_up() {
 }
 
 #[test]
-fn old_words_do_not_explain_a_new_end() {
+fn old_log_lines_do_not_explain_an_exit() {
     let mut tail = vec!["bind: address already in use".to_owned()];
     tail.extend((0..20).map(|n| format!("line {n}")));
     let facts = ExitFacts { signal: Some(9), tail, ..ExitFacts::default() };
@@ -172,7 +172,7 @@ fn old_words_do_not_explain_a_new_end() {
 }
 
 #[test]
-fn the_refused_port_is_read_from_go_and_from_our_words() {
+fn the_conflicting_port_is_parsed_from_both_log_formats() {
     let go = exited(1, &["listen tcp 127.0.0.1:2380: bind: address already in use"]);
     assert_eq!(go.port_refused(), Some(2380));
     let ours =
@@ -188,18 +188,18 @@ fn signals_are_named() {
 }
 
 #[test]
-fn last_words_are_the_message_and_the_error() {
+fn the_last_message_is_the_msg_and_error_fields() {
     let line =
         r#"{"level":"fatal","msg":"discovery failed","error":"no such host","stacktrace":"x"}"#;
-    assert_eq!(exited(1, &["a", line]).last_words().unwrap(), "discovery failed: no such host");
-    assert_eq!(exited(1, &["plain words"]).last_words().unwrap(), "plain words");
-    assert_eq!(exited(1, &[&"x".repeat(999)]).last_words().unwrap().len(), 200);
+    assert_eq!(exited(1, &["a", line]).last_message().unwrap(), "discovery failed: no such host");
+    assert_eq!(exited(1, &["plain words"]).last_message().unwrap(), "plain words");
+    assert_eq!(exited(1, &[&"x".repeat(999)]).last_message().unwrap().len(), 200);
     let refusal = ["etcd-node: no such flag", "See 'etcd-node --help'."];
-    assert_eq!(exited(2, &refusal).last_words().unwrap(), refusal[0]);
+    assert_eq!(exited(2, &refusal).last_message().unwrap(), refusal[0]);
     assert_eq!(exited(2, &refusal).refusal().unwrap(), refusal[0]);
     let of_go = ["flag provided but not defined: -x", "Usage:"];
     assert_eq!(exited(2, &of_go).refusal().unwrap(), of_go[0]);
-    assert_eq!(exited(1, &[]).last_words(), None);
+    assert_eq!(exited(1, &[]).last_message(), None);
 }
 
 fn policy() -> RestartLimits {
@@ -258,7 +258,7 @@ fn a_good_run_starts_with_the_shortest_pause_again() {
 }
 
 #[test]
-fn waiting_ends_never_become_a_crash_loop() {
+fn retries_never_count_as_a_crash_loop() {
     let mut history = RestartHistory::default();
     for at in 0..50 {
         let end = End { action: ExitAction::Retry, ..strike(at) };

@@ -1,4 +1,4 @@
-//! Parsers against captured texts, the live /proc for what only it can show, and files that were replaced.
+//! Tests of the `/proc` parsers, of live process queries, and of the detection of replaced files.
 #![expect(clippy::disallowed_methods, reason = "tests replace files as an operator does")]
 
 use std::net::TcpListener;
@@ -94,7 +94,7 @@ fn loopback_is_local_and_a_documentation_address_is_not() {
 }
 
 #[test]
-fn a_file_put_in_its_place_is_another_and_a_missing_one_is_not() {
+fn a_replaced_file_is_detected_and_a_missing_one_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etcd");
     fs::write(&path, "one").unwrap();
@@ -111,7 +111,7 @@ fn a_file_put_in_its_place_is_another_and_a_missing_one_is_not() {
 }
 
 #[test]
-fn bundles_are_told_apart_by_what_they_hold() {
+fn ca_bundles_are_compared_by_content() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("ca.pem");
     let mut launch = Launch { binary: "/etcd".into(), user: None, environment: [].into() };

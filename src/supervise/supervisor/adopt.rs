@@ -1,5 +1,5 @@
-//! What an agent finds of a node when it starts, or before it starts one: still running, ended meanwhile, running without a
-//! record of it, or nothing. What it could not make out it looks at again in the same way.
+//! Determines a node's state when an agent starts: still running, exited meanwhile, running without
+//! a record, or never started. An unknown state is checked again in the same way.
 
 use std::{
     collections::BTreeMap,
@@ -21,49 +21,51 @@ use crate::{
     supervisor::{Live, Task},
 };
 
-/// How long a shim that an earlier agent started may take to finish its records.
+/// How long to wait for an earlier agent's shim to write its first record.
 const SHIM_PATIENCE: Duration = Duration::from_secs(30);
 const SHIM_PAUSE: Duration = Duration::from_millis(20);
-/// What tells a node of this cluster and lineage from any other process that holds its data dir.
+/// The variables that distinguish this node and cluster generation from any other process on its
+/// data directory.
 const IDENTITY: [&str; 3] = ["ETCD_NAME", "ETCD_DATA_DIR", "ETCD_INITIAL_CLUSTER_TOKEN"];
 
 impl Task {
-    /// Goes on where the last agent was killed: by pid and start time, and the data dir's lock.
+    /// Resumes supervision from the records, verifying them by pid, start time and the data
+    /// directory's lock.
     pub(crate) async fn adopt(&mut self) {
         self.live = Live::Idle;
         if self.is_shim_unrecorded().await {
-            return self.look_again("its shim has not put its start on record yet".to_owned());
+            return self.mark_unknown("its shim has not put its start on record yet".to_owned());
         }
         let disk = &*self.context.disk;
         let run = match self.dir.run(disk) {
             Record::Known(run) => run,
             Record::Absent => return self.adopt_failed_start(),
-            // R13: never "nothing runs".
-            Record::Unreadable(reason) => return self.look_again(reason),
+            // R13: an unreadable record never means that nothing is running.
+            Record::Unreadable(reason) => return self.mark_unknown(reason),
         };
         match self.dir.exit(disk) {
             Record::Known(exit) if exit.run >= run.run => return self.on_node_end(&exit),
             Record::Known(_) | Record::Absent => {}
             Record::Unreadable(reason) if !Self::is_alive(&run.process) => {
-                return self.look_again(reason);
+                return self.mark_unknown(reason);
             }
             Record::Unreadable(_) => {}
         }
         self.adopt_running(run).await;
     }
 
-    /// A first run whose process could not even be started.
+    /// Handles a node without a run record: it was never started, or its first spawn failed.
     fn adopt_failed_start(&mut self) {
         match self.dir.exit(&*self.context.disk) {
             Record::Known(exit) => self.on_node_end(&exit),
             Record::Absent => self.set_phase(Phase::Stopped),
-            Record::Unreadable(reason) => self.look_again(reason),
+            Record::Unreadable(reason) => self.mark_unknown(reason),
         }
     }
 
     async fn adopt_running(&mut self, run: RunRecord) {
         if Self::is_alive(&run.shim) {
-            // If the node has ended, its shim is about to write so and end.
+            // If the node has exited, its shim is about to record that and exit too.
             if Self::is_alive(&run.process) {
                 if !Self::holds_data_dir(&run) {
                     let reason = format!(
@@ -71,7 +73,7 @@ impl Task {
                         run.process.pid,
                         run.data_dir.display()
                     );
-                    return self.look_again(reason);
+                    return self.mark_unknown(reason);
                 }
                 self.event(format!("adopted pid {}", run.process.pid));
             }
@@ -85,13 +87,13 @@ impl Task {
             }
             return;
         }
-        // Both gone without a word: the machine went down, or somebody killed both.
+        // Both are gone without an exit record: the machine went down, or both were killed.
         let watch = ProcessWatch::new(run.shim.clone());
         self.live = Live::Watching { run: Box::new(run), watch };
     }
 
-    /// Whether a shim holds the folder and the records do not know it yet: the agent was killed between its start and its
-    /// first record, or the disk is slow. The first look waits for the record.
+    /// Whether a shim holds the lock but has not written a record yet, because the disk is slow or
+    /// the previous agent was killed right after spawning it. The first check waits for the record.
     async fn is_shim_unrecorded(&mut self) -> bool {
         let is_first = !self.publish.borrow().is_looked_at;
         let patience = if is_first { SHIM_PATIENCE } else { Duration::ZERO };
@@ -118,15 +120,15 @@ impl Task {
     }
 }
 
-/// A process that this order might have started.
+/// An unrecorded process that is running this node.
 pub(crate) struct Stray {
     process: ProcessId,
     launch: Launch,
 }
 
 impl Stray {
-    /// If the process with this pid has the identity that the order gives. Of an adopted cluster it need not be a manager's: what
-    /// holds the node's data under its name is the node.
+    /// Checks whether `pid` has the node's identity. In an adopted cluster, any etcd that holds the
+    /// node's data under its name qualifies.
     pub(crate) async fn of(order: &ShimOrder, pid: i32, is_adopted: bool) -> Option<Self> {
         let process = ProcessId::of(pid).ok()?;
         let environment = read_environment(&fs::read(format!("/proc/{pid}/environ")).ok()?);
@@ -136,7 +138,7 @@ impl Stray {
             return is_it.then(|| Self { process, launch: beside(&found.node, &order.launch) });
         }
         let binary = program(&order.launch.binary, &exe(pid))?;
-        // The process must not have become another between the looks.
+        // The pid must not have been reused between the reads.
         let is_still = process.is_alive().unwrap_or(false);
         let user = order.launch.user.clone();
         is_still.then_some(Self { process, launch: Launch { binary, user, environment } })
@@ -144,7 +146,8 @@ impl Stray {
 }
 
 impl Task {
-    /// Takes it over as this order's run: it runs on, under a new shim. An older one goes on writing its log.
+    /// Records the process as this order's run and attaches a new shim. If an older shim is alive,
+    /// it continues to write the log.
     pub(crate) async fn reclaim(
         &mut self,
         mut order: ShimOrder,
@@ -154,12 +157,12 @@ impl Task {
         order.launch = launch;
         let run = RunRecord {
             run: order.run,
-            // Nobody: a new shim takes its place.
+            // A placeholder that matches no process, until the new shim records itself.
             shim: ProcessId { start_ticks: 0, ..process.clone() },
             digest: order.launch.digest(),
             launch: order.launch.clone(),
             binary: FileStamp::of(&exe(process.pid)),
-            // What it has read is not known.
+            // It is unknown which CA bundles the process loaded.
             bundles: None,
             data_dir: order.data_dir.clone(),
             wal_dir: order.wal_dir.clone(),
@@ -174,7 +177,7 @@ impl Task {
         if let Err(error) = written {
             let obstacle = SupervisorError::RecordAdoption { pid: run.process.pid, error };
             let phase = Phase::BackingOff { launch: run.launch, crash_loop: false };
-            self.put_off(order, phase, obstacle.to_string());
+            self.retry_later(order, phase, obstacle.to_string());
             return Err(obstacle);
         }
         self.event(format!("adopted pid {}, which no record named", run.process.pid));
@@ -193,7 +196,8 @@ fn exe(pid: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/exe"))
 }
 
-/// As the order names it, if it is that file; else where it was started from.
+/// The running binary's path: `wanted` if that is the same file, otherwise the path that it was
+/// started from.
 fn program(wanted: &Path, exe: &Path) -> Option<PathBuf> {
     let running = fs::read_link(exe).ok()?;
     if fs::canonicalize(wanted).is_ok_and(|wanted| wanted == running) {
@@ -204,13 +208,13 @@ fn program(wanted: &Path, exe: &Path) -> Option<PathBuf> {
     Some(if was == wanted { wanted.to_owned() } else { was })
 }
 
-/// What a node was started with by somebody else, in the order's words where both mean the same.
+/// The launch of an externally started node, spelled like `wanted` wherever the two are equivalent.
 fn beside(found: &FoundNode, wanted: &Launch) -> Launch {
     let launch = found.launch_beside(wanted);
     let same_file = |path: &Path| fs::canonicalize(path).ok();
     let is_same = same_file(&launch.binary).is_some_and(|it| Some(it) == same_file(&wanted.binary));
     let binary = if is_same { wanted.binary.clone() } else { launch.binary };
-    // The agent's own user may be named, or not.
+    // Naming the agent's own user is equivalent to naming none.
     let is_own = |user: &str| Account::find(user).is_ok_and(|account| account.is_own());
     let user = match (&launch.user, &wanted.user) {
         (None, Some(user)) if is_own(user) => wanted.user.clone(),
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_named_as_the_order_names_it_if_it_is_that_file() {
+    fn the_binary_keeps_the_configured_path_if_it_is_the_same_file() {
         let own = exe(i32::try_from(std::process::id()).unwrap());
         let path = fs::read_link(&own).unwrap();
         assert_eq!(program(&path, &own), Some(path.clone()));

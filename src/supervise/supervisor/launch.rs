@@ -1,4 +1,4 @@
-//! Starting a node through a shim, and putting a new shim under a node that lost its own.
+//! Starts a node through a shim, and attaches a new shim to a node that has lost its own.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::{
     supervisor::{Live, Task, adopt::Stray},
 };
 
-/// How long a shim may take to put the start on record. Two syncs and an exec: milliseconds, unless
-/// the disk is drowning.
+/// How long a shim may take to record a start. Two syncs and an exec normally take milliseconds,
+/// but the disk may be overloaded.
 const RECORD_PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two looks at the record.
+/// Interval between checks for the record.
 const RECORD_PAUSE: Duration = Duration::from_millis(3);
 
-/// What a shim wrote first.
+/// The first record that a new shim wrote.
 enum FirstRecord {
-    /// Nothing, and it has ended: what it could not put on record it did not leave running.
+    /// The shim failed without a record. It never leaves an unrecorded node running.
     None(SupervisorError),
     Run(Box<RunRecord>),
     Exit(Box<ExitRecord>),
@@ -40,7 +40,7 @@ impl Task {
             }
             let phase = Phase::Foreign { owner: owner.to_string() };
             let refused = SupervisorError::DataDirLocked { path: order.data_dir.clone(), owner };
-            self.put_off(order, phase, refused.to_string());
+            self.retry_later(order, phase, refused.to_string());
             return Err(refused);
         }
         let first = match self.begin(&order) {
@@ -54,7 +54,7 @@ impl Task {
                 }
                 let launch = order.launch.clone();
                 let phase = Phase::BackingOff { launch, crash_loop: false };
-                self.put_off(order, phase, obstacle.to_string());
+                self.retry_later(order, phase, obstacle.to_string());
                 Err(obstacle)
             }
             Ok(FirstRecord::Run(run)) => {
@@ -70,7 +70,7 @@ impl Task {
                 Err(SupervisorError::Exited { exit: end.text.clone(), remedy: end.remedy })
             }
             Err(reason) => {
-                self.look_again(reason.to_string());
+                self.mark_unknown(reason.to_string());
                 Err(reason)
             }
         }
@@ -85,7 +85,7 @@ impl Task {
         self.spawn_shim(&[])
     }
 
-    /// The last run that was ordered or begun.
+    /// The highest run number in any record.
     fn last_run(&self) -> u64 {
         let disk = &*self.context.disk;
         let ordered = match self.dir.read_order(disk) {
@@ -103,7 +103,7 @@ impl Task {
         }
     }
 
-    /// Puts a new shim under a running node.
+    /// Attaches a new shim to a running node.
     pub(crate) async fn take_over(&mut self, orphan: RunRecord) {
         let taken = match self.spawn_shim(&["--adopt"]) {
             Ok(()) => self.new_shim_of(&orphan).await,
@@ -112,9 +112,9 @@ impl Task {
         match taken {
             Ok(run) => self.watch(run),
             Err(reason) if Self::is_alive(&orphan.process) => {
-                self.look_again(reason.to_string());
+                self.mark_unknown(reason.to_string());
             }
-            // It was killed with its shim, and was still dying when that was noticed.
+            // The node was killed along with its shim, and was still exiting when that was noticed.
             Err(_) => {
                 self.reap();
                 match self.dir.exit(&*self.context.disk) {
@@ -145,7 +145,7 @@ impl Task {
     async fn first_record(&mut self, run: u64) -> Result<FirstRecord, SupervisorError> {
         let deadline = tokio::time::Instant::now() + RECORD_PATIENCE;
         loop {
-            // Asked before the records are read: a shim writes before it ends.
+            // Check before reading the records, because a shim writes them before it exits.
             let shim_ended = self.shim_has_ended();
             let disk = &*self.context.disk;
             if let Record::Known(record) = self.dir.exit(disk)
@@ -197,12 +197,12 @@ impl Task {
         }
     }
 
-    /// Whether this process holds something below the data dir, or nobody does (yet).
+    /// Whether the data directory is locked by this run's process, or not locked yet.
     pub(crate) fn holds_data_dir(run: &RunRecord) -> bool {
         data_dir_owner(&run.data_dir).is_none_or(|owner| owner.pid == run.process.pid)
     }
 
-    /// Whether a process of the records is alive; "cannot tell" counts as alive.
+    /// Whether a process is alive. An undeterminable state counts as alive.
     pub(crate) fn is_alive(process: &ProcessId) -> bool {
         process.is_alive().unwrap_or(true)
     }

@@ -27,7 +27,7 @@ impl Task {
         // Checked first, so that data which appears between the two checks is not missed.
         let is_data_missing = self.context.policy.is_data_missing(&order);
         match self.context.policy.restart_order(&order) {
-            // It was in the way of an order that nobody counts on any more.
+            // The start that was being retried is no longer wanted.
             Ok(_) if !self.context.policy.is_wanted(&self.node) => self.set_phase(Phase::Stopped),
             Ok(order) => {
                 self.publish.send_modify(|state| state.restarts += 1);
@@ -49,13 +49,13 @@ impl Task {
         }
     }
 
-    /// The shim has ended: the node too, unless somebody killed the shim.
+    /// Handles the shim's exit. The node has exited too, unless the shim was killed.
     pub(super) async fn on_shim_end(&mut self) {
         let Live::Watching { run, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
             return;
         };
         if self.shim.is_none() {
-            // This process may have started it before it became another program; else it is no child of its.
+            // The shim may still be a child, spawned before this agent re-executed itself.
             let _reaped = waitpid(Pid::from_raw(run.shim.pid), Some(WaitPidFlag::WNOHANG));
         }
         self.reap();
@@ -69,7 +69,7 @@ impl Task {
         }
     }
 
-    /// Decides what follows from an end.
+    /// Publishes an exit and schedules the restart, if one is due.
     pub(super) fn on_node_end(&mut self, exit: &ExitRecord) {
         let mut seen = EndSeen::of(exit);
         let port = exit.facts().port_refused();
@@ -81,7 +81,7 @@ impl Task {
         let (live, phase, then) = if asked {
             (Live::Idle, Phase::Stopped, String::new())
         } else if seen.cause == Cause::Stopped {
-            // Somebody else told the shim to stop: the machine going down, most often.
+            // Something else signalled the shim, usually a system shutdown.
             self.decide(ExitAction::Retry, exit)
         } else {
             self.decide(seen.action, exit)
@@ -101,8 +101,8 @@ impl Task {
         }
     }
 
-    /// Something is in the way of a start: it is tried again after a pause.
-    pub(super) fn put_off(&mut self, order: ShimOrder, phase: Phase, obstacle: String) {
+    /// Schedules another attempt after a start that failed before spawning the node.
+    pub(super) fn retry_later(&mut self, order: ShimOrder, phase: Phase, obstacle: String) {
         let after = match self.next_pause(ExitAction::Retry, Duration::ZERO) {
             Decision::Restart { after } | Decision::CrashLoop { after, .. } => after,
             Decision::StayDown => return,
@@ -112,7 +112,7 @@ impl Task {
         self.publish.send_modify(|state| {
             state.phase = phase;
             state.obstacle = Some(obstacle);
-            // Nothing was started.
+            // This attempt does not count as a restart.
             state.restarts = state.restarts.saturating_sub(1);
         });
     }
@@ -145,7 +145,8 @@ impl Task {
         (Live::Pausing { until, order: Box::new(order) }, phase, then)
     }
 
-    /// Where no shim could write it down, most often because there was no room for it.
+    /// Synthesises the exit record that the shim could not write, usually because the disk was
+    /// full.
     pub(super) fn unseen_end(&self, run: &RunRecord) -> ExitRecord {
         let free = |place: &Path| self.context.disk.free_bytes(place).ok();
         ExitRecord {
