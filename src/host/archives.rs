@@ -1,5 +1,5 @@
-//! Data dirs that were put away (R4): which there are on this machine, the note that lies beside each, and their end when the operator
-//! asks for it.
+//! Lists, annotates and purges this machine's archived data directories. The manager archives data
+//! instead of deleting it (R4); only an operator purges an archive.
 
 #[cfg(test)]
 mod tests;
@@ -18,98 +18,90 @@ use disk::{Disk, Folder, PURGING, RealDisk};
 use serde::{Deserialize, Serialize};
 use spec::ClusterSpec;
 
-/// What is known of a data dir that was put away.
+/// Metadata stored next to an archive, as `NAME.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
-    /// When, in milliseconds since 1970.
+    /// Time of archiving, in milliseconds since 1970.
     pub(crate) at_ms: u64,
-    /// Its node.
     pub(crate) node: String,
-    /// The member, in hexadecimal.
+    /// Member id in hexadecimal.
     pub(crate) member: String,
-    /// Its cluster, in hexadecimal.
+    /// Cluster id in hexadecimal.
     pub(crate) cluster: String,
-    /// Where it was.
+    /// The original path.
     pub(crate) from: String,
-    /// Why.
     pub(crate) reason: String,
 }
 
-/// A data dir that was put away.
+/// An archived data or WAL directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
-    /// The host that its agent said it is on; absent where only this machine was looked at.
+    /// The host that reported it; empty in a listing of this machine only.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub host: String,
-    /// Its name in its folder: `NODE-MEMBER`, with a number behind if there were several.
+    /// `NODE-MEMBER`, with a numeric suffix if that name was taken.
     pub name: String,
-    /// Where it is.
     pub path: PathBuf,
-    /// When it was put away, in milliseconds since 1970; without a note, when it was last changed.
+    /// Time of archiving in milliseconds since 1970, or the modification time if there is no note.
     pub at_ms: u64,
-    /// Whether that is only about so.
+    /// Whether `at_ms` is only the modification time.
     pub at_is_about: bool,
-    /// Its node.
     pub node: String,
-    /// The member that it holds, in hexadecimal; empty if that cannot be told.
+    /// Member id in hexadecimal; empty if unknown.
     pub member: String,
-    /// Its cluster, likewise.
+    /// Cluster id in hexadecimal; empty if unknown.
     pub cluster: String,
-    /// Bytes of its files.
+    /// Total size of the files.
     pub bytes: u64,
-    /// Why it was put away; empty if nobody noted it.
+    /// Why it was archived; empty if there is no note.
     pub reason: String,
-    /// Why it must stay; absent if it need not.
+    /// Why it must not be purged, if so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stays: Option<String>,
 }
 
-/// Which archives to purge.
+/// Selects archives to purge. An archive must meet every condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// These; any if empty.
+    /// An empty set matches all names.
     pub names: BTreeSet<String>,
-    /// Those that were put away longer ago than this.
     pub older_than: Option<Duration>,
-    /// Not the newest so many of each node.
+    /// Number of newest archives to keep for each node.
     pub keep: Option<usize>,
 }
 
-/// The archive folders of a spec on this machine: of every data dir and WAL dir, and beside those of nodes that
-/// left, where they were by default.
+/// The archive directories of a spec: those of every data and WAL directory, and the default one,
+/// which serves removed nodes.
 #[must_use]
 pub fn folders(spec: &ClusterSpec) -> BTreeSet<PathBuf> {
     let mut folders = BTreeSet::from([spec.dir.join(ARCHIVE)]);
     for dir in live(spec) {
-        // Beside it too: it may be a mount point only since.
+        // Include the sibling too: the directory may have become a mount point later.
         folders.extend(dir.parent().map(|parent| parent.join(ARCHIVE)));
-        // A log that was moved elsewhere left what was put away beside it.
+        // A WAL that was moved out of the data directory left its archives there.
         folders.insert(dir.join("member").join(ARCHIVE));
         folders.extend(Folder::find(&dir).map(|folder| folder.archive_root()));
     }
     folders
 }
 
-/// The dirs that the spec's nodes use.
+/// The data and WAL directories of the spec's nodes.
 fn live(spec: &ClusterSpec) -> Vec<PathBuf> {
     let dirs = |node: &spec::NodeSpec| [Some(node.data_dir.clone()), node.wal_dir.clone()];
     spec.nodes.iter().flat_map(dirs).flatten().collect()
 }
 
-/// All archives of these folders, the oldest first.
-///
-/// # Errors
-/// The system's. A folder that is not there has none.
+/// Lists the archives in these directories, oldest first. Missing directories are skipped.
 pub fn list(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<Archive>> {
     let mut found = Vec::new();
     for (path, name) in dirs(folders)? {
-        found.push(describe(&path, name).map_err(|error| told(&path, &error))?);
+        found.push(describe(&path, name).map_err(|error| with_path(&path, &error))?);
     }
     found.sort_by(|a, b| (a.at_ms, &a.path).cmp(&(b.at_ms, &b.path)));
     Ok(found)
 }
 
-/// Path and name of each. A link is not an archive: nobody but its maker put it there.
+/// The path and name of each archive. Symlinks are skipped, because the manager never creates them.
 fn dirs(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<(PathBuf, String)>> {
     let mut found = Vec::new();
     for folder in folders {
@@ -119,13 +111,13 @@ fn dirs(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<(PathBuf, String)>> {
                 found.extend(dirs.map(|item| (item.path, item.name)));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(told(folder, &error)),
+            Err(error) => return Err(with_path(folder, &error)),
         }
     }
     Ok(found)
 }
 
-fn told(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -160,7 +152,7 @@ fn describe(path: &Path, name: String) -> io::Result<Archive> {
     })
 }
 
-/// The archives that a selection means.
+/// Applies a selection to `archives`, which must be sorted oldest first.
 #[must_use]
 pub fn select(archives: &[Archive], selection: &Selection, now: SystemTime) -> Vec<Archive> {
     let mut newer: BTreeMap<&str, usize> = BTreeMap::new();
@@ -181,11 +173,8 @@ pub fn select(archives: &[Archive], selection: &Selection, now: SystemTime) -> V
     chosen
 }
 
-/// The newest archive of this label, which names a member: what it put away is what the member had last. A label without
-/// a member may be anybody's.
-///
-/// # Errors
-/// The system's.
+/// Finds the newest archive with this label. Returns `None` if the label names no member, because
+/// the archive could then be any member's.
 pub(crate) fn of_member(
     disk: &dyn Disk,
     folder: &Path,
@@ -206,12 +195,13 @@ pub(crate) fn of_member(
     Ok(newest)
 }
 
-/// Why an archive must stay, if it must: it is, holds, or lies in what a node of the spec uses.
+/// Returns why an archive must be kept if it is, contains or lies within a directory that the spec
+/// uses.
 #[must_use]
 pub fn in_use(archive: &Archive, spec: &ClusterSpec) -> Option<String> {
     let others = [spec.agent.state_dir.clone(), spec.log.dir.clone()];
     let is_live = |dir: &PathBuf| {
-        // A mount point has its archives in it.
+        // The archives of a mount point are inside it.
         overlap(&archive.path, dir) && !is_below(&archive.path, &dir.join(ARCHIVE))
     };
     let live = live(spec).into_iter().filter(is_live);
@@ -219,54 +209,48 @@ pub fn in_use(archive: &Archive, spec: &ClusterSpec) -> Option<String> {
     used.map(|dir| format!("{} is used by the spec: {}", archive.name, dir.display()))
 }
 
-/// The same of a place that is the agent's own.
+/// Like [`in_use`], for one of the agent's own paths.
 pub fn holds(archive: &Archive, place: &Path) -> Option<String> {
     let is_used = overlap(&archive.path, place);
     is_used.then(|| format!("{} is the agent's own: {}", archive.name, place.display()))
 }
 
-/// Whether one is or holds the other.
+/// Whether one path is, or contains, the other.
 fn overlap(a: &Path, b: &Path) -> bool {
     is_below(a, b) || is_below(b, a)
 }
 
-/// Whether a path is this folder or in it, with links followed.
+/// Whether `path` is `folder` or within it, after resolving symlinks.
 fn is_below(path: &Path, folder: &Path) -> bool {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     real(path).starts_with(real(folder))
 }
 
-/// Deletes one, and its note (R4: by the operator's word only).
-///
-/// # Errors
-/// As `disk::purge`.
+/// Deletes an archive and its note. R4: call this only at an operator's request.
 pub fn purge(archive: &Archive) -> io::Result<()> {
     let Some(root) = archive.path.parent() else { return Err(ErrorKind::InvalidInput.into()) };
-    disk::purge(root, &archive.name).map_err(|error| told(&archive.path, &error))?;
+    disk::purge(root, &archive.name).map_err(|error| with_path(&archive.path, &error))?;
     let label = archive.name.strip_suffix(PURGING).unwrap_or(&archive.name);
     match RealDisk.remove_file(&note_path(&root.join(label))) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(told(&archive.path, &error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(with_path(&archive.path, &error)),
         _ => Ok(()),
     }
 }
 
-/// What archives hold, each counted once: nothing writes to what was put away.
+/// Caches the sizes of archives, which never change.
 #[derive(Debug, Default)]
 pub struct Sizes {
     known: BTreeMap<PathBuf, u64>,
 }
 
 impl Sizes {
-    /// How many archives these folders have now, and the bytes of their files.
-    ///
-    /// # Errors
-    /// As [`list`].
+    /// Returns the number of archives in these directories and their total size in bytes.
     pub fn total(&mut self, folders: &BTreeSet<PathBuf>) -> io::Result<(usize, u64)> {
         let mut now = BTreeMap::new();
         for (path, _) in dirs(folders)? {
             let bytes = match self.known.get(&path) {
                 Some(bytes) => *bytes,
-                None => disk::folder_bytes(&path).map_err(|error| told(&path, &error))?,
+                None => disk::folder_bytes(&path).map_err(|error| with_path(&path, &error))?,
             };
             now.insert(path, bytes);
         }
@@ -275,21 +259,20 @@ impl Sizes {
     }
 }
 
-/// Where the note of an archive lies.
 fn note_path(archive: &Path) -> PathBuf {
     let mut name = archive.file_name().unwrap_or_default().to_owned();
     name.push(".json");
     archive.with_file_name(name)
 }
 
-/// Writes it beside the archive, if that can be: the data is safe without it.
+/// Writes an archive's note. A failure is only logged, because the data is safe without it.
 pub fn leave_note(disk: &dyn Disk, archive: &Path, note: Note) {
     if let Err(error) = write_note(disk, archive, note) {
         tracing::warn!("note of {}: {error}", archive.display());
     }
 }
 
-/// What the data dir itself says of member and cluster goes before what is given.
+/// The ids in the archived WAL take precedence over those in `note`.
 fn write_note(disk: &dyn Disk, archive: &Path, mut note: Note) -> io::Result<()> {
     let (cluster, member) = held(archive);
     if !member.is_empty() {
@@ -299,18 +282,16 @@ fn write_note(disk: &dyn Disk, archive: &Path, mut note: Note) -> io::Result<()>
     disk::replace(disk, &note_path(archive), text.as_bytes())
 }
 
-/// Whether an archive has one.
 pub(crate) fn has_note(archive: &Path) -> bool {
     read_note(archive).is_some()
 }
 
-/// The note of an archive, if there is a readable one.
 fn read_note(archive: &Path) -> Option<Note> {
     let text = disk::read(&RealDisk, &note_path(archive)).ok()?;
     serde_json::from_slice(&text).ok()
 }
 
-/// Cluster and member by the log that it holds; empty if there is none that can be read.
+/// The cluster and member id from the archived WAL; empty if it is unreadable.
 fn held(archive: &Path) -> (String, String) {
     let inside = archive.join("member/wal");
     let wal = if inside.is_dir() { inside } else { archive.to_owned() };
@@ -324,7 +305,7 @@ fn held(archive: &Path) -> (String, String) {
     }
 }
 
-/// Node and member by the name of an archive: `NODE-MEMBER`, `NODE-MEMBER-wal`, `NODE-MEMBER.1`.
+/// Parses node and member from `NODE-MEMBER`, `NODE-MEMBER-wal` or `NODE-MEMBER.1`.
 fn of_label(label: &str) -> (String, String) {
     let numbered = label.rsplit_once('.').filter(|(_, end)| end.parse::<u32>().is_ok());
     let bare = numbered.map_or(label, |(bare, _)| bare);

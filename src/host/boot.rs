@@ -1,5 +1,5 @@
-//! What starts a node of this host at boot: scripts and units. In an adopted cluster it starts the agent instead, and is given back with
-//! the nodes.
+//! Boot integration for adopted clusters. The init scripts and systemd units that start etcd are
+//! replaced by ones that start the agent, and are restored when the cluster is released.
 
 mod replaced;
 mod script;
@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use self::replaced::{Before, Replaced};
 use crate::host::{Host, HostSettings};
 
-/// What the data dir of our own node has as soon as a manager keeps it.
+/// The marker in the data directory of a managed `etcd-node`.
 const MANAGED: &str = "member/managed";
 
 /// Why the scripts and units that start a node at boot cannot be replaced by the agent's.
@@ -56,7 +56,7 @@ pub(crate) enum RestoreRefusal {
     VersionUnknown { reason: String },
 }
 
-/// Files of others by which a node is started.
+/// Finds the scripts and units, other than the manager's, that start this node.
 pub(crate) fn of_others(data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
     let mut files = script::of_others(data_dir);
     let units = unit::of_others(&files, data_dir, pid);
@@ -64,7 +64,7 @@ pub(crate) fn of_others(data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
     files
 }
 
-/// Why a node cannot be taken over: what starts it cannot be replaced.
+/// Returns the reason if these scripts and units cannot be replaced, which prevents adoption.
 pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
     unit::hindrance(pid).or_else(|| {
         files.iter().find_map(|file| {
@@ -76,12 +76,12 @@ pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
     })
 }
 
-/// Has this host's agent started at boot, and by `service etcd`, in the place of a node, and returns what was replaced. What a try
-/// before has begun is ended.
+/// Makes the boot sequence and `service etcd` start the agent instead of the node. Returns the
+/// replaced files. Completes an interrupted attempt.
 ///
 /// # Errors
-/// One file cannot be kept or replaced: then it is as it was.
-pub(crate) async fn take_their_place(
+/// A file cannot be backed up or replaced, and is left unchanged; or systemd rejects the new units.
+pub(crate) async fn replace_with_agent(
     host: &Host,
     order: &ShimOrder,
     spec: &Path,
@@ -103,7 +103,7 @@ fn replace_all(
     let files = of_others(&order.data_dir, pid);
     let units = files.iter().find_map(|file| unit::name(file)).map(str::to_owned);
     let agent = units.as_ref().and_then(|_| unit::of_agent());
-    // What changes a unit goes first: once the unit is ours nobody looks for it again.
+    // Replace drop-ins first: once the unit itself is replaced, a retry no longer finds it.
     let names = files.iter().filter_map(|file| unit::name(file));
     let additions: Vec<PathBuf> = names.flat_map(unit::additions).collect();
     for file in additions.iter().chain(&files).chain(&agent) {
@@ -123,12 +123,12 @@ fn replace_all(
         replaced::put_own(settings, note, file, &own)
             .map_err(|error| BootError::Replace { file: file.clone(), error })?;
     }
-    put_in_force(settings, &order.node, pid).map_err(BootError::Activate)?;
+    activate_units(settings, &order.node, pid).map_err(BootError::Activate)?;
     Ok(files)
 }
 
-/// Has systemd go by the units that were put into the place of a node's.
-fn put_in_force(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Result<()> {
+/// Reloads systemd and enables the replacement units.
+fn activate_units(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Result<()> {
     let notes = replaced::all(&settings.state_dir).into_iter();
     let new: Vec<_> = notes
         .filter(|(file, note)| note.node == node && !note.is_in_force && unit::is_systemds(file))
@@ -140,7 +140,7 @@ fn put_in_force(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Re
     let units: BTreeSet<&str> = units.chain([unit::AGENT]).collect();
     unit::systemctl(&["daemon-reload"])?;
     unit::systemctl(&["enable"].into_iter().chain(units).collect::<Vec<_>>())?;
-    if let Err(error) = unit::part_from(settings, pid) {
+    if let Err(error) = unit::detach_node(settings, pid) {
         tracing::warn!("{node}: a restart of its unit still restarts it: {error}");
     }
     for (file, note) in new {
@@ -149,11 +149,12 @@ fn put_in_force(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Re
     Ok(())
 }
 
-/// What would start a node of this host again if the manager did not keep it, and by which program.
+/// Lists the original files that would start this node after a release, each with the binary that
+/// it starts.
 ///
 /// # Errors
-/// Why one must not be put back: it would start the node without its data.
-pub(crate) fn to_give_back(
+/// The files could no longer start the node on its data.
+pub(crate) fn originals_to_restore(
     state_dir: &Path,
     node: &FoundNode,
 ) -> Result<Vec<(PathBuf, PathBuf)>, RestoreRefusal> {
@@ -175,14 +176,15 @@ pub(crate) fn to_give_back(
     files.collect()
 }
 
-/// Puts back what started the nodes at boot. `told`: files whose failure is in the journal already.
-pub(crate) async fn give_back(host: &Host, told: &mut BTreeSet<PathBuf>) {
+/// Restores the original scripts and units. `reported` holds the files whose failure is already in
+/// the event log.
+pub(crate) async fn restore_originals(host: &Host, reported: &mut BTreeSet<PathBuf>) {
     for (file, note) in replaced::all(&host.settings.state_dir) {
         let (settings, own) = (host.settings.clone(), file.clone());
-        let done = spawn_blocking(move || put_back(&settings, &own, &note)).await;
+        let done = spawn_blocking(move || restore_file(&settings, &own, &note)).await;
         let text = match done.map_err(io::Error::other).flatten() {
             Ok(()) => format!("{} is as it was before the cluster was adopted", file.display()),
-            Err(_) if !told.insert(file.clone()) => continue,
+            Err(_) if !reported.insert(file.clone()) => continue,
             Err(error) => format!(
                 "{} is not put back: {error}; its copy is {}",
                 file.display(),
@@ -191,15 +193,16 @@ pub(crate) async fn give_back(host: &Host, told: &mut BTreeSet<PathBuf>) {
         };
         tracing::info!("{text}");
         let text = host.name().map_or_else(|| text.clone(), |name| format!("{name}: {text}"));
-        // The agent's log has it, too.
+        // A failed commit is tolerable, because the text is in the agent's log.
         drop(host.control.commit(Entry::happened(text)).await);
     }
 }
 
-/// What fails half-way is ended by the next try.
-fn put_back(settings: &HostSettings, file: &Path, note: &Replaced) -> io::Result<()> {
+/// Restores one file. A retry completes a partial restore.
+fn restore_file(settings: &HostSettings, file: &Path, note: &Replaced) -> io::Result<()> {
     let unit = unit::name(file);
-    // The link by which systemd starts it at boot has its name, and so leads to the old unit again.
+    // systemd's enablement symlink refers to the unit by name, so it will point to the original
+    // again.
     let was_linked = note.was_enabled && note.before != Before::Nothing;
     if let Some(unit) = unit.filter(|_| !was_linked && replaced::is_own(file)) {
         unit::systemctl(&["disable", unit])?;
@@ -208,7 +211,7 @@ fn put_back(settings: &HostSettings, file: &Path, note: &Replaced) -> io::Result
     if unit::is_systemds(file) {
         unit::systemctl(&["daemon-reload"])?;
     }
-    // A unit that systemd makes of a script is enabled with that.
+    // For a unit generated from an init script, this enables the script.
     if let Some(unit) = unit.filter(|_| note.was_enabled && !unit::is_enabled(file)) {
         unit::systemctl(&["enable", unit])?;
     }
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_kept_as_they_were_and_put_back() {
+    fn replaced_files_are_saved_and_restored() {
         let root = tempfile::tempdir().unwrap();
         let settings = replaced::settings_below(root.path());
         let [script, linked, new] =
@@ -259,7 +262,7 @@ mod tests {
             is_in_force: false,
         };
         let own = "starts etcd-manager\n";
-        // Again, as after a try that was cut off.
+        // Twice, as after an interrupted attempt.
         for file in [&script, &linked, &new, &script, &linked, &new] {
             replaced::put_own(&settings, note.clone(), file, own).unwrap();
             assert_eq!(fs::read_to_string(file).unwrap(), own);
@@ -271,25 +274,26 @@ mod tests {
         let files = replaced::all(&settings.state_dir);
         let before: Vec<&Before> = files.iter().map(|(_, note)| &note.before).collect();
         assert_eq!(before, [&Before::File, &Before::Link("/dev/null".into()), &Before::Nothing]);
-        let give_back = |data_dir: &str| to_give_back(&settings.state_dir, &node(data_dir));
+        let restore_originals =
+            |data_dir: &str| originals_to_restore(&settings.state_dir, &node(data_dir));
         let files_of = |given: Vec<(PathBuf, PathBuf)>| -> Vec<PathBuf> {
             given.into_iter().map(|(file, _)| file).collect()
         };
-        let given = files_of(give_back("/data/etcd").unwrap());
+        let given = files_of(restore_originals("/data/etcd").unwrap());
         assert_eq!(given, [script.clone(), linked.clone(), new.clone()]);
-        let refused = give_back("/ssd/etcd").unwrap_err();
+        let refused = restore_originals("/ssd/etcd").unwrap_err();
         assert!(
             matches!(&refused, RestoreRefusal::DataMoved { now, .. } if now.data_dir == Path::new("/ssd/etcd")),
             "{refused}"
         );
         #[expect(clippy::disallowed_methods, reason = "somebody else's edit")]
         fs::write(&script, "of somebody else\n").unwrap();
-        assert!(put_back(&settings, &script, &files[0].1).is_err());
+        assert!(restore_file(&settings, &script, &files[0].1).is_err());
         assert_eq!(fs::read_to_string(&script).unwrap(), "of somebody else\n");
         #[expect(clippy::disallowed_methods, reason = "and back")]
         fs::write(&script, own).unwrap();
         for (file, note) in files {
-            put_back(&settings, &file, &note).unwrap();
+            restore_file(&settings, &file, &note).unwrap();
         }
         assert_eq!(fs::read_to_string(&script).unwrap(), "#!/bin/bash\nold\n");
         assert_eq!(fs::read_link(&linked).unwrap(), Path::new("/dev/null"));

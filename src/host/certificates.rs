@@ -1,4 +1,4 @@
-//! The certificates that a node is started with: judged on its own host before it starts, and how long they live.
+//! Validates a node's certificates on its own host before it starts, and reports when they expire.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,8 @@ use spec::{
 use supervise::child::Account;
 use tls::{Certificate, CertificateFiles, TlsError, Usage, authority};
 
-/// Variables of a node's process that name a certificate, each with the one that names its authority.
+/// The environment variables that name a certificate, each paired with the one that names its CA
+/// bundle.
 const FILES: [(&str, &str); 4] = [
     ("ETCD_CERT_FILE", "ETCD_TRUSTED_CA_FILE"),
     ("ETCD_PEER_CERT_FILE", "ETCD_PEER_TRUSTED_CA_FILE"),
@@ -22,16 +23,15 @@ const FILES: [(&str, &str); 4] = [
     (MANAGER_SHOWS[0], MANAGER_TRUSTS),
 ];
 
-/// A certificate of a node or an agent.
+/// The expiry status of a node's or an agent's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// Its file.
     pub file: String,
-    /// When it expires, RFC 3339; absent if it cannot be read.
+    /// Expiry time in RFC 3339; absent if the file is unreadable.
     pub expires: Option<String>,
-    /// Whole days until then; negative once it has.
+    /// Whole days until expiry; negative afterwards.
     pub days_left: Option<i64>,
-    /// What is wrong, or soon will be, and what to do.
+    /// A current or imminent problem, with advice.
     pub warning: Option<String>,
 }
 
@@ -44,10 +44,10 @@ pub struct CertificateError {
     pub faults: Vec<String>,
 }
 
-/// Everything that keeps a node from being served with the files that the spec names for it, in one text.
+/// Checks that the node can serve with the certificate files that the spec names.
 ///
 /// # Errors
-/// What is wrong, with the names of files and what to do.
+/// All problems found.
 pub fn check_certificates(
     spec: &ClusterSpec,
     node: &NodeSpec,
@@ -135,7 +135,8 @@ fn pairs(node: &NodeSpec) -> Vec<Pair> {
     pairs
 }
 
-/// The one that expires first, their authorities included; none without TLS. A file that cannot be read comes before all.
+/// Reports the launch's certificate or CA that expires first, or `None` without TLS. An unreadable
+/// file takes precedence.
 pub fn first_certificate_to_expire(launch: &Launch, now: SystemTime) -> Option<CertificateReport> {
     let file = |name| launch.environment.get(name).filter(|file| !file.is_empty()).map(Path::new);
     let reports = FILES.into_iter().filter_map(|(shown, trusted)| {
@@ -144,7 +145,7 @@ pub fn first_certificate_to_expire(launch: &Launch, now: SystemTime) -> Option<C
     reports.min_by_key(|report| report.days_left)
 }
 
-/// That the certificate has expired which a process shows to clients or peers: they refuse new connections to it.
+/// Returns a message if the node's client-facing or peer certificate has expired.
 pub(crate) fn expired(launch: &Launch, now: SystemTime) -> Option<String> {
     let shown = FILES[..2].iter().filter_map(|(name, _)| launch.environment.get(*name));
     shown.filter(|file| !file.is_empty()).find_map(|file| {
@@ -154,7 +155,7 @@ pub(crate) fn expired(launch: &Launch, now: SystemTime) -> Option<String> {
     })
 }
 
-/// What a file says, and whether somebody should renew it; or what the `trusted` file says of its authority, if that expires
+/// Reports the expiry of the certificate in `file`, or of its CA in `trusted` if that expires
 /// first.
 pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) -> CertificateReport {
     let shown = file.display().to_string();
@@ -173,13 +174,14 @@ pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) ->
     }
 }
 
-/// Of the trusted certificates with the name of its issuer, the one that is valid for longest.
+/// Finds the certificate's issuer in `trusted`. If several match, takes the one that expires last.
 fn authority_of(certificate: &Certificate, trusted: &Path) -> Option<Certificate> {
     let all = authority::inspect(trusted).ok()?.into_iter();
     all.filter(|one| one.subject == certificate.issuer).max_by_key(|one| one.not_after)
 }
 
-/// The remedies are for a certificate that expires soon, and for one that has.
+/// `soon` and `late` are the advice for a certificate that is about to expire, and for one that has
+/// expired.
 fn report(
     file: &Path,
     certificate: &Certificate,
@@ -211,7 +213,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
     #[test]
-    fn the_certificate_that_expires_first_is_told_and_warned_of_in_time() {
+    fn the_first_certificate_to_expire_is_reported_in_time() {
         let folder = tempfile::tempdir().unwrap();
         let now = SystemClock.wall();
         let authority = Authority::create("it", now).unwrap();
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_expires_before_the_certificate_is_warned_of() {
+    fn a_ca_that_expires_before_the_certificate_causes_a_warning() {
         let folder = tempfile::tempdir().unwrap();
         let now = SystemClock.wall();
         let old = Authority::create("old", now - authority::AUTHORITY_LIFE + DAY * 20).unwrap();

@@ -1,5 +1,5 @@
-//! Members of etcd that run on this host and that no manager keeps: what they are, who the others of their cluster are, and what
-//! starts them at boot.
+//! Discovers the etcd members that are running on this host, for `adopt` and `release`: their
+//! configuration, their cluster's member list, and the files that start them at boot.
 
 pub(crate) mod local;
 pub(crate) mod orphans;
@@ -27,7 +27,7 @@ use crate::{
     storage::data_dir,
 };
 
-/// Longest wait for a member's answer.
+/// Timeout for a request to a member.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Why a running member, or the member list of its cluster, cannot be read.
@@ -41,39 +41,41 @@ enum DiscoveryError {
     Request(Box<ClientError>),
 }
 
-/// One of them.
+/// A running etcd member on this host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct FoundMember {
-    /// How it runs.
+    /// The configuration that it runs with.
     pub node: FoundNode,
-    /// Its process.
     pub pid: i32,
-    /// What etcd calls its cluster's id, and its own.
+    /// etcd's cluster id and member id.
     pub ids: (u64, u64),
-    /// All members of its cluster, by a linearizable list; or why there is none.
+    /// The cluster's linearizable member list, or why it is unavailable.
     pub members: Result<Vec<Member>, String>,
-    /// What starts it at boot: scripts and units.
+    /// The scripts and units that start it at boot.
     pub starters: Vec<PathBuf>,
-    /// Those that started it before the manager did, and would again; or why not.
+    /// The original scripts and units that a release would restore, or why they cannot be restored.
     pub kept_starters: Result<Vec<PathBuf>, String>,
-    /// Whether this host's manager keeps it already.
+    /// Whether this host's agent already manages it.
     pub is_kept: bool,
     /// Whether a manager started it.
     #[serde(default)]
     pub was_managed: bool,
-    /// What this host's manager calls its cluster, or called it.
+    /// The name of the cluster that this host's agent manages, or last managed.
     pub cluster: Option<String>,
     /// Whether this host's agent is started at boot.
     pub is_agent_started: bool,
-    /// Why the host could not take it over as it is.
+    /// Why it cannot be adopted as it is.
     pub hindrance: Option<String>,
-    /// Flags of old that it was given, and that no spec can have.
+    /// Obsolete flags of the process that a spec cannot express.
     pub left_out: Vec<String>,
 }
 
-/// All that run here, with what could not be made out. `trusted`: authorities by which they are known, if they name none themselves;
-/// `host`: as this host's agent keeps it, if there is one.
+/// Returns the members that are running on this host, and a message for each process that could not
+/// be examined.
+///
+/// `trusted` is the CA bundle for members that name none themselves. `host` is this host's agent,
+/// if there is one.
 pub async fn find_members(
     disk: &dyn Disk,
     host: Option<&Host>,
@@ -82,13 +84,13 @@ pub async fn find_members(
     let (mut members, mut trouble) = (Vec::new(), Vec::new());
     for pid in found::member_processes() {
         match found::read(pid).await {
-            // It has another folder of that name.
+            // The process sees a different directory at that path.
             Ok(process) if !holds(pid, &process.node.data_dir) => {}
             Ok(process) => match member(disk, host, process, trusted.as_ref()).await {
                 Ok(member) => members.push(member),
                 Err(reason) => trouble.push(reason.to_string()),
             },
-            // It has ended meanwhile.
+            // The process has exited meanwhile.
             Err(_) if !Path::new(&format!("/proc/{pid}")).exists() => {}
             Err(reason) => trouble.push(reason.to_string()),
         }
@@ -96,7 +98,7 @@ pub async fn find_members(
     (members, trouble)
 }
 
-/// Whether a process holds the data dir that this one sees there.
+/// Whether `pid` holds the lock of `data_dir` as this process sees it.
 fn holds(pid: i32, data_dir: &Path) -> bool {
     data_dir_owner(data_dir).is_some_and(|owner| owner.pid == pid)
 }
@@ -139,13 +141,13 @@ async fn member(
     })
 }
 
-/// What would start it again if this host's manager did not keep it. Not with the program of an earlier release: that does not start
-/// in its cluster any more.
+/// The original files that would start the node after a release. Refuses if they name a binary of
+/// another minor version, which could no longer join the cluster.
 async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, RestoreRefusal> {
     let release = |version: &str| version.rsplit_once('.').map(|(release, _)| release.to_owned());
     let mut files = Vec::new();
-    for (file, binary) in boot::to_give_back(&host.settings.state_dir, node)? {
-        // Notes of an earlier build do not name it.
+    for (file, binary) in boot::originals_to_restore(&host.settings.state_dir, node)? {
+        // Notes written by older releases have no binary.
         if binary != node.binary && binary != Path::new("") {
             let version = match host.programs.version(node.user.as_deref(), &binary).await {
                 Fact::Known(version) => version,
@@ -184,7 +186,7 @@ async fn members(
     };
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let client = member_client::node_client(&[launch], options)?;
-    // A member of 3.4 lists what it knows itself: only one that a quorum answers is asked.
+    // etcd 3.4 answers a member list from local state, so first check that the member has a quorum.
     client.health().await.map_err(|error| DiscoveryError::Request(error.into()))?;
     let members =
         client.member_list(true).await.map_err(|error| DiscoveryError::Request(error.into()))?;

@@ -1,4 +1,5 @@
-//! This machine's nodes: a supervisor and a prober for each, and what all parts that work on them share.
+//! [`Host`]: the supervisor and probe of each node on this machine, and the state that the rest of
+//! the crate shares.
 
 mod restart_policy;
 mod running_tasks;
@@ -34,42 +35,40 @@ use wire::agentpb::ImageRequest;
 use self::restart_policy::CommittedPolicy;
 use crate::{
     error::{BoxError, InvalidSpec, NotAllowed},
-    host::running_tasks::OrdersInHand,
+    host::running_tasks::RunningTasks,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
     storage::node_records,
     wanted::Wanted,
 };
 
-/// Longest wait for the first look at a node that somebody else has asked for.
-const LOOK_MAX: Duration = Duration::from_secs(1);
-/// Pause before an event that found no quorum is proposed again.
+/// Longest wait for the first check of a supervisor that a concurrent caller started.
+const FIRST_CHECK_MAX: Duration = Duration::from_secs(1);
+/// Delay before an event is proposed again after a failed commit.
 const COMMIT_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a host's nodes are kept with.
+/// The paths and system interfaces that a host works with.
 #[derive(Debug, Clone)]
 pub struct HostSettings {
     /// Path of `etcd-manager`.
     pub manager: PathBuf,
-    /// The state dir, absolute.
+    /// Absolute path of the agent's state directory.
     pub state_dir: PathBuf,
-    /// Where the records of its nodes are, absolute.
+    /// Absolute path of the directory of member records.
     pub records: PathBuf,
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
 }
 
-/// What a host has to know of the others.
+/// The interface through which a host reaches the other hosts.
 pub trait OtherHosts: std::fmt::Debug + Send + Sync {
-    /// Returns when they were asked once whether the cluster went on without this host.
+    /// Resolves once the other hosts have been asked whether they have moved on without this one.
     fn asked(&self) -> BoxFuture<'_, ()>;
-    /// Why no node of this host may run: the cluster went on without it.
+    /// If they have moved on, the reason why no node may run here.
     fn keeps_nodes_down(&self) -> Option<String>;
-    /// The highest epoch that the cluster has reached elsewhere, as far as this host has heard; 0 if it did not.
+    /// The highest epoch that another host has reported; 0 if none has.
     fn epoch_elsewhere(&self) -> u64;
-    /// The image of a recovery, from the agent at a host and address.
+    /// Streams a recovery image from the agent of `host`.
     fn image(
         &self,
         host: String,
@@ -78,10 +77,10 @@ pub trait OtherHosts: std::fmt::Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<ImagePieces, BoxError>>;
 }
 
-/// An image in pieces, or why there are no more.
+/// The chunks of a recovery image.
 pub type ImagePieces = BoxStream<'static, Result<Bytes, BoxError>>;
 
-/// Whether the nodes of this host may be started.
+/// The state of `[recovery] boot-check`, which keeps nodes stopped after a reboot.
 #[derive(Debug, Default)]
 pub struct BootCheck {
     pub(crate) has_passed: AtomicBool,
@@ -89,40 +88,35 @@ pub struct BootCheck {
 }
 
 impl BootCheck {
-    /// It is sure: the nodes of this host may start.
+    /// Allows this host's nodes to start.
     pub fn pass(&self) {
         self.has_passed.store(true, Ordering::Release);
     }
 
-    /// What is in the way now; returns what was before.
+    /// Records why the check has not passed yet, and returns the previous reason.
     pub fn note_obstacle(&self, why: String) -> String {
         std::mem::replace(&mut *self.obstacle.lock(), why)
     }
 }
 
-/// The nodes of this machine, and what they are kept with.
+/// The nodes of this machine.
 #[derive(Debug)]
 pub struct Host {
-    /// What its nodes are kept with.
     pub settings: HostSettings,
     pub(crate) control: Control,
-    /// The spec in force.
+    /// The committed spec.
     pub wanted: Arc<Wanted>,
-    /// None for an embedded agent.
+    /// `None` for an embedded agent.
     pub(crate) others: Option<Arc<dyn OtherHosts>>,
-    /// Nodes with an order in hand.
-    pub(crate) orders_in_hand: OrdersInHand,
+    pub(crate) running_tasks: RunningTasks,
     nodes: Mutex<BTreeMap<String, Node>>,
-    /// Bumped when something changed that a decision depends on.
+    /// Incremented whenever an input of planning changes.
     pub changes: Arc<watch::Sender<u64>>,
-    /// Whether something is being changed: probers look faster.
+    /// Whether a change is in progress, which makes the probes poll faster.
     pub hot: watch::Sender<bool>,
     events: mpsc::Sender<NodeEvent>,
-    /// Of dirs whose node could not be started.
     pub(crate) inspections: Arc<Inspections>,
-    /// What the nodes' programs have said of themselves.
     pub(crate) programs: Programs,
-    /// Whether its nodes may be started after a boot.
     pub boot_check: BootCheck,
 }
 
@@ -135,7 +129,8 @@ pub struct Node {
 }
 
 impl Host {
-    /// Keeps no node yet ([`Host::keep_nodes`]). `group`: its `agent.toml` and the other hosts; none for an embedded agent.
+    /// Creates a host that supervises nothing until [`Host::keep_nodes`] is called. `group` holds
+    /// `agent.toml` and the other hosts; it is `None` for an embedded agent.
     pub fn new(
         settings: HostSettings,
         control: Control,
@@ -153,7 +148,7 @@ impl Host {
             wanted: Arc::new(Wanted::new(control.clone(), file)),
             control,
             others,
-            orders_in_hand: OrdersInHand::default(),
+            running_tasks: RunningTasks::default(),
             nodes: Mutex::new(BTreeMap::new()),
             changes,
             hot,
@@ -164,30 +159,28 @@ impl Host {
         })
     }
 
-    /// The wanted spec; none before the first apply.
+    /// The committed spec; `None` before the first apply.
     ///
     /// # Errors
-    /// If this build does not accept the spec that an earlier one did.
+    /// This release rejects a spec that another release committed.
     pub fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         self.wanted.spec()
     }
 
-    /// Whether this host lets a dir be put away, asked anew each time.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks that `agent.toml` allows archiving `dir`. Not cached, because symlinks can change.
     pub(crate) fn permits_archive(&self, dir: &Path) -> Result<(), NotAllowed> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
         allow.permits_archive(dir, name).map_err(NotAllowed)
     }
 
-    /// The agent's host in the spec; none if all nodes are its own.
+    /// This agent's host name in the spec; `None` for an embedded agent, which runs all nodes.
     pub fn name(&self) -> Option<&str> {
         self.wanted.rules().map(|(_, host)| host)
     }
 
-    /// The host whose agent keeps a node: where the spec has it, else where it was started; while its member is given up for a new one, the other
-    /// way round. Empty if all nodes are this agent's.
+    /// The host responsible for a node: the one in the spec, or else the one where it was last
+    /// started. While its member is being replaced, the recorded host takes precedence. Empty for
+    /// an embedded agent.
     pub fn host_of(&self, node: &str, spec: Option<&ClusterSpec>) -> String {
         if self.name().is_none() {
             return String::new();
@@ -208,13 +201,14 @@ impl Host {
         state.node(name).and_then(NodeRecord::place).or_else(wanted)
     }
 
-    /// Whether a node is this agent's by what is known here.
+    /// Whether this agent is responsible for the node, according to the local state.
     pub fn keeps(&self, node: &str) -> bool {
         let spec = self.spec().ok().flatten();
         self.name().is_none_or(|own| self.host_of(node, spec.as_deref()) == own)
     }
 
-    /// Where the agent of a host is reached: as it said itself, else as the spec says.
+    /// The address of a host's agent: the one that it registered, or else the one derived from the
+    /// spec.
     pub fn address_of(&self, host: &str, spec: Option<&ClusterSpec>) -> Option<String> {
         let state = self.control.state();
         let known = state.group.of_host(host).map(|(_, agent)| agent.address.clone());
@@ -227,20 +221,22 @@ impl Host {
         })
     }
 
-    /// The node's order is over.
-    pub(crate) fn end_order(&self, node: &str) {
-        self.orders_in_hand.free(node);
+    /// Allows the node's next task to start.
+    pub(crate) fn end_task(&self, node: &str) {
+        self.running_tasks.free(node);
         self.touch();
     }
 
-    /// Something changed that a decision depends on.
+    /// Signals that an input of planning has changed.
     pub fn touch(&self) {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Makes sure that every node of this host, by the spec and the records, has a supervisor, and
-    /// returns when each has been looked at once. None gets one while they are held back after a boot, and before
-    /// the other agents were asked whether the cluster went on without this host.
+    /// Ensures that every node of this host has a supervisor, and returns once each has checked its
+    /// process.
+    ///
+    /// Does nothing while the boot check is pending. First waits until the other hosts have been
+    /// asked whether they have moved on.
     pub async fn keep_nodes(self: &Arc<Self>, spec: Option<&ClusterSpec>) {
         if self.held_back().is_some() {
             return;
@@ -251,7 +247,8 @@ impl Host {
         self.supervise_nodes(spec).await;
     }
 
-    /// The same, whatever the others say and also while they are held back after a boot: for nodes that are to be stopped.
+    /// Like [`Self::keep_nodes`], but regardless of the boot check and the other hosts. For callers
+    /// that will only stop nodes.
     pub async fn supervise_nodes(self: &Arc<Self>, spec: Option<&ClusterSpec>) {
         let state = self.control.state();
         let mut names: BTreeSet<String> = state.nodes.keys().cloned().collect();
@@ -270,17 +267,17 @@ impl Host {
             begun.push(node.state.clone());
             self.nodes.lock().insert(name, node);
         }
-        // Fails only if the supervisor has ended, and then there is nothing to wait for.
+        // This fails only if the supervisor has exited, and then there is nothing to wait for.
         for mut node in begun {
             drop(node.wait_for(|state| state.is_looked_at).await);
         }
-        // Another caller has begun them, perhaps just now.
+        // A concurrent caller may have only just started these.
         let looked = async {
             for node in &mut others {
                 drop(node.wait_for(|state| state.is_looked_at).await);
             }
         };
-        drop(tokio::time::timeout(LOOK_MAX, looked).await);
+        drop(tokio::time::timeout(FIRST_CHECK_MAX, looked).await);
     }
 
     fn begin(self: &Arc<Self>, name: &str, state: &ControlState) -> Node {
@@ -307,7 +304,7 @@ impl Host {
         Node { supervisor, state, probe }
     }
 
-    /// Keeps no node any more: their processes run on.
+    /// Releases all nodes: supervision ends, and their processes keep running.
     pub(crate) fn let_go(&self) {
         self.nodes.lock().clear();
         if let Err(error) = supervise::leave_all(&self.settings.state_dir, &*self.settings.disk) {
@@ -315,20 +312,19 @@ impl Host {
         }
     }
 
-    /// A node's handles.
     pub(crate) fn node(&self, name: &str) -> Option<Node> {
         self.nodes.lock().get(name).cloned()
     }
 
-    /// All nodes.
     pub fn nodes(&self) -> BTreeMap<String, Node> {
         self.nodes.lock().clone()
     }
 
-    /// The order to start a node as the spec and the lineage say.
+    /// Builds the order that starts a node according to the spec and the current cluster
+    /// generation.
     ///
     /// # Errors
-    /// If no lineage was prepared: then nothing may be started (R2).
+    /// No bootstrap is recorded, so nothing may start (R2).
     pub fn shim_order(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<ShimOrder, StartError> {
         let state = self.control.state();
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
@@ -350,10 +346,7 @@ impl Host {
         })
     }
 
-    /// Makes the record of a node of ours, or finds it as it should be (R3, R13, R17).
-    ///
-    /// # Errors
-    /// Why it must not be started.
+    /// Creates the member record of an `etcd-node`, or verifies the existing one (R3, R13, R17).
     pub(crate) fn prepare_record(&self, order: &ShimOrder) -> Result<(), StartError> {
         let state = self.control.state();
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
@@ -376,7 +369,7 @@ impl Host {
         self.nodes().into_iter().any(reads)
     }
 
-    /// When the newest linearizable read began that a running node of this host has answered.
+    /// The start time of the latest linearizable read that a running node of this host answered.
     pub fn last_read(&self) -> Option<Instant> {
         let read_at = |node: &Node| {
             let run = node.state.borrow().phase.running()?.run;
@@ -386,10 +379,10 @@ impl Host {
         self.nodes().values().filter_map(read_at).max()
     }
 
-    /// Whether this host starts a process, whoever ordered it and when.
+    /// Checks that this host may start the process, regardless of who requested it and when.
     ///
     /// # Errors
-    /// Why not, and what to do.
+    /// The other hosts have moved on, or `agent.toml` forbids it.
     pub(crate) fn permits(&self, order: &ShimOrder) -> Result<(), StartError> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
         if let Some(reason) = self.others.as_ref().and_then(|others| others.keeps_nodes_down()) {
@@ -400,7 +393,8 @@ impl Host {
         Ok(allow.permits_start(&order.launch, &place, log, &in_tree, name).map_err(NotAllowed)?)
     }
 
-    /// Whether `agent.toml` lets this agent start a node as somebody else has started it.
+    /// Checks that `agent.toml` would allow starting a discovered node with its current
+    /// configuration.
     pub(crate) fn permits_found(&self, found: &FoundNode) -> Result<(), NotAllowed> {
         let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
         let FoundNode { binary, user, environment, data_dir, wal_dir, .. } = found.clone();
@@ -411,17 +405,17 @@ impl Host {
     }
 }
 
-/// Whether the spec gives a node's member up for a new one.
+/// Whether the spec asks for the node's member to be replaced, by raising its `incarnation`.
 pub fn is_renewed(state: &ControlState, node: &NodeSpec) -> bool {
     let recorded = state.lineage().and_then(|lineage| lineage.incarnation(&node.name));
     recorded.is_some_and(|recorded| node.incarnation > recorded)
 }
 
-/// Commits what the supervisors of this host report, until they are gone. Events wait here while the agents have no quorum; what does
-/// not fit the queue is in the agent's log only.
+/// Commits the supervisors' events until the channel closes. Events queue up while the agents have
+/// no quorum; those that overflow the channel appear only in the agent's log.
 ///
 /// # Errors
-/// [`ControlError`]: then the agent must end (R13).
+/// A fatal [`ControlError`], after which the agent must exit (R13).
 pub async fn commit_events(
     host: Arc<Host>,
     mut events: mpsc::Receiver<NodeEvent>,
@@ -440,7 +434,7 @@ pub async fn commit_events(
     Ok(())
 }
 
-/// The variable by which nodes serve no keys, while their cluster awaits a restore.
+/// The environment variable that keeps nodes from serving keys while the cluster awaits a restore.
 fn awaited_restore(state: &ControlState) -> Option<(String, String)> {
     let lineage = state.lineage().filter(|_| state.awaits_restore)?;
     Some((base::flags::AWAITS_RESTORE.to_owned(), lineage.cluster_id().to_string()))

@@ -1,4 +1,5 @@
-//! Clients of nodes, with TLS by what the nodes were started with, so also while a spec changes.
+//! Creates etcd clients for nodes. TLS settings come from each node's launch instead of the spec,
+//! so they are correct while a spec change is rolling out.
 
 pub(crate) mod cluster;
 
@@ -25,10 +26,7 @@ pub enum ConnectError {
     Endpoint(Box<ClientError>),
 }
 
-/// A client of nodes of this host that were started so.
-///
-/// # Errors
-/// In words: a file cannot be used, or no URL be dialled.
+/// Creates a client for nodes of this host, using their listen URLs.
 pub(crate) fn node_client(
     launches: &[Launch],
     options: ClientOptions,
@@ -37,19 +35,14 @@ pub(crate) fn node_client(
     connect(&urls, launches, options)
 }
 
-/// A client of nodes of any host, by the URLs that clients are told.
-///
-/// # Errors
-/// In words: a file cannot be used, or no URL be dialled.
+/// Creates a client for nodes of any host, using their advertised URLs.
 pub fn cluster_client(launches: &[Launch], options: ClientOptions) -> Result<Client, ConnectError> {
     let urls: Vec<String> = launches.iter().filter_map(advertised_url).collect();
     connect(&urls, launches, options)
 }
 
-/// A client of a node of this host, which logs in at these URLs of other members, if they can be dialled, while it is a learner.
-///
-/// # Errors
-/// As [`node_client`].
+/// Creates a client for probing a local node. A learner cannot authenticate users, so the client
+/// logs in through `others` if those URLs are usable.
 pub(crate) fn probe_client(
     launch: &Launch,
     others: &[String],
@@ -63,14 +56,13 @@ pub(crate) fn probe_client(
     }
 }
 
-/// A member as the plan knows it.
 pub(crate) fn listed(member: client::Member) -> Member {
     let client::Member { id, name, peer_urls, client_urls, is_learner } = member;
     Member { id, name, peer_urls, client_urls, learner: is_learner }
 }
 
-/// The first TCP URL that a node serves clients on, made one that can be dialled. With TLS the host must be one of the
-/// certificate's: that of the URL which clients are told, where the node listens on any address.
+/// The node's first TCP client URL, with a wildcard address replaced by loopback. With TLS a
+/// wildcard is replaced by the advertised URL instead, because the host must match the certificate.
 pub(crate) fn client_url(launch: &Launch) -> Option<String> {
     let first = |variable: &str| {
         let listed = launch.environment.get(variable)?;
@@ -78,21 +70,21 @@ pub(crate) fn client_url(launch: &Launch) -> Option<String> {
     };
     let url = first("ETCD_LISTEN_CLIENT_URLS")?;
     let any = ["https://0.0.0.0:", "https://[::]:"].iter().any(|start| url.starts_with(start));
-    if any && let Some(told) = first("ETCD_ADVERTISE_CLIENT_URLS") {
-        return Some(told.to_owned());
+    if any && let Some(advertised) = first("ETCD_ADVERTISE_CLIENT_URLS") {
+        return Some(advertised.to_owned());
     }
     Some(url.replacen("//0.0.0.0:", "//127.0.0.1:", 1).replacen("//[::]:", "//[::1]:", 1))
 }
 
-/// Where clients of any host reach it.
+/// The node's first advertised TCP client URL.
 pub(crate) fn advertised_url(launch: &Launch) -> Option<String> {
     let listed = launch.environment.get("ETCD_ADVERTISE_CLIENT_URLS")?;
     let is_tcp = |url: &&str| url.starts_with("http://") || url.starts_with("https://");
     listed.split(',').find(is_tcp).map(str::to_owned)
 }
 
-/// How the healthy voters of all hosts were started, save this node; the leader first, for a follower passes some calls
-/// on to it without the user that asked.
+/// The launches of all healthy voters except `without`. The leader comes first, because a follower
+/// forwards some requests without the caller's identity.
 pub fn voter_launches(observation: &Observation, without: &str) -> Vec<Launch> {
     let nodes = observation.nodes.iter().filter(|node| {
         let role = node.status.known().map(|status| status.role);
@@ -112,10 +104,7 @@ pub fn voter_launches(observation: &Observation, without: &str) -> Vec<Launch> {
     voters.into_iter().filter_map(launch).collect()
 }
 
-/// A client of these URLs, with TLS by the first of these nodes whose files can be read.
-///
-/// # Errors
-/// As [`node_client`].
+/// Creates a client for `urls`, with the TLS files of the first launch whose files are usable.
 pub(crate) fn connect(
     urls: &[String],
     launches: &[Launch],
@@ -127,8 +116,8 @@ pub(crate) fn connect(
         .map_err(|error| ConnectError::Endpoint(error.into()))
 }
 
-/// By the first node whose files can be read here: members of one cluster trust the same authorities, and the files
-/// of another host's node may not be here.
+/// Any launch will do, because all members trust the same CAs. The files of another host's node may
+/// not exist here.
 fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, ConnectError> {
     let mut trouble = None;
     for launch in launches {
@@ -140,10 +129,7 @@ fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, ConnectError> {
     trouble.map_or(Ok(None), Err)
 }
 
-/// For plain pages of a node, over HTTP/1.1; none if it serves without TLS.
-///
-/// # Errors
-/// In words: a file cannot be used.
+/// TLS settings for a node's HTTP/1.1 endpoints; `None` if the launch names no CA.
 pub(crate) fn page_tls(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
     let Some((trusted, identity)) = files_of(launch) else { return Ok(None) };
     let mut settings = ClientSettings::new(identity, Roots::File(trusted));
@@ -156,7 +142,7 @@ fn tls_of(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
     client::tls(&trusted, identity).map(Some).map_err(|error| ConnectError::Tls(error.into()))
 }
 
-/// Whom it is known by, and what is shown to it.
+/// The CA bundle that verifies the node, and the client certificate to present to it.
 fn files_of(launch: &Launch) -> Option<(PathBuf, Option<CertificateFiles>)> {
     let file = |name: &str| launch.environment.get(name).filter(|path| !path.is_empty());
     let trusted = file("ETCD_TRUSTED_CA_FILE").or_else(|| file(MANAGER_TRUSTS));
@@ -164,7 +150,7 @@ fn files_of(launch: &Launch) -> Option<(PathBuf, Option<CertificateFiles>)> {
     let pair = |certificate: &str, key: &str| {
         Some(CertificateFiles { certificate: file(certificate)?.into(), key: file(key)?.into() })
     };
-    // As etcd's own gateway: a client's pair, else the server's.
+    // Like etcd's own gateway, prefer a client certificate and fall back to the server's.
     let identity = pair(MANAGER_SHOWS[0], MANAGER_SHOWS[1])
         .or_else(|| pair("ETCD_CLIENT_CERT_FILE", "ETCD_CLIENT_KEY_FILE"))
         .or_else(|| pair("ETCD_CERT_FILE", "ETCD_KEY_FILE"));

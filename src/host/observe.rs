@@ -1,5 +1,4 @@
-//! Collects the facts that a plan is made from. Looks only; each fact is known, or unknown with the
-//! reason.
+//! Collects the facts from which plans are made. Each is known, or unknown with a reason.
 
 pub(crate) mod divergence;
 mod exits;
@@ -41,51 +40,51 @@ use crate::{
     wanted,
 };
 
-/// Longest wait for the member list.
+/// Timeout for the member list.
 const MEMBERS_MAX: Duration = Duration::from_secs(2);
-/// The same while fewer than a quorum of the recorded voters run.
+/// The timeout while fewer than a quorum of the recorded voters are running.
 const MEMBERS_FEW: Duration = Duration::from_millis(300);
 
-/// What the facts of one host are taken from.
+/// The inputs of one observation.
 struct Sources<'a> {
     /// Path of `etcd-manager`.
     manager: &'a Path,
     disk: &'a dyn Disk,
     state: &'a ControlState,
-    /// Process and probe of each node that this agent keeps.
+    /// The process state and probe result of each supervised node.
     nodes: BTreeMap<String, (NodeState, Probe)>,
-    /// Host of the agent; none if all nodes are its own.
+    /// This agent's host; `None` for an embedded agent.
     own: Option<&'a str>,
-    /// Nodes for which an order is being carried out, with its number.
+    /// Nodes with a task in progress, and its id.
     busy: BTreeMap<String, u64>,
-    /// Why nodes are not kept yet.
+    /// Why the boot check keeps the nodes stopped.
     held_back: Option<String>,
-    /// What the nodes' records say about dirs of nodes that do not run.
+    /// The member records' verdicts on the directories of stopped nodes.
     records: BTreeMap<String, RecordVerdict>,
-    /// Who the manager is where authentication is on.
+    /// The manager's etcd user.
     credential: Option<Arc<Credential>>,
-    /// Why the password that the spec names cannot be had here.
+    /// Why the spec's password file is unusable on this host.
     bad_password: Option<String>,
-    /// What inspections say of dirs whose node could not be started.
+    /// Inspection results for nodes that failed to start.
     inspected: BTreeMap<String, Fact<DataDir>>,
     /// The wall clock, for certificates.
     now: SystemTime,
 }
 
-/// Under which spec is looked.
+/// The spec that an observation is made for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Look {
-    /// The committed one.
+    /// The committed spec.
     Wanted,
-    /// One that nobody has committed: nothing is kept, made or begun for it.
+    /// An uncommitted spec. Nothing is created or started for it.
     Draft {
-        /// Whether programs that it names may be asked for their version. That runs them, so it takes one who may apply it.
+        /// Whether its binaries may be run with `--version`. Requires the right to apply it.
         asks_programs: bool,
     },
 }
 
 impl Look {
-    /// Whether it is a draft of a caller who may apply it.
+    /// Whether this is a draft from a caller who may apply it.
     fn is_full_draft(self) -> bool {
         matches!(self, Self::Draft { asks_programs: true })
     }
@@ -95,7 +94,7 @@ impl Look {
     }
 }
 
-/// One look at everything this agent keeps.
+/// Observes all nodes of this host.
 pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts {
     let both = |node: Node| (node.state.borrow().clone(), node.probe.borrow().clone());
     let nodes = host.nodes().into_iter().map(|(name, node)| (name, both(node)));
@@ -103,7 +102,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     let nodes: BTreeMap<String, (NodeState, Probe)> = nodes.collect();
     let inspected = nodes.iter().filter_map(|(name, (process, _))| {
         let places = places(&*host.settings.disk, name, Some(process), spec, &state)?;
-        // An inspection is a process: of a draft's dirs there is none.
+        // An inspection spawns a process, so never run one on a path from a draft.
         let is_wanted = || Some(&places) == committed_places(host, name, process).as_ref();
         if look != Look::Wanted && !is_wanted() {
             return None;
@@ -111,7 +110,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         Some((name.clone(), host.inspections.of(name, process, places)?))
     });
     let is_same_user = || host.spec().ok().flatten().is_some_and(|it| it.auth == spec.auth);
-    // Whether a file is there that any draft can name is not for readers.
+    // A draft can name any file, so read-only callers must not learn whether one exists.
     let may_read = look.asks_programs() || is_same_user();
     let sources = Sources {
         manager: &host.settings.manager,
@@ -121,7 +120,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         records: record_verdicts(&host.settings.disk, &host.settings.records, spec, &state, &nodes),
         nodes,
         own: host.name(),
-        busy: host.orders_in_hand.busy(),
+        busy: host.running_tasks.busy(),
         held_back: host.held_back(),
         credential: host.wanted.credential(),
         bad_password: spec
@@ -142,7 +141,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         }
     }
     if !look.asks_programs() {
-        // What is in a file that any draft can name is not for readers.
+        // A draft can name any file, so read-only callers must not learn what one contains.
         for bad in facts.nodes.iter_mut().filter_map(|node| node.bad_certificates.as_mut()) {
             *bad = "its certificates cannot be used".to_owned();
         }
@@ -155,7 +154,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         let wanted = node.program.known();
         status.zip(wanted).is_some_and(|(status, wanted)| status.version != *wanted)
     };
-    // Not at every look: while authentication is on, each question leaves a line in the member's log.
+    // Only when needed: with authentication on, each request adds a line to the member's log.
     let is_draft = look != Look::Wanted && look.asks_programs();
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
         probe::ask_for_auth(&mut facts.nodes).await;
@@ -165,7 +164,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     facts
 }
 
-/// One look at what was left behind on this host, where no agent runs.
+/// Observes this host's nodes from their records, when no agent is running.
 pub async fn observe_left_behind(
     settings: &HostSettings,
     spec: &ClusterSpec,
@@ -201,9 +200,9 @@ pub async fn observe_left_behind(
     facts
 }
 
-/// A member that took another's key space is healthy again, and its disk may be failing all the same.
+/// Warns about members that replaced a corrupt database: their disk may be failing.
 fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> {
-    let told = sources.nodes.iter().filter_map(|(name, (process, _))| {
+    let warnings = sources.nodes.iter().filter_map(|(name, (process, _))| {
         let place = places(sources.disk, name, Some(process), spec, sources.state)?;
         let found = data_dir::put_aside(sources.disk, &place.data_dir);
         let files: Vec<String> = found.iter().map(|file| file.display().to_string()).collect();
@@ -215,16 +214,16 @@ fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> 
             )
         })
     });
-    told.collect()
+    warnings.collect()
 }
 
-/// Where a node of this host is by what is committed.
+/// A node's directories under the committed spec.
 fn committed_places(host: &Host, name: &str, process: &NodeState) -> Option<DataPlace> {
     let spec = host.spec().ok().flatten()?;
     places(&*host.settings.disk, name, Some(process), &spec, &host.control.state())
 }
 
-/// Of a dir that this host does not allow nothing is told to one who only asks.
+/// Removes facts about directories that `agent.toml` does not allow.
 fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
     let Some(allow) = allow else { return };
     for seen in &mut facts.nodes {
@@ -236,7 +235,6 @@ fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
     }
 }
 
-/// Makes facts of what was found on this host.
 async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let nodes = &sources.nodes;
     let mut observed = Vec::new();
@@ -276,7 +274,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let own: Vec<&NodeSpec> = spec.nodes.iter().filter(is_own).collect();
     let new = own.iter().filter(|node| !nodes.contains_key(&node.name));
     observed.extend(new.map(|node| never_started(sources, spec, node)));
-    // Of a cluster on one host it is known here that too few run. Other hosts report the exits of their nodes.
+    // Whether too few voters run is known locally, or from the other hosts' exit events.
     let recorded = sources.state.lineage().map_or(0, Lineage::voters);
     let is_known = sources.own.is_none() || exits::lacks_quorum(sources.state);
     let recorded = if is_known { recorded } else { 1 };
@@ -303,8 +301,7 @@ fn without_key_space(sources: &Sources<'_>) -> Vec<String> {
     lost.map(|(name, _)| name.clone()).collect()
 }
 
-/// Adds to each node the version that was noted of it, and notes the one that it runs: while it does not run, its next upgrade is judged by
-/// that.
+/// Reads and updates each node's stored version, which validates upgrades while it is stopped.
 fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
     for node in nodes {
         let dir = NodeDir::of(&settings.state_dir, &node.name);
@@ -318,7 +315,7 @@ fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
     }
 }
 
-/// What is known of a node of this host that no agent has ever started.
+/// The observation of a node that has no supervisor yet.
 fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> NodeObservation {
     let never = "it was never started".to_owned();
     let never = sources.held_back.clone().unwrap_or(never);
@@ -345,7 +342,7 @@ fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> 
     }
 }
 
-/// What the control log says about the past.
+/// Extracts the planner's history from the control state.
 pub fn history(state: &ControlState) -> History {
     let recorded = state.nodes.iter().filter_map(|(name, record)| {
         let record = PastNode {
@@ -367,7 +364,7 @@ pub fn history(state: &ControlState) -> History {
     }
 }
 
-/// The same for a spec that is not in force, or not yet: only if it is the one in force has it been begun.
+/// Like [`history`] for any spec. Only the committed one can count as begun.
 pub fn history_for(state: &ControlState, loaded: &Loaded) -> History {
     let is_wanted = state.spec.as_ref().is_some_and(|spec| spec.digest == loaded.digest);
     let history = history(state);
@@ -382,8 +379,8 @@ fn recorded_member(state: &ControlState, name: &str) -> Option<MemberId> {
     state.node(name).and_then(NodeRecord::member).map(|(_, member)| member)
 }
 
-/// Another member may answer on a node's port: what it says counts for nothing. One whose dir was taken away from under it,
-/// with its disk, is the recorded one still.
+/// Discards the status and health if a different member answers on the node's port. If the data
+/// directory has vanished under a running node, the recorded member is expected.
 fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> NodeObservation {
     let answering = node.status.known().map(|status| status.member);
     let own = match node.data_dir {
@@ -399,7 +396,7 @@ fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> No
     node
 }
 
-/// The member in the data dir of a running node.
+/// The cluster and member id in a running node's WAL.
 pub fn member_in_data_dir(disk: &dyn Disk, run: &RunRecord) -> Option<(ClusterId, MemberId)> {
     data_dir::held(disk, &run.place())
 }
@@ -418,14 +415,14 @@ fn voter(process: &NodeState, probe: &Probe) -> Option<Launch> {
         .filter(|launch| member_client::client_url(launch).is_some())
 }
 
-/// By a linearizable list through a member that answers.
+/// Fetches a linearizable member list through a healthy local voter.
 async fn members(
     nodes: &BTreeMap<String, (NodeState, Probe)>,
     recorded: usize,
     credential: Option<Arc<Credential>>,
 ) -> Fact<Vec<Member>> {
     let running = nodes.values().filter(|(process, _)| process.phase.running().is_some()).count();
-    // With so few it can only be that others have just left: a quorum answers at once or not at all.
+    // So few are a quorum only if others were just removed, and then they answer at once.
     let limit = if running * 2 <= recorded { MEMBERS_FEW } else { MEMBERS_MAX };
     let answering = nodes.values().filter_map(|(process, probe)| voter(process, probe));
     let answering: Vec<Launch> = answering.collect();
@@ -444,7 +441,7 @@ async fn members(
     }
 }
 
-/// What the records of nodes that do not run say about their dirs.
+/// The member records' verdicts on the directories of stopped nodes.
 fn record_verdicts(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -453,7 +450,7 @@ fn record_verdicts(
     nodes: &BTreeMap<String, (NodeState, Probe)>,
 ) -> BTreeMap<String, RecordVerdict> {
     let names = nodes.keys().chain(spec.nodes.iter().map(|node| &node.name));
-    let said = names.filter_map(|name| {
+    let verdicts = names.filter_map(|name| {
         let process = nodes.get(name).map(|(process, _)| process);
         if process.is_some_and(|process| process.phase.running().is_some()) {
             return None;
@@ -463,11 +460,11 @@ fn record_verdicts(
             node_records::record_verdict(disk, root, state.lineage(), name, &place.data_dir)?;
         Some((name.clone(), verdict))
     });
-    said.collect()
+    verdicts.collect()
 }
 
-/// A dir of the recorded member is what its record and its inspection say. Any other is not ours to replace, and stays
-/// what it is.
+/// Refines a data directory's state with the member record's verdict and, only if it holds the
+/// recorded member, with its inspection. Another member's data must never be replaced.
 fn judged(sources: &Sources<'_>, name: &str, found: Fact<DataDir>) -> Fact<DataDir> {
     let recorded = sources.state.node(name).and_then(NodeRecord::member);
     let is_own = |found: &Fact<DataDir>| match found {
@@ -476,7 +473,7 @@ fn judged(sources: &Sources<'_>, name: &str, found: Fact<DataDir>) -> Fact<DataD
     };
     let own = is_own(&found);
     let found = match sources.records.get(name) {
-        Some(verdict) => verdict.judge(found, own),
+        Some(verdict) => verdict.apply_to(found, own),
         None => found,
     };
     let inspected = sources.inspected.get(name).filter(|_| is_own(&found));

@@ -1,5 +1,7 @@
-//! Looks at one node again and again: a linearizable read, its own status, and what it lets the manager do; fast while it is
-//! awaited and about once a second otherwise.
+//! The probe task of one node, which polls a linearizable read, the member's status and the
+//! manager's permissions. It polls fast during a start or a change, and otherwise once a second.
+//!
+//! The submodules examine the node's metrics, its binary and, after a failed start, its files.
 
 pub(crate) mod failed_start;
 mod growth;
@@ -24,29 +26,29 @@ use crate::{
     wanted::Wanted,
 };
 
-/// Pause between looks while a node that was just started is awaited.
+/// Poll interval while a newly started node is not ready.
 const PAUSE_STARTING: Duration = Duration::from_millis(15);
-/// The same once that has lasted for a while.
+/// The interval after `FAST_POLLS` such polls, while a change is in progress.
 const PAUSE_SLOW_START: Duration = Duration::from_millis(100);
-/// Looks at the fast pace.
-const FAST_LOOKS: u32 = 200;
-/// Pause while something is being changed.
+const FAST_POLLS: u32 = 200;
+/// Poll interval while a change is in progress.
 const PAUSE_HOT: Duration = Duration::from_millis(100);
-/// Pause while nothing happens.
 const PAUSE_IDLE: Duration = Duration::from_millis(1000);
-/// How long a connection with TLS is used: a new one shows whether clients still get one.
+/// TLS connections are renewed at this age, to test that new handshakes still succeed.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(20);
-/// Longest wait for an answer.
+/// Request timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 const OPTIONS: ClientOptions =
     ClientOptions { connect_timeout: Duration::from_secs(1), request_timeout: ANSWER_MAX };
-/// Failures in a row before a node that was healthy counts as unhealthy: one lost packet is none.
+/// Consecutive failures after which a healthy node counts as unhealthy. One lost packet is
+/// tolerated.
 const FAILURES_MAX: u32 = 2;
-/// Pause between two looks at the manager's rights: what a member refuses counts as an error in its metrics.
+/// Interval between permission checks. It is long because refused requests count as errors in the
+/// member's metrics.
 const RIGHTS_PAUSE: Duration = Duration::from_secs(600);
-/// The same while something is missing or not known.
+/// The interval while a permission is missing or unknown.
 const RIGHTS_PAUSE_MISSING: Duration = Duration::from_secs(5);
-/// The same while something is being changed: the operator may have given the right just before.
+/// The interval during a change, because the operator may have just granted the permission.
 const RIGHTS_PAUSE_HOT: Duration = Duration::from_secs(1);
 const NOT_ASKED: &str = "the cluster was not asked yet whether it takes this user";
 
@@ -57,20 +59,21 @@ enum Pace {
     Hot,
 }
 
-/// What a member lets the manager do, as the last look showed it.
+/// The manager's permissions in etcd, as of the last check.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rights {
-    /// Why changes of members would be refused.
+    /// Why membership changes would be refused.
     missing: Option<String>,
-    /// When, and how long that holds; none before the first look.
+    /// The time of the last check, and how long its result is valid.
     asked: Option<(Instant, Duration)>,
-    /// Who asked; none if that is a certificate's to say, or nobody.
+    /// The user that was checked; `None` if the manager is anonymous or identified by its
+    /// certificate.
     credential: Option<Arc<Credential>>,
 }
 
 impl Rights {
-    /// Looks again if it is time. `refusal` is what a healthy member said to a read; `is_somebody` whether it is told who
-    /// calls.
+    /// Checks the permissions again if the last result is outdated. `refusal` is the error, if any,
+    /// with which a healthy member refused the probe's read.
     async fn look(
         &self,
         client: &Client,
@@ -99,7 +102,7 @@ impl Rights {
         Self { missing, asked: Some((Instant::now(), holds)), credential }
     }
 
-    /// What is missing for whoever the manager is now; nothing before the first look.
+    /// The permissions that `credential` lacks; `None` if it lacks none, or before the first check.
     pub(crate) fn fact(&self, credential: Option<&Arc<Credential>>) -> Option<Fact<String>> {
         self.asked?;
         if self.is_of(credential) {
@@ -108,12 +111,12 @@ impl Rights {
         Some(Fact::Unknown(NOT_ASKED.to_owned()))
     }
 
-    /// Whether something is missing, which is so only while authentication is on.
+    /// Whether a permission is missing, which implies that authentication is on.
     pub(crate) fn is_refused(&self) -> bool {
         self.missing.is_some()
     }
 
-    /// Whether the two differ in something a decision depends on.
+    /// Whether the difference matters for planning.
     fn differ(&self, other: &Self) -> bool {
         self.missing != other.missing || !self.is_of(other.credential.as_ref())
     }
@@ -123,22 +126,19 @@ impl Rights {
     }
 }
 
-/// What the last looks showed.
+/// The latest results of probing a node.
 #[derive(Debug, Clone)]
 pub struct Probe {
-    /// The run that was looked at; none while no process runs.
+    /// The run that was probed; `None` while no process is running.
     pub(crate) run: Option<u64>,
     /// Whether this run has ever answered a linearizable read.
     pub(crate) was_ready: bool,
-    /// The linearizable read: the error in words, or success.
+    /// The result of the linearizable read.
     pub(crate) read: Fact<Result<(), String>>,
-    /// When the newest linearizable read began that it has answered.
+    /// The start time of the latest successful linearizable read.
     pub(crate) read_at: Option<Instant>,
-    /// What the member says about itself.
     pub(crate) status: Fact<MemberStatus>,
-    /// What it lets the manager do.
     pub(crate) rights: Rights,
-    /// What its metrics tell.
     pub(crate) measures: Measures,
 }
 
@@ -155,7 +155,7 @@ impl Probe {
         }
     }
 
-    /// Whether the two differ in something a decision depends on.
+    /// Whether the difference matters for planning.
     fn differs(&self, other: &Self) -> bool {
         let leader = |probe: &Self| probe.status.known().and_then(|status| status.leader);
         self.run != other.run
@@ -166,21 +166,20 @@ impl Probe {
     }
 }
 
-/// What a prober follows.
+/// The inputs of a probe task.
 #[derive(Debug)]
 pub(crate) struct Subject {
-    /// The node's process.
     pub(crate) node: watch::Receiver<NodeState>,
-    /// Whether something is being changed.
+    /// Whether a change is in progress.
     pub(crate) hot: watch::Receiver<bool>,
-    /// Bumped when something changed that a decision depends on.
+    /// Incremented when a result that matters for planning changes.
     pub(crate) changes: Arc<watch::Sender<u64>>,
-    /// Knows who the manager is where authentication is on.
+    /// Supplies the manager's etcd user.
     pub(crate) wanted: Weak<Wanted>,
 }
 
 impl Subject {
-    /// Where clients reach the other nodes of the spec, if a user is to log in there.
+    /// The other nodes' client URLs, for logging in. Empty if the spec has no `[auth]`.
     fn others(&self, run: &RunRecord) -> Vec<String> {
         let spec = self.wanted.upgrade().and_then(|wanted| wanted.spec().ok().flatten());
         let Some(spec) = spec.filter(|spec| spec.auth.is_some()) else { return Vec::new() };
@@ -190,7 +189,8 @@ impl Subject {
     }
 }
 
-/// Begins to look. Ends when the node's supervisor has ended or nobody reads the probe any more.
+/// Spawns the probe task. It exits when the node's supervisor does, or when all receivers are
+/// dropped.
 pub(crate) fn begin(subject: Subject) -> watch::Receiver<Probe> {
     let (publish, probe) = watch::channel(Probe::none("not looked at yet"));
     tokio::spawn(run(subject, publish));
@@ -219,7 +219,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 Ok(connected) => {
                     (connection, connected_at) = (Some(connected), Instant::now());
                 }
-                // Tried again at the next look: files may still be put in place.
+                // Retried at the next poll, because the files may still be on their way.
                 Err(reason) => (connection, trouble) = (None, reason.to_string()),
             }
             if run.run != seen {
@@ -252,7 +252,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
     }
 }
 
-/// A single look, for a plan without an agent.
+/// Probes once, for planning without an agent.
 pub(crate) async fn once(run: Option<&RunRecord>, credential: Option<Arc<Credential>>) -> Probe {
     let Some(run) = run else { return Probe::none("its process does not run") };
     match connect(run, &[]) {
@@ -326,7 +326,7 @@ fn is_secure(run: &RunRecord) -> bool {
 
 fn pause(probe: &Probe, looks: u32, hot: bool) -> Duration {
     match (probe.was_ready, hot) {
-        (false, _) if looks < FAST_LOOKS => PAUSE_STARTING,
+        (false, _) if looks < FAST_POLLS => PAUSE_STARTING,
         (false, true) => PAUSE_SLOW_START,
         (false, false) => PAUSE_IDLE,
         (true, true) => PAUSE_HOT,
@@ -342,8 +342,9 @@ fn announce(subject: &Subject, publish: &watch::Sender<Probe>, probe: Probe) {
     }
 }
 
-/// Asks members of 3.4 whether authentication is on now, for an upgrade: where a certificate names the manager, nothing else shows
-/// it, and elsewhere it may have been switched off for that.
+/// Asks etcd 3.4 members whether authentication is on, before an upgrade. Nothing else reveals this
+/// when the manager is identified by its certificate, or after the operator has disabled
+/// authentication for the upgrade.
 pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
     let is_old = |node: &&mut NodeObservation| {
         node.status.known().is_some_and(|status| status.version.starts_with("3.4."))
@@ -351,7 +352,7 @@ pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
     let asked = nodes.iter_mut().filter(is_old).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };
         let Ok(client) = member_client::probe_client(&run.launch, &[], OPTIONS) else { return };
-        // In an election it does not know.
+        // The request fails during an election, so retry.
         let answer = async {
             loop {
                 match client.has_auth().await {
@@ -365,7 +366,7 @@ pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
     join_all(asked).await;
 }
 
-/// Under a draft the manager would be somebody else: what is missing now says nothing of that.
+/// Marks missing permissions as unknown, for a draft that names a different user.
 pub(crate) fn forget_rights(nodes: &mut [NodeObservation]) {
     for missing in nodes.iter_mut().filter_map(|node| node.missing_rights.as_mut()) {
         *missing = Fact::Unknown(NOT_ASKED.to_owned());
@@ -377,10 +378,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_looked_at_fast_only_while_it_is_awaited() {
+    fn a_node_is_polled_fast_only_while_starting_or_changing() {
         let fresh = Probe::none("x");
         assert_eq!(pause(&fresh, 0, false), PAUSE_STARTING);
-        assert_eq!(pause(&fresh, FAST_LOOKS, false), PAUSE_IDLE);
+        assert_eq!(pause(&fresh, FAST_POLLS, false), PAUSE_IDLE);
         let ready = Probe { was_ready: true, ..fresh };
         assert_eq!(pause(&ready, 0, false), PAUSE_IDLE);
         assert_eq!(pause(&ready, 0, true), PAUSE_HOT);

@@ -1,5 +1,6 @@
-//! Carries out the committed orders for the nodes of this host, one at a time for each node, and
-//! commits what came of it. An order that is void by then has no outcome; whoever leads looks again.
+//! Runs the committed tasks for this host's nodes, one at a time per node, and commits their
+//! outcomes. A task that was withdrawn meanwhile gets no outcome; the leader agent observes the
+//! node again.
 
 pub(crate) mod error;
 pub(crate) mod hooks;
@@ -33,10 +34,10 @@ use crate::{
     },
 };
 
-/// Pause before an outcome that found no quorum is proposed again.
+/// Delay before retrying after the control group was unavailable.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(300);
 
-/// Runs until the control group is gone.
+/// Runs this host's tasks as they are committed, until the control group shuts down.
 pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
     let mut states = host.control.watch();
     let mut changes = host.changes.subscribe();
@@ -52,11 +53,11 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
         }
         was_released = is_released;
         if is_released {
-            boot::give_back(&host, &mut given_back).await;
+            boot::restore_originals(&host, &mut given_back).await;
         }
         let own = host.name().unwrap_or_default();
         let orders = || state.orders.iter().filter(|(_, order)| order.host == own);
-        // What was ordered before this agent was restarted may have been done.
+        // After a restart the local state may be stale, and list tasks that were already done.
         if !is_current && orders().next().is_some() {
             match host.control.catch_up().await {
                 Ok(()) => is_current = true,
@@ -66,7 +67,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
             continue;
         }
         for (node, order) in orders() {
-            if host.orders_in_hand.take(node, order.id) {
+            if host.running_tasks.take(node, order.id) {
                 tokio::spawn(carry_out(
                     host.clone(),
                     node.clone(),
@@ -77,7 +78,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
         }
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
-            // An order may be over, and the next one for its node may be there.
+            // A task may have finished, which unblocks the node's next one.
             _ = changes.changed() => {}
         }
     }
@@ -86,10 +87,10 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
 async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: Arc<dyn Salvager>) {
     let OrderRecord { id, task, .. } = order;
     let is_open = || host.control.state().orders.get(&node).is_some_and(|open| open.id == id);
-    // It may have become void between the look and the hand: then nothing is done.
+    // The task may have been withdrawn since it was claimed.
     if is_open() {
         let result = perform(&host, &node, &task, &*salvager).await;
-        host.orders_in_hand.done(&node);
+        host.running_tasks.done(&node);
         let (done, text) = match result {
             Ok(text) => (true, text),
             Err(error) => {
@@ -110,13 +111,10 @@ async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: 
             }
         }
     }
-    host.end_order(&node);
+    host.end_task(&node);
 }
 
-/// Carries out an order for a node of this host; returns what came of it in a few words.
-///
-/// # Errors
-/// Why it has not had its effect.
+/// Runs one task and returns its outcome text.
 async fn perform(
     host: &Arc<Host>,
     name: &str,
@@ -131,7 +129,7 @@ async fn perform(
             let spec = spec.ok_or(TaskError::NoSpec)?;
             hooks::run_hook(host, &spec, call).await
         }
-        // A node that has left may have no supervisor any more.
+        // A removed node may no longer have a supervisor.
         Task::Archive { data_dir, wal_dir, label } => {
             if let Ok(kept) = kept() {
                 kept.supervisor.stop().await?;
@@ -140,7 +138,7 @@ async fn perform(
                 host.permits_archive(Path::new(dir))?;
             }
             let dirs = [(data_dir, label.clone()), (wal_dir, format!("{label}-wal"))];
-            let place = put_away_all(host, name, spec.as_deref(), dirs)?;
+            let place = archive_dirs(host, name, spec.as_deref(), dirs)?;
             retire(host, name, label)?;
             Ok(place)
         }
@@ -157,7 +155,8 @@ async fn perform(
                 can_begin(host, &order).await?;
                 prepare(host, &order).await?;
             }
-            // Before anything else: at no boot may both start it.
+            // Do this first, so that no reboot can start the node both directly and through the
+            // agent.
             let replaced = start_agent_at_boot(host, &order, &spec.source).await?;
             kept.supervisor.start(order).await?;
             let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
@@ -207,8 +206,9 @@ async fn stop(
     Ok(if was_killed { StopOutcome::Killed } else { StopOutcome::Graceful })
 }
 
-/// R4: renames the dirs; returns where the first one is, empty if there was none.
-fn put_away_all(
+/// R4: archives the directories. Returns the path of the first archive, or an empty string if there
+/// was nothing to archive.
+fn archive_dirs(
     host: &Host,
     node: &str,
     spec: Option<&ClusterSpec>,
@@ -217,10 +217,10 @@ fn put_away_all(
     let mut places = Vec::new();
     for (dir, label) in dirs {
         let Some(dir) = dir else { continue };
-        let place = put_away(host, Path::new(dir), &label)?;
-        let told_before = |place: &String| archives::has_note(Path::new(place));
+        let place = archive_dir(host, Path::new(dir), &label)?;
+        let has_note = |place: &String| archives::has_note(Path::new(place));
         if let Some((place, is_new)) = &place
-            && (*is_new || !told_before(place))
+            && (*is_new || !has_note(place))
         {
             let is_destroyed = matches!(host.control.state().goal, Some(Goal::Destroy { .. }));
             let reason = match spec.and_then(|spec| spec.node(node)) {
@@ -242,15 +242,16 @@ fn put_away_all(
     Ok(places.into_iter().next().unwrap_or_default())
 }
 
-/// Where an earlier attempt ended between the last rename and the record, it is there already, which is told with it.
-fn put_away(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, bool)>, TaskError> {
+/// Archives one directory. Returns the archive's path and whether it is new; an interrupted attempt
+/// may have created it already.
+fn archive_dir(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, bool)>, TaskError> {
     let disk = &*host.settings.disk;
-    let told = PathError::at(dir);
-    let folder = Folder::find(dir).map_err(told)?;
-    if let Some(place) = folder.archive(disk, label).map_err(told)? {
+    let at_path = PathError::at(dir);
+    let folder = Folder::find(dir).map_err(at_path)?;
+    if let Some(place) = folder.archive(disk, label).map_err(at_path)? {
         return Ok(Some((place.display().to_string(), true)));
     }
-    let before = archives::of_member(disk, &folder.archive_root(), label).map_err(told)?;
+    let before = archives::of_member(disk, &folder.archive_root(), label).map_err(at_path)?;
     Ok(before.map(|place| (place.display().to_string(), false)))
 }
 
@@ -265,7 +266,7 @@ fn start_order(
     let node = spec.node(name).ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
     let node = &place.give(node);
     let state = host.control.state();
-    // R3: ordered for a lineage that was given up meanwhile.
+    // R3: the generation has been replaced since the task was issued.
     if state.lineage().is_none_or(|lineage| lineage.epoch.get() != epoch) {
         return Err(TaskError::EpochOver { epoch });
     }
@@ -284,7 +285,8 @@ fn start_order(
     Ok(order)
 }
 
-/// Has the agent started at boot in the place of a node of an adopted cluster. Returns what the outcome of the order says of it.
+/// In an adopted cluster, makes the boot sequence start the agent instead of the node. Returns a
+/// suffix for the task's outcome.
 async fn start_agent_at_boot(
     host: &Host,
     order: &ShimOrder,
@@ -294,14 +296,15 @@ async fn start_agent_at_boot(
     if state.lineage().is_none_or(|lineage| lineage.adopted.is_none()) {
         return Ok(String::new());
     }
-    let replaced = boot::take_their_place(host, order, spec).await?;
-    let told = replaced.iter().map(|file| {
+    let replaced = boot::replace_with_agent(host, order, spec).await?;
+    let notes = replaced.iter().map(|file| {
         format!("; {} starts the agent from now on, and is kept as it was", file.display())
     });
-    Ok(told.collect())
+    Ok(notes.collect())
 }
 
-/// R4: a real etcd that finds no log deletes what is in its WAL dir, and that may be an archive.
+/// R4: upstream etcd empties a WAL directory that holds no log, which in a mount point would delete
+/// archives.
 async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     let Some(wal_dir) = order.wal_dir.as_deref().filter(|dir| programs::is_immovable(dir)) else {
         return Ok(());
@@ -315,8 +318,8 @@ async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     Err(TaskError::WalDirIsMountPoint { path: wal_dir.to_owned() })
 }
 
-/// R3, R13, R17: no process of ours before its record is as it should be, wherever its program lies. A program that does not
-/// say what it is may be ours.
+/// R3, R13, R17: prepares the member record unless the binary is known to be upstream etcd.
+/// `etcd-node` may be installed at any path.
 async fn prepare(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
     if *binary != Binary::InTree.resolve(&host.settings.manager)
@@ -327,7 +330,7 @@ async fn prepare(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
     Ok(host.prepare_record(order)?)
 }
 
-/// The next member of this name begins with a record of its own.
+/// Archives the member record, so that the next member with this name gets a new one.
 fn retire(host: &Host, name: &str, label: &str) -> Result<(), TaskError> {
     let state = host.control.state();
     let Some(lineage) = state.lineage() else { return Ok(()) };
@@ -341,7 +344,7 @@ fn retire(host: &Host, name: &str, label: &str) -> Result<(), TaskError> {
     Ok(())
 }
 
-/// R11: tried before the leader is stopped, for a bounded time.
+/// R11: transfers leadership, within a time limit, before the leader is stopped.
 async fn move_leader(host: &Host, kept: &Node, target: MemberId) -> Result<String, TaskError> {
     let launch = kept.state.borrow().phase.running().map(|run| run.launch.clone());
     let launch = launch.ok_or(TaskError::LeaderNotRunning)?;

@@ -1,4 +1,5 @@
-//! The committed spec, parsed, and who the manager is in its cluster: the spec's `[auth]`, and the password from this host's file.
+//! The committed spec in parsed form, and the manager's etcd credential: the user from the spec's
+//! `[auth]`, with the password from a file on this host.
 
 use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc};
 
@@ -9,10 +10,10 @@ use spec::{Allow, AuthSpec, ClusterSpec, agent_file::AgentFile};
 
 use crate::error::InvalidSpec;
 
-/// A password is a line, not a file that happens to be named.
+/// Guards against reading a large file that was named by mistake.
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
-/// The spec that is in force, as this host reads it.
+/// The committed spec and this host's `agent.toml`.
 #[derive(Debug)]
 pub struct Wanted {
     control: Control,
@@ -28,10 +29,7 @@ impl Wanted {
         Self { control, file, parsed: Mutex::new(None), credentials: Credentials::default() }
     }
 
-    /// The wanted spec; none before the first apply.
-    ///
-    /// # Errors
-    /// If this build does not accept the spec that an earlier one did.
+    /// The committed spec; `None` before the first apply.
     pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         let state = self.control.state();
         let Some(wanted) = &state.spec else { return Ok(None) };
@@ -49,7 +47,8 @@ impl Wanted {
         Ok(Some(spec))
     }
 
-    /// What `agent.toml` allows, and the host's name, by which refusals tell where to change it.
+    /// The rules of `agent.toml`, and the host name that refusals mention. `None` for an embedded
+    /// agent.
     pub(crate) fn rules(&self) -> Option<(&Allow, &str)> {
         self.file.as_ref().map(|file| (&file.allow, file.host.as_str()))
     }
@@ -59,36 +58,36 @@ impl Wanted {
         self.file.as_deref()
     }
 
-    /// Whether this host lets backups be written to a folder, asked anew each time.
+    /// Checks that `agent.toml` allows writing backups to `folder`.
     ///
     /// # Errors
-    /// Why not.
+    /// The refusal of [`Allow::permits_backup`].
     pub fn permits_backup(&self, folder: &Path) -> Result<(), String> {
         let Some((allow, name)) = self.rules() else { return Ok(()) };
         allow.permits_backup(folder, name)
     }
 
-    /// Whether this host reads a file because a spec names it.
+    /// Checks that `agent.toml` allows reading a file that a spec names.
     ///
     /// # Errors
-    /// Why not.
+    /// The refusal of [`Allow::permits_read`].
     pub fn permits_read(&self, file: &Path) -> Result<(), String> {
         self.rules().map_or(Ok(()), |(allow, name)| allow.permits_read(file, name))
     }
 
-    /// Who the manager is in the cluster, by the wanted spec.
+    /// The manager's etcd credential under the committed spec.
     pub fn credential(&self) -> Option<Arc<Credential>> {
         let spec = self.spec().ok().flatten()?;
         self.credentials.of(spec.auth.as_ref(), self.rules())
     }
 }
 
-/// The credential of the wanted spec: one for all calls, so that its token is, too.
+/// Caches the credential, so that all requests share one auth token.
 #[derive(Debug, Default)]
 struct Credentials(Mutex<Option<(AuthSpec, Arc<Credential>)>>);
 
 impl Credentials {
-    /// The credential for this `[auth]`; `allow` is what the host's `agent.toml` says of files, and its name.
+    /// Returns the credential for `auth`. `allow` is the result of [`Wanted::rules`].
     pub(crate) fn of(
         &self,
         auth: Option<&AuthSpec>,
@@ -110,7 +109,7 @@ impl Credentials {
     }
 }
 
-/// The same for one call.
+/// Creates an uncached credential.
 pub(crate) fn credential(auth: &AuthSpec, allow: Option<(&Allow, &str)>) -> Arc<Credential> {
     let file = auth.password_file.clone();
     let allow = allow.map(|(allow, host)| (allow.clone(), host.to_owned()));

@@ -1,4 +1,4 @@
-//! Archives in real folders: what is told of them, which are chosen, which stay.
+//! Tests of listing, selecting and protecting archives, on real directories.
 
 use std::time::UNIX_EPOCH;
 
@@ -28,7 +28,7 @@ fn names(archives: &[Archive]) -> Vec<&str> {
 }
 
 #[test]
-fn archives_are_listed_by_their_time_and_links_are_none() {
+fn archives_are_listed_oldest_first_without_symlinks() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("data/archive");
     put(&folder, "n1-ab", 3000);
@@ -43,7 +43,7 @@ fn archives_are_listed_by_their_time_and_links_are_none() {
 }
 
 #[test]
-fn age_and_number_choose_together() {
+fn age_and_count_limits_combine() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("data/archive");
     for (name, at_ms) in [("n1-a", 1000), ("n1-b", 2000), ("n1-c", 3000), ("n2-d", 1000)] {
@@ -65,7 +65,7 @@ fn age_and_number_choose_together() {
 
 /// R4
 #[test]
-fn what_the_spec_uses_stays_wherever_it_lies() {
+fn an_archive_that_the_spec_uses_is_protected() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("data/archive");
     put(&folder, "n1-ab", 1000);
@@ -89,7 +89,7 @@ fn an_archive_is_counted_once_and_forgotten_when_it_is_gone() {
     fill(&folder.join("n1-a/member/wal/0.wal"));
     let (mut sizes, folders) = (Sizes::default(), BTreeSet::from([folder.clone()]));
     assert_eq!(sizes.total(&folders).unwrap(), (2, 100));
-    // Nobody writes there; it shows that nothing is walked again.
+    // Archives never change in practice. This write shows that the size is cached.
     fill(&folder.join("n1-a/member/wal/1.wal"));
     put(&folder, "n1-c", 3000);
     assert_eq!(sizes.total(&folders).unwrap(), (3, 100));
@@ -98,7 +98,7 @@ fn an_archive_is_counted_once_and_forgotten_when_it_is_gone() {
 }
 
 #[test]
-fn what_an_attempt_that_was_cut_off_put_away_is_found_by_its_member() {
+fn the_archive_of_an_interrupted_attempt_is_found_by_member() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("data/archive");
     assert_eq!(of_member(&RealDisk, &folder, "n1-ab").unwrap(), None, "no folder at all");

@@ -1,4 +1,5 @@
-//! Files of the system that this agent has put its own in the place of: what each was is kept until it is put back.
+//! Replaces system files with the manager's own, keeping a copy and a note from which each original
+//! can be restored.
 
 use std::{
     ffi::OsString,
@@ -14,43 +15,43 @@ use spec::DataPlace;
 
 use crate::host::HostSettings;
 
-/// What ours have, and no others.
+/// The text by which the manager's own files are recognised.
 pub(crate) const OWN_MARK: &str = "etcd-manager";
-/// Folder of the copies, in the agent's state dir: each lies there at its own path.
+/// Directory within the state directory that holds each copy under its original path.
 const KEPT: &str = "replaced";
-/// What is appended to the name of a copy for that of the note beside it.
+/// Suffix of the note next to a copy.
 const NOTE: &str = ".node";
-/// Everybody may read what the system starts.
+/// Mode of a newly created file.
 const MODE: u32 = 0o644;
 
-/// What is noted of one.
+/// The note about one replaced file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replaced {
-    /// The node that it started before the manager did.
+    /// The node that the original file started.
     pub(crate) node: String,
-    /// Where it did so.
+    /// The node's directories at the time of the replacement.
     pub(crate) place: DataPlace,
-    /// The program that ran when it was replaced.
+    /// The node's binary at the time of the replacement.
     #[serde(default)]
     pub(crate) binary: PathBuf,
     #[serde(default)]
     pub(crate) before: Before,
-    /// Whether it is a unit that was enabled.
+    /// Whether the original was an enabled unit.
     #[serde(default)]
     pub(crate) was_enabled: bool,
-    /// Whether systemd goes by ours.
+    /// Whether systemd has loaded and enabled the replacement.
     #[serde(default)]
     pub(crate) is_in_force: bool,
 }
 
-/// What there was.
+/// The original state of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Before {
-    /// A file, of which a copy is kept.
+    /// A regular file, of which a copy is kept.
     #[default]
     File,
     Nothing,
-    /// A link, and what it said.
+    /// A symlink with this target.
     Link(PathBuf),
 }
 
@@ -65,16 +66,16 @@ impl Before {
     }
 }
 
-/// Whether ours is there.
+/// Whether `path` is one of the manager's own files.
 pub(crate) fn is_own(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
     is_file && fs::read_to_string(path).is_ok_and(|text| text.contains(OWN_MARK))
 }
 
-/// Notes what there is, and puts ours there. Where that is done already nothing changes.
+/// Saves the original and writes `own` in its place. Does nothing if the file is already replaced.
 ///
 /// # Errors
-/// The system's: then there is what was there.
+/// An I/O error. The original is then still in place.
 pub(crate) fn put_own(
     settings: &HostSettings,
     note: Replaced,
@@ -97,21 +98,17 @@ pub(crate) fn put_own(
         return replace_keeping(path, &kept, own.as_bytes());
     }
     disk.create_dir_all(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
-    // A link is replaced itself, not what it leads to.
+    // This replaces a symlink itself, not its target.
     replace(disk, path, own.as_bytes())?;
     fs::set_permissions(path, Permissions::from_mode(MODE))
 }
 
-/// Writes the note of a file.
-///
-/// # Errors
-/// The disk's.
 pub(crate) fn write_note(settings: &HostSettings, path: &Path, note: &Replaced) -> io::Result<()> {
     let copy = copy_of(&settings.state_dir, path);
     replace(&*settings.disk, &note_of(&copy), &serde_json::to_vec(note)?)
 }
 
-/// Those that are not given back yet.
+/// Lists the files that are still replaced, with their notes.
 pub(crate) fn all(state_dir: &Path) -> Vec<(PathBuf, Replaced)> {
     let root = state_dir.join(KEPT);
     let (mut found, mut open) = (Vec::new(), vec![root.clone()]);
@@ -132,10 +129,10 @@ pub(crate) fn all(state_dir: &Path) -> Vec<(PathBuf, Replaced)> {
     found
 }
 
-/// Makes a file what it was, if it is not that already.
+/// Restores the original, unless that is already done.
 ///
 /// # Errors
-/// Somebody has put another one there; else the system's.
+/// The manager's file has been changed or removed, or an I/O error.
 pub(crate) fn restore(settings: &HostSettings, path: &Path, note: &Replaced) -> io::Result<()> {
     let copy = copy_of(&settings.state_dir, path);
     let is_restored = match (&note.before, Before::of(path)?) {
@@ -160,10 +157,7 @@ pub(crate) fn restore(settings: &HostSettings, path: &Path, note: &Replaced) -> 
     }
 }
 
-/// Deletes the copy and the note of a file that was restored.
-///
-/// # Errors
-/// The disk's.
+/// Deletes the copy and the note of a restored file.
 pub(crate) fn forget(settings: &HostSettings, path: &Path) -> io::Result<()> {
     let copy = copy_of(&settings.state_dir, path);
     if copy.exists() {
@@ -172,7 +166,7 @@ pub(crate) fn forget(settings: &HostSettings, path: &Path) -> io::Result<()> {
     settings.disk.remove_file(&note_of(&copy))
 }
 
-/// Where the copy of a file is.
+/// The path of the saved copy of `path`.
 pub(crate) fn copy_of(state_dir: &Path, path: &Path) -> PathBuf {
     state_dir.join(KEPT).join(path.strip_prefix("/").unwrap_or(path))
 }
@@ -183,7 +177,7 @@ fn note_of(copy: &Path) -> PathBuf {
     name.into()
 }
 
-/// What an agent has whose state is below this folder.
+/// Settings for a test agent whose state is below `root`.
 #[cfg(test)]
 pub(crate) fn settings_below(root: &Path) -> HostSettings {
     HostSettings {

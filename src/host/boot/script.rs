@@ -1,4 +1,4 @@
-//! Scripts that start a node at boot, as on hosts where somebody ran etcd by hand: the manager's own takes their place.
+//! Finds SysV init scripts that start etcd, and generates the manager's replacement.
 
 use std::{
     fs,
@@ -7,20 +7,22 @@ use std::{
 
 use crate::{boot::replaced::OWN_MARK, host::HostSettings};
 
-/// Where the init system has its scripts; one is often a link to the other.
+/// Directories of init scripts. One is often a symlink to the other.
 const FOLDERS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
-/// A larger file is no script of a service.
+/// Larger files are not read as init scripts.
 const SCRIPT_BYTES_MAX: u64 = 64 * 1024;
-/// Ours, as packages install it.
+/// The packaged script.
 const OWN: &str = include_str!("../../../sysvinit/etcd");
-/// How ours reads its settings. On a host that had another script these files have that one's.
+/// The part of the packaged script that reads settings files. A replacement omits it, because those
+/// files belong to the original script.
 const SETTINGS: &str = r#"for etc in /etc/default/etcd /etc/sysconfig/etcd /etc/etcd-manager/service.conf; do
     # An editor on Windows ends lines with a carriage return as well.
     [ ! -r "$etc" ] || eval "$(tr -d '\r' <"$etc")"
 done
 "#;
 
-/// Those that are for this data dir, or are named after etcd.
+/// Finds scripts, other than the manager's, that mention `data_dir`, or that are named `etcd` and
+/// mention no other data directory.
 pub(crate) fn of_others(data_dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         FOLDERS.iter().flat_map(|folder| scripts(folder, data_dir)).collect();
@@ -38,7 +40,7 @@ fn scripts(folder: &str, data_dir: &Path) -> Vec<PathBuf> {
         let Some(text) = is_small.then(|| fs::read_to_string(path).ok()).flatten() else {
             return false;
         };
-        // What is written out may be the beginning only: `$DATA_DIR/etcd`.
+        // The literal path may be only a prefix, as in `$DATA_DIR/etcd`.
         let may_be_it = |dir: &&str| Path::new(data_dir.as_ref()).starts_with(dir);
         let is_open = path.ends_with("etcd") && data_dirs(&text).iter().all(may_be_it);
         !text.contains(OWN_MARK) && (is_open || names(&text, &data_dir))
@@ -47,7 +49,7 @@ fn scripts(folder: &str, data_dir: &Path) -> Vec<PathBuf> {
     paths.filter(is_meant).collect()
 }
 
-/// The data dirs that a text names, as far as they are written out in it.
+/// The literal data directory paths in a script.
 fn data_dirs(text: &str) -> Vec<&str> {
     let marks = ["data-dir", "DATA_DIR"].into_iter().flat_map(|mark| text.match_indices(mark));
     let dirs = marks.filter_map(|(at, mark)| {
@@ -59,7 +61,7 @@ fn data_dirs(text: &str) -> Vec<&str> {
     dirs.collect()
 }
 
-/// Whether a text names a path, and not only a longer one that begins like it.
+/// Whether `text` contains `path` itself, not just a longer path that starts with it.
 pub(crate) fn names(text: &str, path: &str) -> bool {
     let goes_on = |it: char| it.is_alphanumeric() || ['_', '-', '.', '/'].contains(&it);
     text.match_indices(path).any(|(at, _)| {
@@ -68,7 +70,7 @@ pub(crate) fn names(text: &str, path: &str) -> bool {
     })
 }
 
-/// Whether one of them starts this host's agent at boot.
+/// Whether one of the manager's own init scripts is installed.
 pub(crate) fn is_agent_started() -> bool {
     let is_own = |path: PathBuf| {
         let is_small =
@@ -79,7 +81,7 @@ pub(crate) fn is_agent_started() -> bool {
     scripts.map(|item| item.path()).any(is_own)
 }
 
-/// Ours, which starts the agent as it runs now.
+/// Generates the replacement for `script`, which starts this agent's binary with `arguments`.
 pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> String {
     let name = script.file_name().unwrap_or_default().to_string_lossy();
     let own = [
@@ -103,7 +105,7 @@ mod tests {
     use crate::boot::replaced::settings_below;
 
     #[test]
-    fn a_path_is_named_if_it_does_not_go_on() {
+    fn a_longer_path_does_not_match_its_prefix() {
         assert!(names("ETCD_OPTS=\"--data-dir=/data/etcd \\\n", "/data/etcd"));
         assert!(
             names("--data-dir /data/etcd/\n", "/data/etcd") && names("'/data/etcd'", "/data/etcd")

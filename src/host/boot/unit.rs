@@ -1,4 +1,5 @@
-//! Units by which systemd starts a node at boot: its own, or those that it makes of scripts. The manager's take their place.
+//! Finds the systemd units that start etcd, including those generated from init scripts, and
+//! generates the manager's replacements.
 
 use std::{
     collections::BTreeSet,
@@ -17,11 +18,11 @@ use crate::{
     host::HostSettings,
 };
 
-/// Units of this boot; the folder exists only where systemd runs.
+/// Runtime units. The directory exists only if systemd is running.
 const RUNNING: &str = "/run/systemd/system";
-/// Where an administrator's units are; they count before all others of their name.
-const OF_ADMINISTRATOR: &str = "/etc/systemd/system";
-/// Where the others are, the first one counting.
+/// The administrator's units, which take precedence over all others.
+const ADMIN_UNITS: &str = "/etc/systemd/system";
+/// The other unit directories, in order of precedence.
 const OTHERS: [&str; 6] = [
     RUNNING,
     "/run/systemd/generator",
@@ -30,28 +31,30 @@ const OTHERS: [&str; 6] = [
     "/lib/systemd/system",
     "/run/systemd/generator.late",
 ];
-/// What systemd has where the agent's unit is enabled.
+/// The symlink that exists if the agent's unit is enabled.
 const ENABLED_AGENT: &str = "/etc/systemd/system/multi-user.target.wants/etcd-manager.service";
-/// The agent's unit, and that of its nodes.
+/// The agent's unit. `NODES` is the unit that stands for the host's nodes.
 pub(crate) const AGENT: &str = "etcd-manager.service";
 const NODES: &str = "etcd.service";
-/// Both as packages install them.
+/// The packaged units.
 const OWN_AGENT: &str = include_str!("../../../systemd/etcd-manager.service");
 const OWN_NODES: &str = include_str!("../../../systemd/etcd.service");
-/// How they read their settings. On a host that had another unit or script these files have that one's.
+/// The packaged units' settings files. A replacement omits them, because they belong to the
+/// original unit or script.
 const SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd\n\
     EnvironmentFile=-/etc/sysconfig/etcd\n\
     EnvironmentFile=-/etc/etcd-manager/service.conf\n";
 const ARGUMENTS: &str = "=--file /etc/etcd-manager/cluster.toml\"";
 const SERVICE: &str = ".service";
-/// What a changed setting of another unit is replaced by.
+/// The replacement for a drop-in of the original unit.
 const NO_SETTINGS: &str =
     "# etcd-manager has put its own unit into the place of the one that this was for.\n";
-/// For one reload: whoever is told to systemd then is the unit's main process.
-const PARTING: &str = "[Service]\nNotifyAccess=all\nExecReload=\n\
+/// A temporary drop-in whose reload action makes `sleep` the unit's main process.
+const DETACH_DROP_IN: &str = "[Service]\nNotifyAccess=all\nExecReload=\n\
     ExecReload=/bin/sh -c '/bin/sleep infinity & systemd-notify MAINPID=$$!; sleep 1'\n";
 
-/// Units to put ours in the place of, where systemd runs: that of the process, those of the scripts, and those that are for the data dir.
+/// The paths at which to install replacements for the units of this process, these scripts and this
+/// data directory. Empty without systemd.
 pub(crate) fn of_others(scripts: &[PathBuf], data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
     if !Path::new(RUNNING).is_dir() {
         return Vec::new();
@@ -62,12 +65,13 @@ pub(crate) fn of_others(scripts: &[PathBuf], data_dir: &Path, pid: Option<i32>) 
     names.extend(pid.and_then(unit_of_process));
     names.extend(for_data_dir(&data_dir.to_string_lossy()));
     names.retain(|name| !is_ours(name));
-    names.iter().map(|name| Path::new(OF_ADMINISTRATOR).join(name)).collect()
+    names.iter().map(|name| Path::new(ADMIN_UNITS).join(name)).collect()
 }
 
-/// Units that are named after etcd and name a data dir: somebody may have started the process without them.
+/// Units with "etcd" in their name that mention `data_dir`. They matter even if the running process
+/// was started by hand.
 fn for_data_dir(data_dir: &str) -> Vec<String> {
-    let folders = [OF_ADMINISTRATOR].into_iter().chain(OTHERS);
+    let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
     let items = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
     let units = items.filter_map(|item| {
         let name = item.file_name().into_string().ok()?;
@@ -78,27 +82,27 @@ fn for_data_dir(data_dir: &str) -> Vec<String> {
     units.collect()
 }
 
-/// Files that change settings of a unit: one of the administrator's counts before another of its name.
+/// The paths under `/etc` that override each of a unit's drop-ins.
 pub(crate) fn additions(unit: &str) -> BTreeSet<PathBuf> {
     let name = format!("{unit}.d");
-    let folders = [OF_ADMINISTRATOR].into_iter().chain(OTHERS);
+    let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
     let items = folders.filter_map(|folder| fs::read_dir(Path::new(folder).join(&name)).ok());
     let files = items.flatten().flatten().map(|item| item.path());
     let files = files.filter(|file| file.extension().is_some_and(|it| it == "conf"));
-    let own = files
-        .filter_map(|file| Some(Path::new(OF_ADMINISTRATOR).join(&name).join(file.file_name()?)));
+    let own =
+        files.filter_map(|file| Some(Path::new(ADMIN_UNITS).join(&name).join(file.file_name()?)));
     own.filter(|file| !is_own(file)).collect()
 }
 
-/// The agent's own unit, unless this agent is run by it.
+/// The path at which to install the agent's unit, unless the agent is already running under it.
 pub(crate) fn of_agent() -> Option<PathBuf> {
     let is_service = unit("self").as_deref() == Some(AGENT);
-    (!is_service && Path::new(RUNNING).is_dir()).then(|| Path::new(OF_ADMINISTRATOR).join(AGENT))
+    (!is_service && Path::new(RUNNING).is_dir()).then(|| Path::new(ADMIN_UNITS).join(AGENT))
 }
 
-/// Whether the unit that counts is ours, and is read with this agent's settings.
+/// Whether the effective unit is the manager's and uses this agent's settings.
 fn is_ours(name: &str) -> bool {
-    let path = Path::new(OF_ADMINISTRATOR).join(name);
+    let path = Path::new(ADMIN_UNITS).join(name);
     if path.symlink_metadata().is_ok() {
         return is_own(&path);
     }
@@ -107,12 +111,13 @@ fn is_ours(name: &str) -> bool {
 }
 
 fn unit_of_process(pid: i32) -> Option<String> {
-    // What has a shim belongs to an agent, of whatever unit.
+    // A process with a shim belongs to an agent, whichever unit it runs in.
     let unit = if has_shim(pid) { None } else { unit(&pid.to_string()) };
     unit.filter(|unit| unit != AGENT)
 }
 
-/// Why the unit that a process runs as cannot be replaced: it may start other programs as well, or is a user's.
+/// Returns the reason if a process's unit cannot be replaced: it is a user unit, or may also start
+/// other programs.
 pub(crate) fn hindrance(pid: i32) -> Option<String> {
     let unit = unit_of_process(pid)?;
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
@@ -127,10 +132,11 @@ pub(crate) fn hindrance(pid: i32) -> Option<String> {
     ))
 }
 
-/// The service that systemd runs a process as. What somebody has started by hand may be in the group of sshd or cron.
+/// The etcd-related service that a process runs under. Other services are ignored, because a
+/// process started by hand may be in the cgroup of sshd or cron.
 fn unit(pid: &str) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let folders = || [OF_ADMINISTRATOR].into_iter().chain(OTHERS);
+    let folders = || [ADMIN_UNITS].into_iter().chain(OTHERS);
     let is_for_etcd = |unit: &&str| {
         let texts = folders().map(|folder| fs::read_to_string(Path::new(folder).join(unit)));
         unit.contains("etcd") || texts.flatten().any(|text| text.contains("etcd"))
@@ -139,12 +145,13 @@ fn unit(pid: &str) -> Option<String> {
     parts.find(|part| part.ends_with(SERVICE) && is_for_etcd(part)).map(str::to_owned)
 }
 
-/// Has the unit that has started a node go on without it: at each restart systemd ends a unit's main process. `/bin/sleep` becomes
-/// that, as the unit itself starts it.
+/// Detaches a running node from the unit that started it. systemd kills a unit's main process on
+/// every restart, so the unit is made to start `/bin/sleep` and use that as its main process.
 ///
 /// # Errors
-/// The system's: then a restart of the unit still restarts the node, until the manager has renewed it.
-pub(crate) fn part_from(settings: &HostSettings, pid: Option<i32>) -> io::Result<()> {
+/// The node is still attached: restarting the unit restarts it, until the manager next restarts the
+/// node itself.
+pub(crate) fn detach_node(settings: &HostSettings, pid: Option<i32>) -> io::Result<()> {
     let Some((pid, unit)) = pid.and_then(|pid| Some((pid, unit_of_process(pid)?))) else {
         return Ok(());
     };
@@ -158,10 +165,10 @@ pub(crate) fn part_from(settings: &HostSettings, pid: Option<i32>) -> io::Result
     let folder = Path::new(RUNNING).join(format!("{unit}.d"));
     let file = folder.join("etcd-manager.conf");
     settings.disk.create_dir_all(&folder)?;
-    replace(&*settings.disk, &file, PARTING.as_bytes())?;
+    replace(&*settings.disk, &file, DETACH_DROP_IN.as_bytes())?;
     let parted = systemctl(&["daemon-reload"]).and_then(|_| systemctl(&["reload", &unit]));
     settings.disk.remove_file(&file)?;
-    // Others may have something there as well.
+    // The directory may hold other drop-ins.
     drop(settings.disk.remove_empty_dir(&folder));
     systemctl(&["daemon-reload"])?;
     parted?;
@@ -173,7 +180,8 @@ pub(crate) fn is_agent_started() -> bool {
     Path::new(ENABLED_AGENT).exists()
 }
 
-/// Ours for this path. `nodes`: the unit that stands for the nodes; `arguments`: what the agent runs with.
+/// Generates the replacement for `path`. `nodes` names the unit that stands for the nodes, and
+/// `arguments` are the agent's.
 pub(crate) fn own(settings: &HostSettings, path: &Path, nodes: &str, arguments: &str) -> String {
     let packaged = match name(path) {
         Some(AGENT) => OWN_AGENT.replace(NODES, nodes),
@@ -181,21 +189,21 @@ pub(crate) fn own(settings: &HostSettings, path: &Path, nodes: &str, arguments: 
         None => return NO_SETTINGS.to_owned(),
     };
     let lines = packaged.replace(SETTINGS, "");
-    // Each is enabled by its name.
+    // Each unit is enabled separately.
     let lines = lines.lines().filter(|line| !line.starts_with("Also="));
     let text: String = lines.map(|line| format!("{line}\n")).collect();
     text.replace(ARGUMENTS, &format!("={arguments}\""))
         .replace("/usr/bin/etcd-manager", &settings.manager.display().to_string())
 }
 
-/// Whether systemd reads a file.
+/// Whether `path` is a unit or a drop-in, as opposed to an init script.
 pub(crate) fn is_systemds(path: &Path) -> bool {
-    path.starts_with(OF_ADMINISTRATOR)
+    path.starts_with(ADMIN_UNITS)
 }
 
-/// The name of a unit, if that is what a file is.
+/// The unit name, if `path` is a unit and not a drop-in.
 pub(crate) fn name(path: &Path) -> Option<&str> {
-    let name = path.strip_prefix(OF_ADMINISTRATOR).ok()?.to_str()?;
+    let name = path.strip_prefix(ADMIN_UNITS).ok()?.to_str()?;
     (!name.contains('/')).then_some(name)
 }
 
@@ -204,15 +212,15 @@ pub(crate) fn is_enabled(path: &Path) -> bool {
     name(path).is_some_and(|name| systemctl(&["is-enabled", name]).is_ok())
 }
 
-/// Has systemd do or tell something of its units, and leave scripts of their names alone.
+/// Runs `systemctl` without letting it touch init scripts of the same name, and returns its stdout.
 ///
 /// # Errors
-/// What it complains of.
+/// The command fails; the message is its stderr.
 pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<String> {
     let program = ["SYSTEMCTL_SKIP_SYSV=1", "/bin/systemctl"];
     let words: Vec<String> = program.iter().chain(arguments).map(|&word| word.to_owned()).collect();
-    let said = child::tool(Path::new("/usr/bin/env"), &words)?;
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    let output = child::tool(Path::new("/usr/bin/env"), &words)?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 #[cfg(test)]
@@ -223,7 +231,7 @@ mod tests {
     #[test]
     fn our_units_start_the_agent_that_runs() {
         let settings = settings_below(Path::new("/srv"));
-        let path = |name: &str| Path::new(OF_ADMINISTRATOR).join(name);
+        let path = |name: &str| Path::new(ADMIN_UNITS).join(name);
         let text =
             |name: &str| own(&settings, &path(name), "etcd3.service", "--config /srv/agent.toml");
         for text in [text("etcd3.service"), text(AGENT)] {

@@ -1,12 +1,12 @@
-//! Which hosts of a spec are this machine.
+//! Determines which hosts of a spec are this machine.
 
 use std::net::{IpAddr, ToSocketAddrs};
 
 use spec::ClusterSpec;
 use supervise::process::is_local_address;
 
-/// The hosts of a spec that are not this machine, each once, in the order of the spec. A name that
-/// cannot be resolved is not this machine.
+/// The spec's hosts that are not this machine, without duplicates and in the spec's order. A name
+/// that cannot be resolved counts as remote.
 #[must_use]
 pub fn remote_hosts(spec: &ClusterSpec) -> Vec<String> {
     let mut remote: Vec<String> = Vec::new();

@@ -19,9 +19,8 @@ use crate::{
 /// Members of this host that the control state does not know.
 #[derive(Debug, Default)]
 pub struct Orphans {
-    /// The names of all of them.
+    /// All their names, running or not.
     pub names: BTreeSet<String>,
-    /// The ones that run.
     pub running: Vec<FoundMember>,
 }
 

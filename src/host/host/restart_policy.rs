@@ -1,4 +1,4 @@
-//! Whether a node that has ended is started again without an order, and with what.
+//! Decides whether a node that has exited is restarted automatically, and with which configuration.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ use crate::{
     storage::{data_dir, node_records},
 };
 
-/// Answers the supervisors' questions from the committed state.
+/// A [`RestartPolicy`] backed by the committed control state.
 pub(super) struct CommittedPolicy {
     pub(super) host: Weak<Host>,
 }

@@ -1,49 +1,48 @@
-//! Which nodes of this host have an order in hand: one at a time for each.
+//! Tracks the task in progress for each node of this host, so that at most one runs per node.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// The orders in hand.
 #[derive(Debug, Default)]
-pub(crate) struct OrdersInHand(Mutex<BTreeMap<String, Hand>>);
+pub(crate) struct RunningTasks(Mutex<BTreeMap<String, RunningTask>>);
 
 #[derive(Debug)]
-struct Hand {
+struct RunningTask {
     order: u64,
-    /// Nothing more is done for it; what came of it may not be on record yet.
+    /// The work is finished, but its outcome may not be committed yet.
     is_done: bool,
 }
 
-impl OrdersInHand {
-    /// Takes an order in hand, unless the node has one.
+impl RunningTasks {
+    /// Claims the node for a task. Returns false if it already has one.
     pub(crate) fn take(&self, node: &str, order: u64) -> bool {
-        let mut orders_in_hand = self.0.lock();
-        if orders_in_hand.contains_key(node) {
+        let mut running_tasks = self.0.lock();
+        if running_tasks.contains_key(node) {
             return false;
         }
-        orders_in_hand.insert(node.to_owned(), Hand { order, is_done: false });
+        running_tasks.insert(node.to_owned(), RunningTask { order, is_done: false });
         true
     }
 
-    /// From here on a look at the node tells what came of its order. It must be so before the outcome is on record: who
-    /// gave the order looks at once.
+    /// Marks the work as finished, so that observations show its effect. Must precede the commit of
+    /// the outcome, because the leader agent observes the node immediately afterwards.
     pub(crate) fn done(&self, node: &str) {
-        if let Some(hand) = self.0.lock().get_mut(node) {
-            hand.is_done = true;
+        if let Some(task) = self.0.lock().get_mut(node) {
+            task.is_done = true;
         }
     }
 
-    /// The node's next order may be taken.
+    /// Allows the node's next task to start.
     pub(crate) fn free(&self, node: &str) {
         self.0.lock().remove(node);
     }
 
-    /// The nodes for which something is being done, with the order's number.
+    /// The nodes with unfinished work, each with its task id.
     pub(crate) fn busy(&self) -> BTreeMap<String, u64> {
-        let orders_in_hand = self.0.lock();
-        let busy = orders_in_hand.iter().filter(|(_, hand)| !hand.is_done);
-        busy.map(|(node, hand)| (node.clone(), hand.order)).collect()
+        let running_tasks = self.0.lock();
+        let busy = running_tasks.iter().filter(|(_, task)| !task.is_done);
+        busy.map(|(node, task)| (node.clone(), task.order)).collect()
     }
 }
 
@@ -52,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_is_looked_at_and_the_next_order_waits_for_its_record() {
-        let orders_in_hand = OrdersInHand::default();
-        assert!(orders_in_hand.take("n1", 7));
-        assert_eq!(orders_in_hand.busy(), BTreeMap::from([("n1".to_owned(), 7)]));
-        orders_in_hand.done("n1");
-        assert!(orders_in_hand.busy().is_empty());
-        assert!(!orders_in_hand.take("n1", 8));
-        orders_in_hand.free("n1");
-        assert!(orders_in_hand.take("n1", 8));
+    fn a_finished_task_is_not_busy_but_blocks_the_next_until_freed() {
+        let running_tasks = RunningTasks::default();
+        assert!(running_tasks.take("n1", 7));
+        assert_eq!(running_tasks.busy(), BTreeMap::from([("n1".to_owned(), 7)]));
+        running_tasks.done("n1");
+        assert!(running_tasks.busy().is_empty());
+        assert!(!running_tasks.take("n1", 8));
+        running_tasks.free("n1");
+        assert!(running_tasks.take("n1", 8));
     }
 }

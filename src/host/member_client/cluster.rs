@@ -1,4 +1,5 @@
-//! Clients of members of any host, for an agent: with its user, and by certificates that are on its own host.
+//! Creates clients for members on any host, with the manager's etcd user and the certificates
+//! available on this host.
 
 use client::{Client, ClientOptions};
 use spec::{AuthSpec, Launch};
@@ -9,11 +10,8 @@ use crate::{
     wanted::credential,
 };
 
-/// A client of members that were started so. The files that another host's member was started with need not be here; those of this host's
-/// nodes are, and members of one cluster trust the same authorities.
-///
-/// # Errors
-/// In words: no file can be used, or no URL be dialled.
+/// Creates a client for these members. If their TLS files do not exist here, it uses those of a
+/// local node, which trusts the same CAs.
 pub fn client_of(
     host: &Host,
     members: &[Launch],
@@ -27,10 +25,8 @@ pub fn client_of(
     Ok(client.with_credential(host.wanted.credential()))
 }
 
-/// One client per member, for a command that runs outside the agent and handles failover itself.
-///
-/// # Errors
-/// As [`client_of`].
+/// Creates one client per member, for a command that runs outside the agent and handles failover
+/// itself.
 pub fn member_clients(
     members: &[Launch],
     auth: Option<&AuthSpec>,

@@ -1,4 +1,5 @@
-//! What one node's supervisor and prober have seen, as facts: its process, whether it is healthy, and what it says of itself.
+//! Converts one node's supervisor state and probe result into facts: its process, its health and
+//! its member status.
 
 use std::{path::Path, time::SystemTime};
 
@@ -10,8 +11,8 @@ use supervise::{Cause, NodeState, Phase, RunRecord, process::bundles_digest};
 
 use crate::{certificates, probe::Probe};
 
-/// That the cluster removed a member says nothing of the one that its node is to become: once the old one's data is in
-/// the archive, its last process is only one that ended.
+/// Reports a removed member's exit as an ordinary stop once its data is archived. The removal does
+/// not apply to the node's next member.
 pub(crate) fn of_this_life(
     name: &str,
     found: Fact<Process>,
@@ -60,7 +61,7 @@ pub(crate) fn process_fact(
                 is_binary_replaced: run
                     .binary
                     .is_some_and(|started| started.was_replaced(&run.launch.binary)),
-                // Ours takes new bundles while it runs.
+                // etcd-node reloads CA bundles while it runs.
                 is_trust_replaced: run.launch.binary != Binary::InTree.resolve(manager)
                     && has_other_bundles(run),
             };
@@ -76,7 +77,8 @@ pub(crate) fn process_fact(
     })
 }
 
-/// Whether the bundles of authorities that a process has read are others now. Of one that is not there nothing is known.
+/// Whether the CA bundles have changed since the process started. A missing bundle does not count
+/// as a change.
 fn has_other_bundles(run: &RunRecord) -> bool {
     let Some(started) = &run.bundles else { return false };
     bundles_digest(&run.launch).is_some_and(|now| now != *started)
@@ -101,7 +103,7 @@ pub(crate) fn health_fact(
     if probe.run != Some(run.run) {
         return Fact::Unknown("it was just started".to_owned());
     }
-    // The probe's own connection may be from before.
+    // Check the file: the probe's connection may predate the expiry.
     if let Some(expired) = certificates::expired(&run.launch, now) {
         return Fact::Known(Health::Unhealthy(expired));
     }

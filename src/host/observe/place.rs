@@ -1,4 +1,5 @@
-//! Where a node's data is, what the disk allows there, and whether its host has the addresses that it is to listen on.
+//! Facts about a node's location: its directories, the state of their disks, and whether its listen
+//! addresses exist on this host.
 
 use std::{
     io::{self, ErrorKind},
@@ -14,7 +15,8 @@ use supervise::NodeState;
 
 use crate::storage::relocate;
 
-/// Where to look: where it runs, else where it was last started if its log is still there, else where the spec wants it.
+/// The directories to examine: those of the running process, else the last ones used if the WAL is
+/// still there, else those in the spec.
 pub(crate) fn places(
     disk: &dyn Disk,
     name: &str,
@@ -27,7 +29,7 @@ pub(crate) fn places(
     }
     let recorded = state.node(name).and_then(NodeRecord::place);
     let wanted = spec.node(name).map(DataPlace::of);
-    // What cannot be told counts as there: then it is unknown what it is.
+    // On an error, assume that the data is there, so that its state is reported as unknown.
     let is_used = |dir: &Path| Folder::find(dir).and_then(|dir| dir.is_used(disk)).unwrap_or(true);
     let is_there = |place: &DataPlace| {
         is_used(&place.data_dir) && wal::exists(disk, &place.log()).unwrap_or(true)
@@ -38,17 +40,17 @@ pub(crate) fn places(
     }
 }
 
-/// Whether a node's data could go from where it is to where the spec wants it; nothing if it is there.
+/// Whether the data can move to the directories in the spec. `None` if it is already there.
 pub(crate) fn target(
     disk: &dyn Disk,
     node: Option<&NodeSpec>,
     at: Option<&DataPlace>,
 ) -> Option<Fact<MoveTarget>> {
     let (from, to) = (at?.clone(), DataPlace::of(node?));
-    (from != to).then(|| relocate::judge(disk, &Relocation { from, to }))
+    (from != to).then(|| relocate::check_move(disk, &Relocation { from, to }))
 }
 
-/// What the disk allows where a node's data is, and where the spec wants the next member's.
+/// Whether the current directories can be archived, and the spec's directories created.
 pub(crate) fn storage(
     disk: &dyn Disk,
     node: Option<&NodeSpec>,
@@ -72,8 +74,8 @@ pub(crate) fn storage(
     Some(Storage { hindrance, mounted_inside, unfit, free_bytes: free_bytes.ok() })
 }
 
-/// What address of a node no interface of this host has, and what to write instead. One that the kernel binds all the same is
-/// meant so (`net.ipv4.ip_nonlocal_bind`).
+/// Returns a message with advice if a listen address does not exist on this host. An address that
+/// the kernel binds anyway (`net.ipv4.ip_nonlocal_bind`) is accepted.
 pub(crate) fn cannot_listen(node: &NodeSpec) -> Option<String> {
     let lists = [
         ("listen-client-urls", &node.listen_client_urls),
@@ -95,7 +97,7 @@ pub(crate) fn cannot_listen(node: &NodeSpec) -> Option<String> {
     })
 }
 
-/// Why nothing could be made there.
+/// Returns the reason if the directories cannot be created.
 fn unfit(place: &DataPlace) -> Option<String> {
     std::iter::once(&place.data_dir).chain(&place.wal_dir).find_map(|dir| {
         let obstacle = Folder::find(dir).and_then(|dir| dir.obstacle());

@@ -1,4 +1,4 @@
-//! What one host tells of its nodes, for the plan and for the status page.
+//! The report that a host sends about its nodes, for planning and for `status`.
 
 use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
@@ -11,18 +11,18 @@ use crate::{
     probe::{Probe, measures::Measures},
 };
 
-/// What one agent sees of the nodes of its host.
+/// One agent's observation of its host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HostFacts {
-    /// Path of its `etcd-manager`: the in-tree node lies beside it.
+    /// Path of its `etcd-manager`. The bundled `etcd-node` is in the same directory.
     pub manager: PathBuf,
-    /// Lag is not counted yet: it takes all hosts.
+    /// Lag is not filled in yet, because that needs all hosts.
     pub nodes: Vec<NodeObservation>,
-    /// By a linearizable list through a node of this host.
+    /// A linearizable member list, fetched through a node of this host.
     pub members: Fact<Vec<Member>>,
-    /// Its nodes for the status page, with more.
+    /// Details of the same nodes, for `status`.
     pub reports: Vec<MemberReport>,
-    /// Whether the agent works with a backup, for which it may read all that a member has.
+    /// Whether the agent is working on a backup, which may read a member's whole database.
     #[serde(default)]
     pub takes_backup: bool,
     /// The object stores that the agent uploads to, or cannot use.
@@ -37,10 +37,10 @@ pub struct HostFacts {
     /// By node, the cluster identity that an earlier manager left in its data directory. Filled only while no cluster is on record.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identities: BTreeMap<String, Result<lineage::Identity, String>>,
-    /// What is wrong with the agent itself.
+    /// Warnings about the host or the agent itself.
     #[serde(default)]
     pub trouble: Vec<String>,
-    /// The agent's own.
+    /// The agent's own certificate.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,
     /// The comparison of the members' data; only the leader agent has one.
@@ -59,126 +59,119 @@ pub struct ComparisonReport {
     pub answers: Vec<String>,
     /// Whether members disagree and no divergent member is on record.
     pub disputed: bool,
-    /// What needs an operator.
+    /// A problem that needs an operator.
     pub warning: Option<String>,
 }
 
-/// What an object store has of the cluster's backups.
+/// The state of the cluster's backups in one object store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadReport {
-    /// As the spec names it.
+    /// The URL as written in the spec.
     pub url: String,
-    /// The last backup there.
+    /// The latest backup in the store.
     pub backup: Option<String>,
-    /// The last one there that is verified.
+    /// The latest verified backup in the store.
     pub verified: Option<String>,
-    /// All that was written before this time is there, in milliseconds since 1970.
+    /// All writes before this time are in the store. Milliseconds since 1970.
     pub uploaded_ms: Option<u64>,
-    /// How far the backup is that is on its way.
+    /// Progress of the current upload.
     pub progress: Option<String>,
-    /// What is in the way of uploads.
+    /// The error that blocks uploads.
     pub failure: Option<String>,
-    /// What somebody should see to, though uploads go on.
+    /// A problem that needs attention but does not block uploads.
     pub warning: Option<String>,
     /// Whether the store denies deletion, so that pruning is left to its lifecycle rules.
     #[serde(default)]
     pub deletion_denied: bool,
 }
 
-/// One node.
+/// The status of one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MemberReport {
-    /// Its name.
     pub name: String,
-    /// Its member id, hexadecimal; absent until it was seen.
+    /// Member id in hexadecimal; absent until the member has been seen.
     pub id: Option<String>,
     /// Failure domain, if the spec names one.
     pub zone: Option<String>,
-    /// Where clients reach it.
     pub client_urls: Vec<String>,
-    /// Where peers reach it.
     pub peer_urls: Vec<String>,
     /// `running`, `starting`, `stopping`, `stopped`, `backing-off`, `crash-loop`, `removed`,
     /// `held`, `foreign` or `unknown`.
     pub state: String,
     /// `healthy`, `unhealthy` or `unknown`, by a linearizable read through it.
     pub health: String,
-    /// Why it is not healthy.
+    /// Why the node is not healthy.
     pub reason: Option<String>,
     /// `leader`, `follower` or `learner`; absent while it does not answer.
     pub role: Option<String>,
-    /// Its raft term.
+    /// Raft term.
     pub term: Option<u64>,
-    /// Its commit index.
+    /// Commit index.
     pub index: Option<u64>,
-    /// Its applied index.
+    /// Applied index.
     pub applied: Option<u64>,
-    /// Entries that it is behind the furthest member.
+    /// Number of entries by which it trails the most advanced member.
     pub lag: Option<u64>,
-    /// Revision of its store.
+    /// Revision of the key space.
     pub revision: Option<i64>,
-    /// Size of its backend, in bytes.
+    /// Size of the database file.
     pub db_bytes: Option<u64>,
-    /// Of these in use.
+    /// Database bytes in use, excluding free pages.
     pub db_in_use_bytes: Option<u64>,
-    /// The most that its database may take, in bytes, 0 without a limit; absent while that is not known.
+    /// The database quota; 0 if unlimited, absent if unknown.
     #[serde(default)]
     pub quota_bytes: Option<u64>,
-    /// How long until its keys take that, in seconds, if they go on growing as in the last day.
+    /// Seconds until the quota is reached at the last day's rate of growth.
     #[serde(default)]
     pub quota_full_s: Option<u64>,
-    /// Revisions that it keeps, if nothing was compacted for a day.
+    /// Number of retained revisions, if there has been no compaction for a day.
     #[serde(default)]
     pub uncompacted: Option<u64>,
-    /// Bytes free on the disk of its data.
+    /// Free space on the data directory's disk.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// How long its log's disk takes to sync a write, in milliseconds: the mean of the newest.
+    /// Mean duration of the recent WAL syncs.
     #[serde(default)]
     pub fsync_ms: Option<u64>,
-    /// Its server version.
+    /// etcd server version.
     pub version: Option<String>,
-    /// Its alarms and complaints.
+    /// Alarms and errors from the member's status response.
     pub errors: Vec<String>,
-    /// Its process id.
     pub pid: Option<i32>,
-    /// How long it has been running, in seconds.
     pub uptime_s: Option<u64>,
-    /// Restarts after ends that nobody asked for, since it was last started on purpose.
+    /// Automatic restarts since the last requested start.
     pub restarts: u64,
-    /// How its last run ended.
     pub last_exit: Option<LastExit>,
-    /// Of the certificates that it was started with, the one that expires first; absent without TLS.
+    /// The node's certificate that expires first; absent without TLS.
     pub certificate: Option<CertificateReport>,
-    /// Its data dir.
     pub data_dir: Option<String>,
-    /// Its log file.
+    /// The file that the process writes to directly, if any. Absent under a shim.
     pub log: Option<String>,
-    /// Whether somebody else has started its process: how that ends will not be known, and the log is where it was told to write.
+    /// Whether the process was started outside the manager. Its exit status is then unavailable,
+    /// and it keeps its original log file.
     #[serde(default)]
     pub adopted: bool,
 }
 
-/// Whether a member complains that the space quota of one is full: then none takes writes.
+/// Whether a member's errors include etcd's NOSPACE alarm, which blocks writes on all members.
 #[must_use]
 pub fn tells_full_quota(complaints: &[String]) -> bool {
     complaints.iter().any(|complaint| complaint.contains("NOSPACE"))
 }
 
-/// How a run ended.
+/// A node's most recent exit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastExit {
-    /// Cause, for programs: `stopped`, `killed`, `port-in-use`, …
+    /// Machine-readable cause: `stopped`, `killed`, `port-in-use`, …
     pub cause: String,
-    /// In words.
     pub text: String,
-    /// What a person may do.
+    /// Advice for the operator.
     pub remedy: String,
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// A value's name as serde writes it.
+/// The serialized name of a unit enum variant; empty for other values.
 pub fn serde_word<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
@@ -186,7 +179,7 @@ pub fn serde_word<T: Serialize>(value: &T) -> String {
     }
 }
 
-/// What this agent knows of its nodes: by the same process and probe that the facts were made from.
+/// Builds the status reports from the same snapshots of state that the observations came from.
 pub(crate) fn reports_of(
     kept: &BTreeMap<String, (NodeState, Probe)>,
     seen: &[NodeObservation],
@@ -206,7 +199,7 @@ pub(crate) fn reports_of(
     seen.iter().filter_map(report).collect()
 }
 
-/// A node's health as the status has it, and why it is not healthy.
+/// A node's `health` value for the status, and the reason if it is not healthy.
 #[must_use]
 pub fn health_words(seen: &NodeObservation) -> (String, Option<String>) {
     match &seen.health {
@@ -216,7 +209,7 @@ pub fn health_words(seen: &NodeObservation) -> (String, Option<String>) {
     }
 }
 
-/// What the supervisor knows.
+/// Fills in the fields that the supervisor knows.
 fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberReport {
     let run = state.phase.running();
     let word = match (&state.phase, &seen.process) {
@@ -255,7 +248,7 @@ fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberRep
     }
 }
 
-/// A node whose agent does not answer.
+/// The report for a node whose agent is unreachable.
 pub fn unknown_member(name: &str) -> MemberReport {
     MemberReport {
         name: name.to_owned(),
@@ -292,7 +285,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
     }
 }
 
-/// What the member says about itself.
+/// Fills in the fields that the member itself reports.
 fn answered(member: &mut MemberReport, probe: &Probe, seen: &NodeObservation) {
     let Some(status) = seen.status.known() else { return };
     member.id = Some(status.member.to_string());

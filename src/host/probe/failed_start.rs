@@ -1,5 +1,6 @@
-//! What `etcd-node inspect` says of a stopped node whose start failed: damage behind the head of its log, or in its store.
-//! It runs beside the looks; until it has ended, what the dir holds is unknown. Reads only.
+//! Runs `etcd-node inspect` on a node that failed to start, to find corruption in its WAL or
+//! database. The inspection is read-only and runs in the background; until it finishes, the
+//! directory's state is unknown.
 
 use std::{
     collections::BTreeMap,
@@ -21,13 +22,13 @@ use tokio::sync::watch;
 
 use crate::storage::node_records;
 
-/// One inspection per node and state of its files.
+/// Caches one inspection per node, until the node runs again or its files change.
 #[derive(Debug)]
 pub(crate) struct Inspections {
-    /// Our own node, which can read a dir without changing it.
+    /// Path of `etcd-node`.
     inspector: PathBuf,
     disk: Arc<dyn Disk>,
-    /// Told when one is over.
+    /// Incremented when an inspection finishes.
     changes: Arc<watch::Sender<u64>>,
     known: Mutex<BTreeMap<String, Inspection>>,
 }
@@ -36,29 +37,29 @@ pub(crate) struct Inspections {
 struct Inspection {
     run: u64,
     files: Vec<File>,
-    /// None while it runs.
+    /// `None` while the inspection is running.
     outcome: Option<Outcome>,
 }
 
-/// A file whose change makes an inspection out of date: path, size, time.
+/// Path, size and modification time of a file. A change invalidates the inspection.
 type File = (PathBuf, u64, Option<SystemTime>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Damaged,
-    /// Older than its record's mark (R17).
+    /// Older than the high-water mark in the member record (R17).
     Stale,
-    /// Sound, or not known: what the head of the log says counts.
+    /// Intact or undetermined. The state read from the WAL's header applies.
     NotDamaged,
 }
 
-/// The part of the document that counts here (docs/inspect-json.md).
+/// The fields needed from docs/inspect-json.md.
 #[derive(Deserialize)]
 struct Report {
     wal: Part,
     snapshots: Part,
     backend: Part,
-    /// Of the snapshot that the log begins behind.
+    /// The snapshot after which the log starts.
     start: Option<EntryId>,
     last: Option<EntryId>,
     hard_state: Option<HardState>,
@@ -90,7 +91,8 @@ impl Inspections {
         Self { inspector, disk, changes, known: Mutex::default() }
     }
 
-    /// What an inspection adds to a look at a node's dir, if the node's end gives a reason for one. The first call begins it.
+    /// Returns the directory's state if the node's exit calls for an inspection and that has a
+    /// finding or is still running. The first call starts it.
     pub(crate) fn of(
         self: &Arc<Self>,
         name: &str,
@@ -128,7 +130,7 @@ fn unknown() -> Fact<DataDir> {
     Fact::Unknown("its data dir is being inspected, because its start failed".to_owned())
 }
 
-/// The run that ended so that its data dir may be the reason; only where nothing starts it again soon.
+/// Returns the last run if its data directory may have caused the exit, and no restart is imminent.
 fn suspicious(node: &NodeState) -> Option<u64> {
     let end = node.last_end.as_ref()?;
     let is_reason = match (&node.phase, end.cause) {
@@ -152,23 +154,24 @@ fn inspect(
     data_dir: &Path,
     wal_dir: Option<&Path>,
 ) -> Outcome {
-    // Without an inspector, or of a dir that it cannot read, no more is known than before.
-    let said = child::inspect(inspector, data_dir, wal_dir);
-    said.map_or(Outcome::NotDamaged, |document| {
-        judge(&document, |log| node_records::is_stale(disk, data_dir, log))
+    // If the inspection cannot run, nothing has been learned.
+    let output = child::inspect(inspector, data_dir, wal_dir);
+    output.map_or(Outcome::NotDamaged, |document| {
+        evaluate(&document, |log| node_records::is_stale(disk, data_dir, log))
     })
 }
 
-/// Damaged is what fails its own check: not what the disk does not give, nor what merely looks odd beside something else.
-fn judge(document: &[u8], is_stale: impl Fn(&LogPosition) -> bool) -> Outcome {
+/// Only a failed integrity check counts as damage. A read error or a mere inconsistency between
+/// parts does not.
+fn evaluate(document: &[u8], is_stale: impl Fn(&LogPosition) -> bool) -> Outcome {
     let Ok(report) = serde_json::from_slice::<Report>(document) else { return Outcome::NotDamaged };
-    // The others were asked for a lost key space, and none can give its own.
+    // The database is missing, the log cannot rebuild it, and no peer has supplied a copy.
     let is_lost = report.backend.integrity.state == "absent" && report.start.is_some();
     let parts = [report.wal, report.snapshots, report.backend];
     if is_lost || parts.iter().any(|part| part.integrity.state == "corrupt") {
         return Outcome::Damaged;
     }
-    // A log without a hard state has never acknowledged anything, as far as it says.
+    // A log without a hard state counts as term 0, with nothing committed.
     let log = report.last.map(|last| LogPosition {
         term: report.hard_state.as_ref().map_or_else(Term::default, |state| state.term),
         commit: report.hard_state.as_ref().map_or_else(Index::default, |state| state.commit),
@@ -209,20 +212,20 @@ mod tests {
 
     #[test]
     fn only_a_failed_check_is_damage() {
-        let judge = |document: &[u8]| judge(document, |_| false);
-        assert_eq!(judge(&document("corrupt", "intact")), Outcome::Damaged);
-        assert_eq!(judge(&document("intact", "corrupt")), Outcome::Damaged);
+        let evaluate = |document: &[u8]| evaluate(document, |_| false);
+        assert_eq!(evaluate(&document("corrupt", "intact")), Outcome::Damaged);
+        assert_eq!(evaluate(&document("intact", "corrupt")), Outcome::Damaged);
         for (wal, backend) in
             [("torn", "absent"), ("unreadable", "intact"), ("intact", "unreadable")]
         {
-            assert_eq!(judge(&document(wal, backend)), Outcome::NotDamaged, "{wal} {backend}");
+            assert_eq!(evaluate(&document(wal, backend)), Outcome::NotDamaged, "{wal} {backend}");
         }
-        assert_eq!(judge(b"no document"), Outcome::NotDamaged);
+        assert_eq!(evaluate(b"no document"), Outcome::NotDamaged);
         let lost = |start: serde_json::Value| {
             let mut lost: serde_json::Value =
                 serde_json::from_slice(&document("intact", "absent")).unwrap();
             lost["start"] = start;
-            judge(lost.to_string().as_bytes())
+            evaluate(lost.to_string().as_bytes())
         };
         assert_eq!(lost(serde_json::Value::Null), Outcome::NotDamaged, "the log makes it anew");
         assert_eq!(lost(serde_json::json!({ "term": 2, "index": 7 })), Outcome::Damaged);
@@ -240,9 +243,9 @@ mod tests {
         let ends_before = |index: u64| {
             move |log: &LogPosition| log.term.get() == 3 && log.last.index.get() < index
         };
-        assert_eq!(judge(&position("intact"), ends_before(8)), Outcome::Stale);
-        assert_eq!(judge(&position("intact"), ends_before(7)), Outcome::NotDamaged);
-        assert_eq!(judge(&position("corrupt"), ends_before(8)), Outcome::Damaged);
-        assert_eq!(judge(&document("intact", "intact"), |_| true), Outcome::NotDamaged);
+        assert_eq!(evaluate(&position("intact"), ends_before(8)), Outcome::Stale);
+        assert_eq!(evaluate(&position("intact"), ends_before(7)), Outcome::NotDamaged);
+        assert_eq!(evaluate(&position("corrupt"), ends_before(8)), Outcome::Damaged);
+        assert_eq!(evaluate(&document("intact", "intact"), |_| true), Outcome::NotDamaged);
     }
 }

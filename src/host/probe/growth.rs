@@ -1,47 +1,48 @@
-//! How the database of a node has grown over the last day, and when it will be full if that goes on. Pure.
+//! Tracks a node's database size over the last day and forecasts when it will reach its quota. No
+//! I/O.
 
 use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-/// From one look that is kept to the next.
+/// Minimum interval between retained samples.
 const PACE: Duration = Duration::from_secs(5 * 60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// What has grown for less says nothing of tomorrow.
+/// Minimum span of samples for a forecast.
 const LEAST: Duration = Duration::from_secs(60 * 60);
-/// What lies further ahead is no forecast.
+/// Forecasts beyond this are not reported.
 const FURTHEST: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// What a node says of its database.
+/// Database metrics at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// Bytes in use.
+    /// Database bytes in use, excluding free pages.
     pub(crate) in_use: u64,
     pub(crate) revision: u64,
     /// The revision of the last compaction; 0 before the first.
     pub(crate) compacted: u64,
 }
 
-/// The looks of the last day, the oldest first.
+/// The samples of the last day, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Growth(VecDeque<(Instant, Sample)>);
 
 impl Growth {
     pub(crate) fn note(&mut self, at: Instant, sample: Sample) {
-        // The store was put back: what was before says nothing of it.
+        // The revision went back, as after a restore, so the earlier samples no longer apply.
         if self.0.back().is_some_and(|(_, last)| sample.revision < last.revision) {
             self.0.clear();
         }
         if self.0.back().is_none_or(|(last, _)| at.duration_since(*last) >= PACE) {
             self.0.push_back((at, sample));
         }
-        // One that is a day old stays: it says what was so a day ago.
+        // Keep one sample that is at least a day old, so that a full day is covered.
         while self.0.get(1).is_some_and(|(second, _)| at.duration_since(*second) >= DAY) {
             self.0.pop_front();
         }
     }
 
-    /// How long until so many bytes are in use, by a least-squares line through the samples.
+    /// The time until `quota` bytes are in use, by a least-squares fit.
     pub(crate) fn reaches(&self, quota: u64) -> Option<Duration> {
         let ((first, _), (last, newest)) = self.0.front().zip(self.0.back())?;
         if last.duration_since(*first) < LEAST {
@@ -65,7 +66,7 @@ impl Growth {
         (left <= FURTHEST).then_some(left)
     }
 
-    /// How many revisions are kept, if none was compacted for a day.
+    /// The number of retained revisions, if there have been writes but no compaction for a day.
     pub(crate) fn uncompacted(&self) -> Option<u64> {
         let ((first, oldest), (last, newest)) = self.0.front().zip(self.0.back())?;
         let is_idle = last.duration_since(*first) >= DAY - PACE
@@ -81,7 +82,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Looks every five minutes for so many hours.
+    /// Takes a sample every five minutes for `hours` hours.
     fn grown(hours: u32, sample: impl Fn(u32) -> Sample) -> Growth {
         let (begun, mut growth) = (Instant::now(), Growth::default());
         for look in 0..=hours * 12 {
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_grows_is_full_one_day() {
+    fn steady_growth_yields_a_forecast() {
         // 12 MB an hour.
         let growing = |look: u32| Sample {
             in_use: u64::from(look) * 1_000_000,
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(full, Some(Duration::ZERO), "it is full already");
         let steady = |look: u32| Sample { in_use: 5_000_000, ..growing(look) };
         assert_eq!(grown(10, steady).reaches(6_000_000), None);
-        // History is dropped every other hour.
+        // A compaction every other hour.
         let sawtooth = |look: u32| Sample {
             in_use: 9_000_000 + u64::from(look % 24) * 10_000,
             ..steady(look)
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn history_that_nobody_compacts_is_noticed_after_a_day() {
+    fn a_day_without_compaction_is_noticed() {
         let kept = |look: u32| Sample { in_use: 1, revision: 100 + u64::from(look), compacted: 40 };
         assert_eq!(grown(20, kept).uncompacted(), None);
         assert_eq!(grown(30, kept).uncompacted(), Some(100 + 360 - 40));

@@ -1,4 +1,4 @@
-//! What a node's own metrics tell: how long it waits for the disk of its log, how large its database may get, and how that grows.
+//! Scrapes a node's `/metrics` for its WAL sync latency, its quota and its database growth.
 
 use std::{io, time::Duration};
 
@@ -15,40 +15,39 @@ use crate::{
     probe::growth::{Growth, Sample},
 };
 
-/// Pause between two looks: long enough for some syncs of an idle node.
+/// Scrape interval: long enough for an idle node to sync a few times.
 const INTERVAL: Duration = Duration::from_secs(20);
-/// The same while it does not answer yet.
+/// The interval while the node is not responding.
 const INTERVAL_STARTING: Duration = Duration::from_secs(1);
-/// The same while its disk is slow, so that a lasting problem is soon distinguished from a spike.
+/// The interval while the disk is slow, to distinguish a lasting problem from a spike sooner.
 const INTERVAL_SLOW: Duration = Duration::from_secs(5);
 /// A mean sync time above this delays heartbeats and every write.
 pub const SLOW_FSYNC: Duration = Duration::from_millis(100);
-/// Longest wait for an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Largest page that is read.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What is known by the last looks.
+/// Values derived from the latest scrapes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Measures {
-    /// The mean of the newest syncs of its log.
+    /// Mean duration of the WAL syncs since the previous scrape.
     pub(crate) fsync: Option<Duration>,
-    /// The most that its database may take, 0 if it has no limit; none while that is not known.
+    /// The database quota in bytes; 0 if unlimited, `None` if unknown.
     pub(crate) quota: Option<u64>,
-    /// So long until it does, as it has grown.
+    /// Forecast time until the quota is reached.
     pub(crate) full_in: Option<Duration>,
-    /// Revisions since the last compaction, if that was a day ago.
+    /// Retained revisions, if there has been no compaction for a day.
     pub(crate) uncompacted: Option<u64>,
 }
 
-/// Seconds and number of all syncs so far.
+/// Total duration and number of WAL syncs since the node started.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Total {
     seconds: f64,
     count: f64,
 }
 
-/// Asks a node now and then for as long as somebody wants to know, and at once after it was started.
+/// Spawns the task that scrapes the node periodically and after each start. It exits when all
+/// receivers are dropped.
 pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Measures> {
     let (publish, measures) = watch::channel(Measures::default());
     tokio::spawn(async move {
@@ -57,7 +56,7 @@ pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Mea
             let run = node.borrow_and_update().phase.running().cloned();
             let number = run.as_ref().map(|run| run.run);
             if std::mem::replace(&mut seen, number) != number {
-                // It may run with another quota.
+                // The new run may have a different quota.
                 publish.send_replace(Measures::default());
             }
             let page = match run {
@@ -69,7 +68,7 @@ pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Mea
             if let Some(sample) = sample_of(&page) {
                 growth.note(Instant::now(), sample);
             }
-            // An answer that is late says nothing against the last one.
+            // Keep the last known quota if a scrape fails.
             let quota = whole(&page, "etcd_server_quota_backend_bytes ");
             let quota = quota.or(publish.borrow().quota);
             publish.send_replace(Measures {
@@ -97,7 +96,7 @@ pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Mea
 fn mean_since(last: Option<Total>, now: Option<Total>) -> Option<Duration> {
     let (last, now) = last.zip(now)?;
     let (seconds, count) = (now.seconds - last.seconds, now.count - last.count);
-    // A node that was started anew counts from 0.
+    // The counters reset when the node restarts.
     let is_mean = count >= 1.0 && seconds >= 0.0;
     is_mean.then(|| Duration::try_from_secs_f64(seconds / count).ok())?
 }
@@ -117,12 +116,12 @@ fn sample_of(page: &str) -> Option<Sample> {
     })
 }
 
-/// The value of a metric, named with the blank behind it.
+/// Parses a metric's value. `name` includes the trailing space.
 fn value(page: &str, name: &str) -> Option<f64> {
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
-/// The same as a whole number, which Go may write as `2.147483648e+09`.
+/// Parses an integer metric, which Go may format as `2.147483648e+09`.
 fn whole(page: &str, name: &str) -> Option<u64> {
     let found = value(page, name)?.max(0.0);
     format!("{found:.0}").parse().ok()
@@ -174,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_limits_a_database_is_read_as_go_writes_it() {
+    fn metrics_are_parsed_in_gos_number_format() {
         let page = "etcd_server_quota_backend_bytes 2.147483648e+09\n\
             etcd_mvcc_db_total_size_in_use_in_bytes 81920\n\
             etcd_debugging_mvcc_current_revision 12\netcd_debugging_mvcc_compact_revision -1\n";

@@ -1,4 +1,5 @@
-//! One host's word: its record and its stopped node's dir as evidence, and its promise, durable before it is told.
+//! Builds a host's report for a recovery from a member's record and data directory. The promise is
+//! durable before it is reported.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -17,24 +18,24 @@ use crate::recovery::{
     evidence::{self, Own, Seen},
 };
 
-/// A stopped node, and what its agent knows of it.
+/// A stopped node, with everything needed to report on it from a blocking thread.
 #[derive(Debug, Clone)]
 pub(crate) struct StoppedNode {
     pub(crate) disk: Arc<dyn Disk>,
-    /// Folder of all records.
+    /// Directory of all member records.
     pub(crate) root: PathBuf,
-    /// The program that inspects dirs.
+    /// Path of `etcd-node`.
     pub(crate) inspector: PathBuf,
     pub(crate) node: String,
     pub(crate) member: MemberId,
     pub(crate) place: DataPlace,
-    /// Whether its last run began since the host was booted, and its end was seen.
+    /// Whether the node last ran in this data directory during the current boot.
     pub(crate) saw_the_end: bool,
     /// Whether a majority outvoted its data, which then must not seed a recovery (R7).
     pub(crate) is_divergent: bool,
 }
 
-/// What a record holds.
+/// The content of a member record.
 struct Remembered {
     state: RecordState,
     charter: Option<Charter>,
@@ -45,16 +46,17 @@ struct Remembered {
 }
 
 impl StoppedNode {
-    /// Promises the attempt and reads the evidence. Its node has ended; the record is held, so that it is not started
-    /// meanwhile, and the promise is durable before the dir is read: what is told stays so.
+    /// Promises the attempt and reads the evidence. The node must have exited. The record stays
+    /// locked so that it cannot restart, and the promise is durable before the directory is read,
+    /// so the report stays true.
     ///
     /// # Errors
-    /// Why it promises nothing.
+    /// The fence refuses, or the record cannot be locked or written.
     pub(crate) fn attest(&self, order: &FenceOrder) -> Result<Attestation, RecoveryError> {
         let folder = self.record_folder(order)?;
         let record = Record::seize(self.disk.clone(), &folder)?;
         let remembered = self.remember(&record, order);
-        // R13: nothing is written over what cannot be read.
+        // R13: never overwrite a record that cannot be read.
         let fence = if remembered.state == RecordState::Unreadable {
             remembered.fence.clone()
         } else {
@@ -66,10 +68,11 @@ impl StoppedNode {
         Ok(self.attestation(remembered, fence, seen))
     }
 
-    /// The same without a promise, for a look: as it would be if it had promised. `running`: what a node that runs says.
+    /// Returns what [`Self::attest`] would, without locking or writing anything. If the node is
+    /// running, `running` replaces the inspection of its directory.
     ///
     /// # Errors
-    /// Why it would promise nothing.
+    /// The fence would refuse.
     pub(crate) fn preview(
         &self,
         order: &FenceOrder,
@@ -89,7 +92,7 @@ impl StoppedNode {
         Ok(self.attestation(remembered, fence, seen))
     }
 
-    /// The highest epoch that this host has promised or runs.
+    /// The highest epoch that the member's fence has promised or runs.
     pub(crate) fn epoch(&self, order: &FenceOrder) -> Option<Epoch> {
         let folder = self.record_folder(order).ok()?;
         let fence = Record::look(self.disk.clone(), &folder).read::<Fence>().ok()??;
@@ -100,7 +103,7 @@ impl StoppedNode {
         let marker = Marker::read(&*self.disk, &self.place.data_dir);
         match marker {
             Ok(Some(marker)) if marker.identity.cluster == order.cluster => Ok(marker.record),
-            // Lost, or unreadable with its dir: the record is where this host keeps it.
+            // The marker is missing, unreadable or another cluster's: use this host's default path.
             Ok(_) | Err(_) => Ok(record_dir(&self.root, order.cluster, &self.node)?),
         }
     }
@@ -133,7 +136,8 @@ impl StoppedNode {
             state: match (&charter, self.saw_the_end) {
                 (None, _) => RecordState::Absent,
                 (Some(_), true) => RecordState::Intact,
-                // R17: it has not been in use since the host was booted, and may have been put back.
+                // R17: the node has not run since the boot, so the record may have been rolled
+                // back.
                 (Some(_), false) => RecordState::Unproven,
             },
             charter,
@@ -155,9 +159,9 @@ impl StoppedNode {
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
             Ok(document) if self.is_divergent => Seen {
                 log: LogState::Corrupt("its data differs from the majority's".to_owned()),
-                ..evidence::judge(&document, own)
+                ..evidence::evaluate(&document, own)
             },
-            Ok(document) => evidence::judge(&document, own),
+            Ok(document) => evidence::evaluate(&document, own),
             Err(error) => Seen::unread(format!("its dir cannot be inspected: {error}")),
         }
     }
@@ -181,8 +185,8 @@ impl StoppedNode {
     }
 }
 
-/// What a running node said of itself may be older than its mark. One that was started without a quorum says nothing,
-/// for its client port is closed: then the mark alone speaks for it.
+/// Advances a running node's reported position to its high-water mark, which may be newer. A node
+/// that started without a quorum keeps its client port closed; then the mark is the only source.
 fn caught_up(seen: Seen, mark: Option<&HighWater>, epoch: Epoch) -> Seen {
     let Some(mark) = mark else { return seen };
     let (seen, mut log) = match seen.log {
@@ -199,7 +203,7 @@ fn caught_up(seen: Seen, mark: Option<&HighWater>, epoch: Epoch) -> Seen {
     Seen { log: LogState::Intact(log), ..seen }
 }
 
-/// What a running member says of itself, as if it had been stopped just then.
+/// The evidence of a running member, as if it had just been stopped at this commit index.
 pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epoch) -> Seen {
     let last = EntryId { term, index };
     Seen {
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_node_that_says_nothing_is_known_by_its_mark() {
+    fn an_unresponsive_node_is_judged_by_its_high_water_mark() {
         let silent = || Seen::unread("no answer".to_owned());
         assert_eq!(end(&caught_up(silent(), None, EPOCH)), None);
         let seen = caught_up(silent(), Some(&mark(2, 58)), EPOCH);
@@ -237,7 +241,7 @@ mod tests {
         let said = || running(Term::new(2), Index::new(60), Index::new(60), EPOCH);
         assert_eq!(end(&caught_up(said(), Some(&mark(2, 58)), EPOCH)), Some((2, 60)));
         assert_eq!(end(&caught_up(said(), Some(&mark(3, 61)), EPOCH)), Some((3, 61)));
-        // A node that runs without a key space is not live because it has a mark.
+        // A high-water mark does not make a node without a database count as live.
         let lost = Seen { log: LogState::Corrupt("its key space is lost".to_owned()), ..silent() };
         assert_eq!(end(&caught_up(lost, Some(&mark(2, 58)), EPOCH)), None);
     }

@@ -1,6 +1,9 @@
-//! What this host's records tell of the past: whether a node runs, or has run since the boot, and the highest epoch. By that
-//! `[recovery] boot-check`: after a boot, an agent leaves its nodes down until it is sure that no recovery was missed. A machine that was put
-//! back as a whole, agent and data, cannot tell by itself (R17, docs/decisions/0008-holes-the-model-found.md).
+//! The local part of `[recovery] boot-check`: whether a node has run since the boot, and the
+//! highest known epoch.
+//!
+//! After a reboot the agent keeps its nodes stopped until it is sure that it missed no recovery. A
+//! machine that was rolled back as a whole, agent and data, cannot detect that by itself (R17,
+//! docs/decisions/0008-holes-the-model-found.md).
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +14,7 @@ use supervise::{NodeDir, Record, process::ProcessId};
 use crate::host::{Host, HostSettings};
 
 impl Host {
-    /// Why no node of this host is started yet.
+    /// Returns the reason if the boot check still keeps this host's nodes stopped.
     pub fn held_back(&self) -> Option<String> {
         let check = &self.boot_check;
         if check.has_passed.load(Ordering::Acquire) {
@@ -28,14 +31,15 @@ impl Host {
         ))
     }
 
-    /// Only after a boot, and where others can know more.
+    /// The check applies only after a reboot, and only if there are other hosts to ask.
     fn must_ask(&self) -> bool {
         self.name().is_some()
             && matches!(self.spec(), Ok(Some(spec)) if spec.recovery.boot_check)
             && self.has_run_since_boot() == Some(false)
     }
 
-    /// Whether a node of this host has run since the host was booted: then its records are those written last. None: no run is known.
+    /// Whether a node of this host has run since the boot, which proves that its records are
+    /// current. `None` if no run is recorded.
     pub fn has_run_since_boot(&self) -> Option<bool> {
         let own = i32::try_from(std::process::id()).ok().and_then(|pid| ProcessId::of(pid).ok());
         let own = own?;
@@ -43,12 +47,12 @@ impl Host {
         (!processes.is_empty()).then(|| processes.iter().any(|process| process.boot == own.boot))
     }
 
-    /// Whether a node of this host runs, be it that an earlier agent started it.
+    /// Whether a node of this host is running, including one that an earlier agent started.
     pub fn runs_a_node(&self) -> bool {
         self.last_processes().iter().any(|process| process.is_alive().unwrap_or(true))
     }
 
-    /// The last process of each node of this host that is known.
+    /// The last recorded process of each node of this host.
     fn last_processes(&self) -> Vec<ProcessId> {
         let nodes = self.own_nodes().into_iter();
         let runs = nodes.filter_map(|name| {

@@ -1,4 +1,4 @@
-//! What `etcd-node inspect --json` says of a stopped dir, as evidence (docs/inspect-json.md).
+//! Converts the report of `etcd-node inspect --json` (docs/inspect-json.md) into recovery evidence.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use lineage::{Configuration, EntryId, LogPosition, LogState};
 use serde::Deserialize;
 use uuid::Uuid;
 
-/// The part of the document that counts here.
+/// The fields needed from the report.
 #[derive(Debug, Deserialize)]
 struct Document {
     kind: String,
@@ -54,17 +54,17 @@ struct Integrity {
     what: Option<String>,
 }
 
-/// What the dir must be to count.
+/// The identity that the data directory must have.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Own {
     pub(crate) cluster: Uuid,
     pub(crate) epoch: Epoch,
     pub(crate) member: MemberId,
-    /// By the record; none if there is no record.
+    /// The claim in the member record, if there is one.
     pub(crate) claim: Option<Uuid>,
 }
 
-/// What a dir is evidence of.
+/// The evidence from one data directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) log: LogState,
@@ -74,7 +74,7 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Nothing is known of the dir.
+    /// Evidence for a directory that could not be read.
     pub(crate) const fn unread(reason: String) -> Self {
         Self {
             log: LogState::Unread(reason),
@@ -85,8 +85,8 @@ impl Seen {
     }
 }
 
-/// Reads the document.
-pub(crate) fn judge(document: &[u8], own: Own) -> Seen {
+/// Parses the report, and checks the directory's integrity and identity.
+pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
     let document: Document = match serde_json::from_slice(document) {
         Ok(document) => document,
         Err(error) => return Seen::unread(format!("its inspection is not understood: {error}")),
@@ -142,7 +142,7 @@ fn log(document: &Document, own: Own, start: Index) -> LogState {
         let text = format!("its log ends at {}, before what its key space has applied", last.index);
         return LogState::Corrupt(text); // R17
     }
-    // An image takes what the key space held before the log's first entry.
+    // An image needs the database for the state before the log's first entry.
     if document.backend.integrity.state != "intact" && start > Index::default() {
         let text = format!("its key space is lost, and its log begins after entry {start}");
         return LogState::Corrupt(text);
@@ -187,7 +187,7 @@ mod tests {
     fn judged(change: impl FnOnce(&mut Value)) -> Seen {
         let mut document = document();
         change(&mut document);
-        judge(document.to_string().as_bytes(), OWN)
+        evaluate(document.to_string().as_bytes(), OWN)
     }
 
     fn state(part: &str, state: &str) -> impl FnOnce(&mut Value) {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn log_and_store_are_judged_apart() {
+    fn wal_and_database_are_checked_separately() {
         assert!(matches!(judged(state("wal", "corrupt")).log, LogState::Corrupt(_)));
         assert!(matches!(judged(state("wal", "unreadable")).log, LogState::Unread(_)));
         let seen = judged(state("backend", "corrupt"));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_its_own_counts_for_nothing() {
+    fn foreign_short_and_missing_logs_are_not_intact() {
         let foreign = |change: fn(&mut Value)| matches!(judged(change).log, LogState::Foreign(_));
         assert!(foreign(|document| document["member_id"] = json!("b")));
         assert!(foreign(|document| document["managed"] = Value::Null));
@@ -233,6 +233,6 @@ mod tests {
             document["kind"] = json!("absent");
         });
         assert_eq!(empty.log, LogState::Empty);
-        assert!(matches!(judge(b"no document", OWN).log, LogState::Unread(_)));
+        assert!(matches!(evaluate(b"no document", OWN).log, LogState::Unread(_)));
     }
 }

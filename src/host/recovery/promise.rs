@@ -1,5 +1,5 @@
-//! What this host has promised to a recovery (`lineage::Fence`): orders to stop a node, promise and attest, and to accept what was chosen; and
-//! the end of a promise whose attempt was given up, or whose lineage is over (R3).
+//! Maintains this host's fences (`lineage::Fence`). Runs `Task::Fence` and `Task::Accept`, and
+//! releases a fence when its attempt is aborted or its generation is replaced (R3).
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,13 +21,9 @@ use crate::{
     recovery::{attest::StoppedNode, error::RecoveryError},
 };
 
-/// Pause before what has failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Stops the node, promises the attempt, and commits what was found.
-///
-/// # Errors
-/// Why nothing was promised, or why it is not on record.
+/// Stops the node, promises the attempt and commits the evidence.
 pub(crate) async fn fence(
     host: &Arc<Host>,
     name: &str,
@@ -35,7 +31,7 @@ pub(crate) async fn fence(
 ) -> Result<String, RecoveryError> {
     let (member, kept) = asked(host, name, order.attempt, Phase::Gathering)?;
     kept.supervisor.stop().await?;
-    // From here on nobody starts it again: by an order neither, one is in hand.
+    // No other task can restart the node now, because only one runs per node.
     match &kept.state.borrow().phase {
         Running::Stopped | Running::Held | Running::BackingOff { .. } => {}
         Running::Running(_) | Running::Stopping(_) => return Err(RecoveryError::StillRunning),
@@ -61,10 +57,7 @@ pub(crate) async fn fence(
     Ok(format!("stopped; epoch {} is promised", attempt.epoch))
 }
 
-/// Accepts what was chosen, durably, and commits that it did.
-///
-/// # Errors
-/// Why not.
+/// Durably accepts the choice and commits the acceptance.
 pub(crate) async fn accept(
     host: &Arc<Host>,
     name: &str,
@@ -84,7 +77,8 @@ pub(crate) async fn accept(
     Ok("accepted".to_owned())
 }
 
-/// The voter that a node is in the recovery under way, which must have come so far and no further.
+/// Checks that `attempt` is in progress and in `phase`, and returns the node's member id and
+/// handles.
 pub(crate) fn asked(
     host: &Host,
     name: &str,
@@ -101,7 +95,8 @@ pub(crate) fn asked(
     Ok((member, kept))
 }
 
-/// A node of this host, for a look at its record and dir.
+/// Collects the inputs for examining a node's record and data directory. `None` if its directory is
+/// unknown.
 pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<StoppedNode> {
     let place = host.place_of(name)?;
     let settings = &host.settings;
@@ -125,10 +120,10 @@ pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<Stopp
     })
 }
 
-/// Runs until the control group is gone.
+/// Keeps the fences in step with the control state, until the control group shuts down.
 pub async fn follow_fences(host: Arc<Host>) {
     let mut states = host.control.watch();
-    // What they were at when nothing was left to do.
+    // The inputs at the time when all fences were last up to date.
     let mut settled = None;
     loop {
         let state = states.borrow_and_update().clone();
@@ -143,13 +138,13 @@ pub async fn follow_fences(host: Arc<Host>) {
     }
 }
 
-/// What fences depend on: a change of it is looked into.
+/// The parts of the control state that fences depend on.
 fn inputs(state: &ControlState) -> (u64, u64, bool, usize) {
     let epoch = state.lineage().map_or(0, |lineage| lineage.epoch.get());
     (epoch, state.recovery_epoch, state.recovery.is_some(), state.nodes.len())
 }
 
-/// Whether nothing is left to do.
+/// Updates every node's fence. Returns false if one has to be retried.
 async fn follow(host: &Arc<Host>, state: &ControlState) -> bool {
     let Some(lineage) = state.formed_lineage() else { return true };
     let spec = host.spec().ok().flatten();
@@ -164,10 +159,8 @@ async fn follow(host: &Arc<Host>, state: &ControlState) -> bool {
     is_settled
 }
 
-/// Lets go what a node's host has promised to an attempt that was given up, so that the next one does not take it for open.
-///
-/// # Errors
-/// Its record cannot be changed now.
+/// Releases the node's promise to an aborted attempt, so that the next attempt does not mistake it
+/// for an open one.
 async fn let_go(host: &Arc<Host>, name: &str) -> Result<(), RecoveryError> {
     let state = host.control.state();
     match state.formed_lineage() {
@@ -188,7 +181,7 @@ async fn follow_node(
     let look = Record::look(settings.disk.clone(), &dir);
     let Some(fence) = look.read::<Fence>()? else { return Ok(()) };
     let Some(next) = next(&fence, state, lineage) else { return Ok(()) };
-    // Whoever installs the new dir opens the fence of a node that takes part.
+    // For a node that takes part in the recovery, `Task::Install` opens the fence.
     if next.lineage != fence.lineage && is_of(state, name) {
         return Ok(());
     }
@@ -198,7 +191,7 @@ async fn follow_node(
         kept.supervisor.stop().await?;
     }
     let record = Record::seize(settings.disk.clone(), &dir)?;
-    // It may have been changed by an order meanwhile.
+    // A task may have changed the fence before it was locked.
     if record.read::<Fence>()?.as_ref() != Some(&fence) {
         return Err(RecoveryError::FenceChanged);
     }
@@ -207,18 +200,18 @@ async fn follow_node(
     Ok(())
 }
 
-/// Whether the node's dir is built by a recovery that is under way.
+/// Whether a recovery in progress is rebuilding this node.
 fn is_of(state: &ControlState, name: &str) -> bool {
     state.recovery.as_ref().is_some_and(|recovery| recovery.built.contains_key(name))
 }
 
-/// The fence as the committed state makes it; nothing if it is so.
+/// The fence that follows from the committed state, or `None` if it is up to date.
 fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Option<Fence> {
     let next = if lineage.epoch > fence.lineage {
         let (seed, image_end) = (0.into(), EntryId::default());
         fence.open(&Choice { lineage: lineage.identity(), seed, image_end })
     } else if fence.hold != Hold::Free && state.has_given_up(fence.promised) {
-        // A choice that an attempt adopted stays held: it may have been opened elsewhere.
+        // An adopted choice stays held, because it may have been opened elsewhere.
         fence.abort(fence.promised)
     } else {
         return None;
@@ -263,16 +256,16 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_is_kept_until_its_attempt_is_known_to_be_given_up_r3() {
+    fn a_promise_is_kept_until_its_attempt_is_known_to_be_aborted_r3() {
         let fence = promised(3);
-        // A state that is replayed after a restart may not have come to the attempt yet.
+        // A state that is being replayed after a restart may not have reached the attempt yet.
         assert_eq!(next(&fence, &state(1, 2), &lineage(1)), None);
         let next = next(&fence, &state(1, 3), &lineage(1)).unwrap();
         assert_eq!((next.hold, next.promised.epoch), (Hold::Free, Epoch::new(3)), "spent for good");
     }
 
     #[test]
-    fn a_host_that_took_no_part_runs_nothing_of_a_lineage_that_is_over_r3() {
+    fn a_host_that_missed_a_recovery_never_runs_the_old_generation_r3() {
         for fence in [Fence::new(CLUSTER, Epoch::new(1)), promised(2), promised(3)] {
             let next = next(&fence, &state(3, 3), &lineage(3)).unwrap();
             assert_eq!(next.lineage, Epoch::new(3));

@@ -1,10 +1,11 @@
-//! The image of a recovery, on the hosts: made at the seed, fetched by the others, built into a dir beside the one that is
-//! there, and put in its place once the new lineage is opened (docs/decisions/0024-a-recovery-builds-one-image.md).
+//! Builds the members of a new cluster generation from one image. The seed's host creates the image and the others fetch
+//! it. Each host restores it next to the old data, and swaps the directories once the generation is opened
+//! (docs/decisions/0024-a-recovery-builds-one-image.md).
 //!
 //! ```text
-//!  seed's agent    Image ──> DATA.eN.image ──┐  (verified before OPEN: a temporary member of it reads and writes)
+//!  seed's agent    Image ──> DATA.eN.image ──┐  (a temporary member verifies it before the opening)
 //!  every agent     Stage ──> DATA.eN.image <─┘ ──> etcd-node restore ──> DATA.eN (WAL.eN)
-//!                  Install: fence opened, record retired, DATA and WAL archived (R4), WAL.eN and DATA.eN take their names
+//!                  Install: fence opened, record retired, DATA and WAL archived (R4), WAL.eN and DATA.eN renamed into place
 //! ```
 
 mod fetch;
@@ -31,26 +32,27 @@ pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 
 pub(crate) use stage::stage;
 
-/// Bytes to be free for each of the image's: itself, the store and what the store needs while it is filled.
+/// Free space needed per byte of image: the image, the database, and the database's temporary
+/// growth during the restore.
 const FACTOR: u64 = 3;
-/// And besides.
-const BESIDES: u64 = 192 * 1024 * 1024;
+/// Additional free space needed.
+const SPARE_BYTES: u64 = 192 * 1024 * 1024;
 
-/// Where a node's part of a recovery lies: beside its data, or in it where that is a mount point, so that it takes its place
-/// by renames.
+/// The paths of one node's part in a recovery. They are next to its data directory, or inside it if
+/// that is a mount point, so that installing needs only renames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Site {
-    /// Where its data is, and will be.
+    /// The node's directories, before and after the recovery.
     place: DataPlace,
-    /// The data dir of that.
+    /// The data directory of `place`.
     home: Folder,
-    /// The log outside of it.
+    /// The WAL directory of `place`, if it is separate.
     log: Option<Folder>,
-    /// What is built.
+    /// The directories in which the new member is built.
     staged: DataPlace,
-    /// The file that it is built from.
+    /// The recovery image.
     image: PathBuf,
-    /// The member that verifies that file, for a moment.
+    /// The data directory of the temporary member that verifies the image.
     verified: PathBuf,
 }
 
@@ -66,7 +68,6 @@ impl Site {
         Self { place: place.clone(), home, log, staged, image, verified }
     }
 
-    /// Of a node of this host.
     fn of(host: &Host, name: &str, choice: &Choice) -> Result<Self, RecoveryError> {
         let place = host.place_of(name);
         let place = place.ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
@@ -75,7 +76,7 @@ impl Site {
         Ok(Self::new(&place, find(&place.data_dir)?, log, choice.lineage.epoch))
     }
 
-    /// What this host may have written and put away, asked anew.
+    /// Checks that `agent.toml` allows writing and archiving these directories.
     fn is_allowed(&self, host: &Host) -> Result<(), RecoveryError> {
         let Self { place, staged, .. } = self;
         let dirs = [&place.data_dir, &staged.data_dir].into_iter();
@@ -84,7 +85,8 @@ impl Site {
     }
 }
 
-/// Whether this host has accepted exactly that, and no attempt has come since.
+/// Checks that the node's fence has accepted exactly this choice, and has promised no later
+/// attempt.
 fn is_accepted(
     host: &Host,
     name: &str,
@@ -101,7 +103,7 @@ fn is_accepted(
     Err(RecoveryError::NotAccepted)
 }
 
-/// What building a member from an image of so many bytes takes, at most.
+/// The most disk space that building a member from an image of this size needs.
 pub const fn rebuild_bytes(image_bytes: u64) -> u64 {
-    image_bytes.saturating_mul(FACTOR).saturating_add(BESIDES)
+    image_bytes.saturating_mul(FACTOR).saturating_add(SPARE_BYTES)
 }

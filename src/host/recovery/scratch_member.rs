@@ -1,5 +1,6 @@
-//! A member that is made of a snapshot file for a moment, to see that it serves: behind a socket in the agent's folder, where no client
-//! comes. A recovery verifies its image so before anything is opened, and a backup is verified so. Nothing else is ever made of it.
+//! A temporary single-member cluster that verifies a snapshot by restoring and serving it. It
+//! listens on a Unix socket in the state directory, which no client uses, and is deleted
+//! afterwards. Used for recovery images and for backups.
 
 use std::{
     io,
@@ -26,19 +27,19 @@ use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
 use crate::{error::BoxError, host::Host, storage::scratch::clear_member};
 
-/// How long it may take to start: with a million keys a few seconds.
+/// Startup timeout. A million keys take a few seconds.
 const SERVES_MAX: Duration = Duration::from_secs(240);
-/// Longest wait for one answer.
+/// Request timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// The same where all keys are looked at.
+/// Timeout for requests that scan all keys.
 const HASH_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Nobody is there, and nobody is looked for: it is alone.
+/// A placeholder that is never dialled, because the member has no peers.
 const PEER_URL: &str = "http://127.0.0.1:1";
 const NAME: &str = "--name=verify";
 const KEY: &[u8] = b"etcd-manager/recovery";
 
-/// Where it is made.
+/// The paths of a temporary member.
 #[derive(Debug)]
 pub(crate) struct ScratchMember {
     program: PathBuf,
@@ -47,28 +48,28 @@ pub(crate) struct ScratchMember {
     log: PathBuf,
 }
 
-/// What its store holds before it starts.
+/// Statistics of a restored database, taken before the member starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct StoreFacts {
     /// Revision of the key space.
     pub revision: i64,
-    /// Versions of keys, deletions included.
+    /// Number of key versions, including tombstones.
     pub key_rows: u64,
-    /// Leases.
     pub leases: u64,
 }
 
-/// What a member that was made of a backup has, to be compared with what the cluster had.
+/// The content of a test-restored backup, for comparison with the cluster's.
 #[derive(Debug)]
 pub struct Restored {
-    /// What its store held before it started.
     pub store: StoreFacts,
-    /// Number of keys and hash of the key space at the revision that was asked for; an error if the member does not tell who asks.
+    /// The key count and hash at the requested revision. An error if, for example, the member
+    /// refuses the manager's user.
     pub keys: Result<(u64, KvHash), ClientError>,
 }
 
 impl ScratchMember {
-    /// One in this folder, which is its own; `name` tells its socket and its log from those of others.
+    /// The member takes exclusive use of `data_dir`. `name` distinguishes its socket and log from
+    /// those of others.
     pub(crate) fn new(host: &Host, data_dir: PathBuf, name: &str) -> Self {
         let state_dir = &host.settings.state_dir;
         Self {
@@ -79,17 +80,18 @@ impl ScratchMember {
         }
     }
 
-    /// Builds it, writes and reads, has it asked by `ask`, which gets its socket, and removes it.
+    /// Restores the snapshot, tests a write and a read, calls `ask` with the member's socket, and
+    /// removes the member.
     ///
     /// # Errors
-    /// The snapshot serves nobody, and why.
+    /// The snapshot cannot be restored, or the member does not serve.
     pub(crate) fn carry_out<T>(
         &self,
         snapshot: &Path,
         runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<(StoreFacts, T)> {
-        /// What is needed of an inspection.
+        /// The fields needed from the inspection.
         #[derive(Deserialize)]
         struct Inspected {
             backend: StoreFacts,
@@ -101,10 +103,7 @@ impl ScratchMember {
         })
     }
 
-    /// Builds it, writes and reads, and removes it. This saves the pass over the store that [`Self::carry_out`] needs for its counts.
-    ///
-    /// # Errors
-    /// The snapshot cannot be restored, or the member does not serve.
+    /// Like [`Self::carry_out`], but skips the pass over the database that collects [`StoreFacts`].
     pub(crate) fn verify(&self, snapshot: &Path, runtime: &Handle) -> io::Result<()> {
         self.with_data_dir(snapshot, || self.start_and_ask(runtime, async |_| ()))
     }
@@ -145,22 +144,24 @@ impl ScratchMember {
         let log = self.log.display();
         let mut node = child::spawn_tool(&self.program, &serve, &self.log)
             .map_err(|error| io::Error::new(error.kind(), format!("{log}: {error}")))?;
-        let told = runtime.block_on(async {
+        let answer = runtime.block_on(async {
             self.serves(&mut node).await?;
             Ok::<_, io::Error>(ask(&self.socket).await)
         });
-        // It has ended if it cannot be killed.
+        // `kill` fails only if the process has already exited.
         node.kill().unwrap_or_default();
         node.wait()?;
         let text = |why| format!("the copy does not serve: {why}; {log} has its last words");
-        let told = told.map_err(|error| io::Error::new(error.kind(), text(error.to_string())))?;
+        let answer =
+            answer.map_err(|error| io::Error::new(error.kind(), text(error.to_string())))?;
         for left in [&self.socket, &self.log] {
             RealDisk.remove_file(left)?;
         }
-        Ok(told)
+        Ok(answer)
     }
 
-    /// What a slow or a small machine is to blame for is `TimedOut` or `Interrupted`.
+    /// Waits until the member serves. Failures that a slow or small machine may have caused are
+    /// `TimedOut` or `Interrupted`.
     async fn serves(&self, node: &mut Child) -> io::Result<()> {
         let begun = Instant::now();
         loop {
@@ -181,11 +182,11 @@ impl ScratchMember {
     }
 }
 
-/// Makes a member of a backup's snapshot in `folder`, and asks it for its keys at a revision. `compacted`: their hash goes by this
-/// compaction.
+/// Test-restores a backup's snapshot in `folder`, and counts and hashes its keys at `revision`. The
+/// member is first compacted to `compacted` if necessary, because the hash depends on that.
 ///
 /// # Errors
-/// It does not serve, and why.
+/// The snapshot cannot be restored, or the member does not serve.
 pub async fn try_backup(
     host: &Arc<Host>,
     snapshot: PathBuf,
@@ -222,7 +223,8 @@ async fn write_and_read(socket: &Path) -> Result<(), BoxError> {
     answered(keys.range(range).await)
 }
 
-/// One that lets in users only, or that has an alarm for its space, says so: it serves as it did.
+/// Authentication and quota errors count as success: they show that the member serves as the
+/// original did.
 fn answered<T>(answer: Result<T, Status>) -> Result<(), BoxError> {
     match answer {
         Ok(_) => Ok(()),

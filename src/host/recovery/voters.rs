@@ -1,5 +1,5 @@
-//! Whom a recovery asks and in whose name, and what this host would tell of its voters if it were fenced now. Nothing is stopped, promised
-//! or written.
+//! Lists the voters that a recovery involves, and previews this host's reports about them. Nothing
+//! is stopped, promised or written.
 
 use std::sync::Arc;
 
@@ -20,29 +20,28 @@ use crate::{
     recovery::{attest, error::RecoveryError, evidence::Seen, promise},
 };
 
-/// The attempt that a look pretends: above all that are ever made.
-const PRETENDED: Epoch = Epoch::new(u64::MAX / 2);
+/// The epoch used in previews, higher than any real one.
+const PREVIEW_EPOCH: Epoch = Epoch::new(u64::MAX / 2);
 
-/// What one host knows of a voter.
+/// The report that a host would give about one voter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct VoterPreview {
-    /// Its id.
     pub member: MemberId,
-    /// What it would tell, or why it would promise nothing.
+    /// The attestation, or why the host would refuse to promise.
     pub word: Result<Attestation, String>,
     /// The highest epoch that its host has promised or runs.
     pub epoch: Option<Epoch>,
-    /// Whether its process runs.
+    /// Whether the node is running.
     pub runs: bool,
-    /// What its store takes on the disk.
+    /// Size of the database on disk.
     #[serde(default)]
     pub store_bytes: u64,
 }
 
-/// Who would be asked, and what.
+/// Builds the request for a manual recovery of the current generation, listing its voters.
 ///
 /// # Errors
-/// If there is no cluster that could be recovered.
+/// No cluster has been formed.
 pub fn recovery_question(
     host: &Host,
     spec: &ClusterSpec,
@@ -74,22 +73,22 @@ pub fn recovery_question(
     })
 }
 
-/// The attempt that a look pretends, by this host's group.
+/// The attempt used in previews.
 #[must_use]
 pub fn pretended_attempt(host: &Host) -> Attempt {
-    Attempt { epoch: PRETENDED, by: attempt_author(host) }
+    Attempt { epoch: PREVIEW_EPOCH, by: attempt_author(host) }
 }
 
-/// The control group, as the author of attempts.
+/// The id of this control group, for [`Attempt::by`].
 pub fn attempt_author(host: &Host) -> Uuid {
     let group = host.control.membership().map_or(0, |(_, group)| group);
     Uuid::from_u128(u128::from(group))
 }
 
-/// What this host would tell of its nodes.
+/// Previews the reports about this host's voters.
 ///
 /// # Errors
-/// If there is nothing to recover.
+/// There is no spec, or no cluster to recover.
 pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, RecoveryError> {
     let spec = host.spec()?.ok_or(RecoveryError::NoSpec)?;
     host.keep_nodes(Some(&spec)).await;
@@ -99,7 +98,7 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
     let own = host.name().unwrap_or_default();
     let mut voters = Vec::new();
     for (member, asked) in question.voters.iter().filter(|(_, asked)| asked.host == own) {
-        // After a boot it may not be kept yet; then it does not run.
+        // After a reboot the node may have no supervisor yet, and then it is not running.
         let kept = host.node(&asked.node);
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
         let Some(subject) = promise::subject(host, &asked.node, *member) else { continue };
@@ -117,7 +116,7 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
     Ok(voters)
 }
 
-/// As if it were stopped just now.
+/// The evidence of a running node, as if it had just been stopped.
 fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
     let (state, probe) = (kept.state.borrow().clone(), kept.probe.borrow().clone());
     let last = state.last_end.as_ref().map(|end| end.cause);

@@ -1,4 +1,4 @@
-//! What a data dir holds, by the first records of its log. Reads only.
+//! Determines what a data directory holds from the header of its WAL. Read-only.
 
 use base::{ClusterId, MemberId};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,6 @@ use plan::{DataDir, Fact};
 use spec::DataPlace;
 use wal::WalError;
 
-/// Looks into a data dir and its WAL dir.
 pub(crate) fn read_data_dir(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -37,22 +36,22 @@ pub(crate) fn read_data_dir(
     if names.iter().any(|name| name == "member") && holds_more_than_folders(disk, data_dir) {
         return Fact::Known(DataDir::Damaged);
     }
-    // A real etcd leaves `.touch` for a moment at each start.
+    // Upstream etcd briefly creates `.touch` at each start.
     let is_foreign = |name: &String| name != "member" && name != ".touch" && !is_of_others(name);
     let strangers = names.iter().any(is_foreign);
     Fact::Known(if strangers { DataDir::Foreign } else { DataDir::Empty })
 }
 
-/// Damaged key spaces that the node has put aside there.
+/// The corrupt database files that the node has renamed and kept.
 pub(crate) fn put_aside(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
     let found = disk.list(&data_dir.join("member/kv")).unwrap_or_default().into_iter();
     found.filter(|item| item.name.contains(".damaged-")).map(|item| item.path).collect()
 }
 
-/// The folder that certainly is gone from where a member was: without its log, or with nothing but that, it would vote
-/// again on what it has forgotten (R17).
+/// Returns the data or WAL directory if it is certainly missing. A member without either has
+/// forgotten its votes or its state, and must not start (R17).
 pub(crate) fn lost(disk: &dyn Disk, place: &DataPlace) -> Option<PathBuf> {
-    // A mount point stays when what was in it has gone.
+    // Test for `member`, because a mount point remains when its content is gone.
     if disk.exists(&place.data_dir.join("member")).is_ok_and(|is_there| !is_there) {
         return Some(place.data_dir.clone());
     }
@@ -70,8 +69,8 @@ fn names(disk: &dyn Disk, folder: &Path) -> std::io::Result<Vec<String>> {
     }
 }
 
-/// A store without a log: somebody removed the log. A first start that was killed early leaves only
-/// folders, a lock file and the like, which the node itself begins anew.
+/// Whether a database or snapshot exists, which without a WAL means that the WAL was removed. A
+/// first start that was killed early leaves only directories and a lock file.
 fn holds_more_than_folders(disk: &dyn Disk, data_dir: &Path) -> bool {
     let snap = names(disk, &data_dir.join("member/snap")).unwrap_or_default();
     let store = names(disk, &data_dir.join("member/kv")).unwrap_or_default();
@@ -79,7 +78,7 @@ fn holds_more_than_folders(disk: &dyn Disk, data_dir: &Path) -> bool {
         || store.iter().any(|name| name == "state.redb")
 }
 
-/// The member in a place.
+/// The cluster and member id in the WAL at `place`.
 pub(crate) fn held(disk: &dyn Disk, place: &DataPlace) -> Option<(ClusterId, MemberId)> {
     match read_data_dir(disk, &place.data_dir, place.wal_dir.as_deref()) {
         Fact::Known(DataDir::Formed { cluster, member }) => Some((cluster, member)),
@@ -123,7 +122,7 @@ mod tests {
         assert_eq!(elsewhere, Fact::Known(formed), "a WAL dir outside");
     }
 
-    /// R17: also in the middle of a move, when one of the two has gone already.
+    /// R17: this also happens during a move, after one of the two has been moved.
     #[test]
     fn a_dir_without_its_log_and_a_log_without_its_dir_are_lost() {
         let dir = dir_with_log(b"log");
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_folders_of_a_first_start_are_empty() {
+    fn a_missing_dir_and_leftovers_of_a_first_start_are_empty() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(look_at(&dir.path().join("absent")), Fact::Known(DataDir::Empty));
         assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty));
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(look_at(other.path()), Fact::Known(DataDir::Foreign));
     }
 
-    /// "Cannot tell" is not "empty" (R13).
+    /// R13: unreadable is not the same as empty.
     #[test]
     fn an_unreadable_dir_is_unknown() {
         let dir = tempfile::tempdir().unwrap();

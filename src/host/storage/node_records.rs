@@ -1,5 +1,6 @@
-//! The records of this host's nodes (docs/on-disk.md): made before a node's first start, read at every look, put away with
-//! their member. Only our own node has one: a Go etcd asks nobody.
+//! The agent's side of member records (docs/on-disk.md): creates one before a node's first start,
+//! and checks it against the data directory at every observation. Only `etcd-node` has records;
+//! upstream etcd would ignore them.
 
 #[cfg(test)]
 mod tests;
@@ -23,13 +24,10 @@ use crate::{
     start_error::{RecordRefusal, StartError},
 };
 
-/// Others may go through a folder, and not see what is in it.
+/// Mode bits that let others traverse a directory without listing it.
 const PASS: u32 = 0o011;
 
-/// Makes a node's record and marks its data dir, or finds both as they should be (R2, R3, R13, R17).
-///
-/// # Errors
-/// Why it must not be started.
+/// Creates a node's record and marks its data directory, or verifies both (R2, R3, R13, R17).
 pub(crate) fn prepare(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -44,7 +42,7 @@ pub(crate) fn prepare(
         }
     }
     let record = Record::create(disk.clone(), root, new).map_err(StartError::Record)?;
-    // Without root's rights the start itself fails, and says so better.
+    // Without root the start itself fails, with a clearer message.
     let may_give = nix::unistd::Uid::effective().is_root();
     if let Some(account) = account.filter(|account| may_give && !account.is_own()) {
         for above in [folder.parent(), Some(root)].into_iter().flatten() {
@@ -62,7 +60,8 @@ pub(crate) fn prepare(
     Ok(())
 }
 
-/// The node's user gets to its record through this folder; the agent's own mark lies there too, which it may not read.
+/// Lets the node's user traverse `folder` to reach its record. Read access is not granted, because
+/// the agent's own high-water mark is there too.
 fn let_pass(folder: &Path) -> std::io::Result<()> {
     let mut mode = std::fs::metadata(folder)?.permissions();
     if mode.mode() & PASS == PASS {
@@ -72,9 +71,10 @@ fn let_pass(folder: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(folder, mode)
 }
 
-/// The node's user writes its parts.
+/// Transfers a file or directory to the node's user.
 fn give(place: &Path, account: &Account) -> std::io::Result<()> {
-    // Never what a link leads to: the node's user may have put it there. Nor the link: who owns it says who made it.
+    // Skip symlinks. The node's user may have chosen the target, and the link's owner shows who
+    // created it.
     let found = std::fs::symlink_metadata(place)?;
     if found.is_symlink() || found.uid() == account.uid.as_raw() {
         return Ok(());
@@ -82,22 +82,22 @@ fn give(place: &Path, account: &Account) -> std::io::Result<()> {
     account.chown(place)
 }
 
-/// What a node's record says about its data dir.
+/// The member record's verdict on a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RecordVerdict {
-    /// It cannot be relied on (R13).
+    /// The record is unreadable, incomplete or belongs to another directory (R13).
     Unusable(String),
-    /// A recovery was promised (R3).
+    /// A recovery is in progress (R3).
     Fenced,
-    /// The dir is of a lineage that is over (R3).
+    /// The directory belongs to a replaced generation (R3).
     Older,
-    /// It knows of a log, and this is its dir.
+    /// The member has had a log, and this is its directory.
     Formed,
-    /// It knows of a log, and this dir was never marked as its own.
+    /// The member has had a log, but this directory lacks the marker.
     Unmarked,
 }
 
-/// Asks the record of a node that does not run; nothing if there is none, or it says nothing against a start.
+/// Checks a stopped node's record. `None` if there is no record, or the member has never had a log.
 pub(crate) fn record_verdict(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -141,8 +141,8 @@ fn read_verdict(
     })
 }
 
-/// Whether another lineage is in the place of one that this host knows: an earlier one, or one of the same epoch that was given up. Of a
-/// later one the agent has yet to read.
+/// Whether `found` has been replaced: its epoch is lower, or equal but with another cluster id. A
+/// higher epoch only means that this agent lags.
 fn is_replaced(found: &lineage::Identity, in_force: &lineage::Identity) -> bool {
     let is_rival = found.epoch == in_force.epoch
         && found.cluster_id.is_some()
@@ -167,7 +167,7 @@ fn chartered(
 }
 
 impl RecordVerdict {
-    /// Why a node is not even restarted by itself.
+    /// Returns the reason if the verdict forbids an automatic restart.
     pub(crate) fn forbids(&self) -> Option<RecordRefusal> {
         match self {
             Self::Formed => None,
@@ -178,12 +178,13 @@ impl RecordVerdict {
         }
     }
 
-    /// What the dir is by this word, given what was found in it; `is_own` if that is the member on record.
-    pub(crate) fn judge(&self, found: Fact<DataDir>, is_own: bool) -> Fact<DataDir> {
+    /// Combines the verdict with the directory's content. `is_own` is whether that content is the
+    /// recorded member.
+    pub(crate) fn apply_to(&self, found: Fact<DataDir>, is_own: bool) -> Fact<DataDir> {
         match (self, &found) {
             (Self::Unusable(reason), _) => Fact::Unknown(format!("its record: {reason}")),
             (Self::Fenced, _) => Fact::Known(DataDir::Fenced), // R3
-            // Put away like any other that must not run, and never started (R3).
+            // Like any stale directory, it is archived and never started (R3).
             (Self::Older, Fact::Known(DataDir::Formed { .. })) => Fact::Known(DataDir::Stale),
             (Self::Formed | Self::Unmarked | Self::Older, Fact::Known(DataDir::Empty)) => {
                 Fact::Known(DataDir::Emptied) // R2, R17
@@ -196,7 +197,8 @@ impl RecordVerdict {
     }
 }
 
-/// Whether a stopped dir's log is older than the mark in its record (R17); nothing is known without one.
+/// Whether a stopped member's log is older than its high-water mark (R17). False if there is no
+/// mark.
 pub(crate) fn is_stale(disk: &Arc<dyn Disk>, data_dir: &Path, log: &LogPosition) -> bool {
     let marker = Marker::read(&**disk, data_dir).ok().flatten();
     let record = marker.map(|marker| Record::look(disk.clone(), &marker.record));

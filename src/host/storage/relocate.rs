@@ -1,6 +1,8 @@
-//! Moves the data of a node that is stopped for it: by a rename, or by a checked copy, after which the old one goes into the archive (R4):
-//! to another file system, and out of a folder that has to stay itself. At no moment are there two that a node could be
-//! started on, and whatever a crash leaves is brought to its end by doing the same again.
+//! Moves a stopped node's directories.
+//!
+//! A directory is renamed if possible. Across file systems, or if it cannot be renamed, it is
+//! copied and verified, and the original is archived (R4). There are never two directories that the
+//! node could start from, and repeating the move completes it after a crash.
 
 #[cfg(test)]
 mod tests;
@@ -15,12 +17,12 @@ use plan::{Fact, MoveTarget};
 use spec::{DataPlace, Relocation};
 use supervise::folders::make_private;
 
-/// What a copy is called until it is whole, behind the name that it will have.
+/// Suffix of a copy in progress.
 const COPYING: &str = "moving";
-/// What it is called when it is whole, and has not taken its place yet.
+/// Suffix of a complete copy that is not yet in place.
 const COPIED: &str = "moved";
-/// Bytes to be free besides what is copied.
-const ROOM_BYTES: u64 = 64 * 1024 * 1024;
+/// Free space needed in addition to the copy.
+const SPARE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A directory could not be moved. The move must be repeated or reversed.
 #[derive(Debug, thiserror::Error)]
@@ -31,10 +33,10 @@ pub struct MoveError {
     error: io::Error,
 }
 
-/// Whether a move that was not begun can be carried out.
-pub(crate) fn judge(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveTarget> {
+/// Checks whether a move that has not started can succeed.
+pub(crate) fn check_move(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveTarget> {
     for (from, to) in begun_from(relocation) {
-        match judge_one(disk, &from, &to) {
+        match check_one(disk, &from, &to) {
             Ok(None) => {}
             Ok(Some(why)) => return Fact::Known(MoveTarget::Taken(why)),
             Err(error) => return Fact::Unknown(format!("{}: {error}", to.display())),
@@ -43,12 +45,14 @@ pub(crate) fn judge(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveTarget
     Fact::Known(MoveTarget::Free)
 }
 
-/// The folders as they are before anything was moved: a log inside is still in the old data dir.
+/// The source and target of each directory, as paths before any move. An internal WAL is still in
+/// the old data directory.
 fn begun_from(relocation: &Relocation) -> Vec<(PathBuf, PathBuf)> {
     let Relocation { from, to } = relocation;
     let mut pairs = vec![(from.data_dir.clone(), to.data_dir.clone())];
     if from.wal_dir != to.wal_dir {
-        // One that goes inside takes the place that it has there now.
+        // A WAL that moves into the data directory is checked against that directory's current
+        // path.
         let inside = to.wal_dir.is_none();
         let to_log = if inside { DataPlace::inside(&from.data_dir) } else { to.log() };
         pairs.push((from.log(), to_log));
@@ -56,7 +60,7 @@ fn begun_from(relocation: &Relocation) -> Vec<(PathBuf, PathBuf)> {
     pairs.into_iter().filter(|(from, to)| from != to).collect()
 }
 
-fn judge_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<String>> {
+fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<String>> {
     let why = |text: String| Ok(Some(text));
     let (shown, at) = (to.display(), from.display());
     if to.starts_with(from) {
@@ -89,7 +93,7 @@ fn judge_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
         return Ok(None);
     }
     let (needed, free) = (source.bytes(disk)?, disk.free_bytes(&near)?);
-    let needed = needed.saturating_add(ROOM_BYTES);
+    let needed = needed.saturating_add(SPARE_BYTES);
     if free < needed {
         let text =
             format!("there are {free} bytes free in {}, and it takes {needed}", near.display());
@@ -98,7 +102,7 @@ fn judge_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     Ok(None)
 }
 
-/// The place itself if it is there, else the nearest folder above that is.
+/// Returns `place` if it exists, or else its nearest existing ancestor.
 pub(crate) fn nearest(place: &Path) -> io::Result<PathBuf> {
     for above in place.ancestors() {
         if above.try_exists()? {
@@ -108,14 +112,11 @@ pub(crate) fn nearest(place: &Path) -> io::Result<PathBuf> {
     Err(io::ErrorKind::NotFound.into())
 }
 
-/// Whether nothing of it was moved yet: what is moved is not where it was.
-///
-/// # Errors
-/// The system's.
+/// Whether every directory is still complete at its source.
 pub(crate) fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Result<bool> {
     let mut untouched = true;
     for (from, _) in relocation.folders() {
-        // A log inside goes along with its data dir first.
+        // An internal WAL first moves along with its data directory.
         let goes_along = relocation.from.data_dir != relocation.to.data_dir
             && from == DataPlace::inside(&relocation.to.data_dir);
         if goes_along {
@@ -127,22 +128,20 @@ pub(crate) fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Resu
     Ok(untouched)
 }
 
-/// Moves what was not moved yet; returns where old folders were put away. The node does not run.
-///
-/// # Errors
-/// In words; then it is to be done again, or back.
-pub(crate) fn carry_over(relocation: &Relocation, label: &str) -> Result<Vec<PathBuf>, MoveError> {
+/// Moves the remaining directories, and returns the archives of any that were copied. The node must
+/// be stopped.
+pub(crate) fn move_dirs(relocation: &Relocation, label: &str) -> Result<Vec<PathBuf>, MoveError> {
     let mut archived = Vec::new();
     for (at, (from, to)) in relocation.folders().into_iter().enumerate() {
         let label = if at == 0 { label.to_owned() } else { format!("{label}-wal") };
-        let moved = carry_one(&from, &to, &label);
+        let moved = move_dir(&from, &to, &label);
 
         archived.extend(moved.map_err(|error| MoveError { from, to, error })?);
     }
     Ok(archived)
 }
 
-fn carry_one(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>> {
+fn move_dir(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>> {
     let disk = &RealDisk;
     let (source, target) = (Folder::find(from)?, Folder::find_target(to)?);
     let copied = target.beside(COPIED);
@@ -152,7 +151,7 @@ fn carry_one(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>>
         return Ok(None);
     }
     if is_copied && source.is_leaving(disk)? {
-        // What is left of the old one is not whole: it is not copied again.
+        // The source is partly archived, so it must not be copied again.
         return replace(&source, &target, label).map(Some);
     }
     match (source.is_used(disk)?, target.is_used(disk)?) {
@@ -186,12 +185,13 @@ fn carry_one(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>>
     }
 }
 
-/// The copy is whole before the old one goes, and takes its place after that: a node is never found in both.
+/// Completes the copy, archives the source, and only then puts the copy in place, so that the data
+/// is never in both locations.
 fn copy_over(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBuf> {
     let disk = &RealDisk;
     let (copying, copied) = (target.beside(COPYING), target.beside(COPIED));
     if disk.exists(&copied)? {
-        // The old one is still there, and may have been used since.
+        // The source still exists and may have been used since, so refresh the copy.
         disk.rename(&copied, &copying)?;
     }
     disk::copy_tree(source.path(), &copying)?;
@@ -199,14 +199,14 @@ fn copy_over(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBu
     replace(source, target, label)
 }
 
-/// Puts the old one away, and the whole copy in its place.
+/// Archives the source and renames the complete copy into place.
 fn replace(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBuf> {
     let place = source.archive(&RealDisk, label)?.ok_or(io::ErrorKind::NotFound)?; // R4
     target.fill(&RealDisk, &target.beside(COPIED))?;
     Ok(place)
 }
 
-/// Folders above a data dir, which other users may pass.
+/// Creates the parents of a data directory so that other users can traverse them.
 fn make_private_parent(above: &Path) -> io::Result<()> {
     if above.is_dir() {
         return Ok(());

@@ -5,10 +5,11 @@ use std::{collections::BTreeSet, io, path::Path};
 use disk::{Disk, PURGING, RealDisk};
 use spec::DataPlace;
 
-/// What a dir that is being staged may hold, and nothing else.
+/// The only entries that a staged data directory may contain.
 const OWN: [&str; 2] = ["member", "member.restoring"];
 
-/// Removes what an earlier try left: it has never been in use. What does not look like it stays, and is an error.
+/// Deletes the staged directories of an earlier attempt. Fails, and keeps the directory, if it
+/// holds unexpected files.
 pub(crate) fn clear(staged: &DataPlace) -> io::Result<()> {
     clear_member(&staged.data_dir)?;
     let Some(wal) = &staged.wal_dir else { return Ok(()) };
@@ -19,10 +20,10 @@ pub(crate) fn clear(staged: &DataPlace) -> io::Result<()> {
     clear_one(&wal.with_file_name(restoring), &is_log)
 }
 
-/// Removes a folder that holds nothing but what a restore or a node of ours makes.
+/// Deletes a directory that holds only what a restore or an `etcd-node` creates.
 ///
 /// # Errors
-/// `AlreadyExists` if it holds anything else; else the system's.
+/// `AlreadyExists` if it holds anything else, or an I/O error.
 pub fn clear_member(folder: &Path) -> io::Result<()> {
     // Nothing is deleted through a link, but the configured parent directory may be one.
     let parent = folder.parent().and_then(|parent| parent.canonicalize().ok());
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_earlier_try_left_goes_and_what_is_not_of_a_recovery_stays() {
+    fn leftovers_of_a_restore_are_deleted_and_foreign_files_are_kept() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
         let staged = DataPlace { data_dir: at("n1.e2"), wal_dir: Some(at("wal.e2")) };

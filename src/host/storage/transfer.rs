@@ -1,5 +1,5 @@
-//! A file on its way from one agent to another, in pieces over their own connection. At the other end it counts once its length and
-//! digest are right. Memory: a few pieces.
+//! Streams a file between agents in chunks, and verifies its length and digest on arrival. Only a
+//! few chunks are in memory at a time.
 
 use std::{
     io,
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use crate::error::BoxError;
 
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Pieces read ahead of the other end.
+/// Number of chunks buffered between the disk and the network.
 const CHUNKS_AHEAD: usize = 4;
-/// Without a piece for so long it is given up.
+/// A transfer is abandoned after this long without a chunk.
 const STALL: Duration = Duration::from_secs(30);
 
 /// Why a file was not received intact. The partial file is useless.
@@ -43,10 +43,10 @@ pub enum TransferError {
     Panicked(#[from] tokio::task::JoinError),
 }
 
-/// A file as it is read.
+/// The chunks of a file.
 pub type Pieces = mpsc::Receiver<io::Result<Bytes>>;
 
-/// Reads a file piece by piece, as fast as it is taken.
+/// Reads a file in chunks on a blocking thread, with backpressure.
 pub fn read_pieces(file: Box<dyn DiskFile>) -> Pieces {
     let (sender, pieces) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || send(&*file, &sender));
@@ -60,7 +60,7 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
         let count = match file.read_at(&mut piece, offset) {
             Ok(count) => count,
             Err(error) => {
-                // Whoever has left needs no answer.
+                // The receiver may be gone.
                 drop(to.blocking_send(Err(error)));
                 return;
             }
@@ -73,10 +73,8 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
     }
 }
 
-/// Writes what comes to a file, new or replaced, and makes it durable. `expected`: its SHA-256 and length, if they are known.
-///
-/// # Errors
-/// What broke off, or that it is not what was expected; then what is there is useless.
+/// Writes a stream to `file`, replacing any content, and syncs it. `expected` is the SHA-256 and
+/// length to verify, if known.
 pub async fn write_pieces<E: Into<BoxError>>(
     disk: Arc<dyn Disk>,
     file: PathBuf,
@@ -106,12 +104,12 @@ pub async fn write_pieces<E: Into<BoxError>>(
     }
     drop(pieces);
     let written = writer.await?;
-    // What broke off says more than that it is too short.
+    // A stream error is more informative than the truncation that it caused.
     ended?;
     written
 }
 
-/// Writes what comes, and says whether it is all, and right.
+/// Writes the chunks, then verifies and syncs the file.
 fn write(
     disk: &dyn Disk,
     file: &Path,
@@ -163,7 +161,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_cut_short_too_long_or_other_than_what_was_made_is_refused() {
+    async fn a_truncated_oversized_or_altered_file_is_refused() {
         let content = vec![7_u8; 3 * CHUNK_BYTES + 5];
         let sum = hex(&Sha256::digest(&content));
         for (sent, right) in [

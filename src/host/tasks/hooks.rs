@@ -1,4 +1,4 @@
-//! The operator's hooks before and after each step: runs one on this host, if `agent.toml` allows its program.
+//! Runs the operator's hooks before and after each step, if `agent.toml` allows their programs.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use supervise::hook::{self, Hook};
 
 use crate::{error::NotAllowed, host::Host, tasks::error::TaskError};
 
-/// Where a hook finds its programs.
+/// The `PATH` of a hook.
 pub const HOOK_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The hook that a call means, if the spec has one.
+/// The spec's hook for this call, if there is one.
 #[must_use]
 pub fn hook_of<'a>(spec: &'a ClusterSpec, call: &HookCall) -> Option<&'a HookSpec> {
     if call.after { spec.running.after.as_ref() } else { spec.running.before.as_ref() }
 }
 
-/// Runs the hook on this host, if it may be run here.
+/// Runs the hook on this host, if `agent.toml` allows it.
 pub async fn run_hook(
     host: &Host,
     spec: &ClusterSpec,

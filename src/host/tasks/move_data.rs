@@ -13,21 +13,21 @@ use crate::{
     host::Host,
     storage::{
         data_dir,
-        relocate::{carry_over, is_untouched, judge},
+        relocate::{check_move, is_untouched, move_dirs},
     },
     tasks::error::TaskError,
 };
 
-/// Whether a move that failed has moved nothing; what cannot be told may have been moved.
+/// Whether a failed move left everything in place. False if that cannot be determined.
 pub(crate) fn has_moved_nothing(host: &Host, task: &Task) -> bool {
     let Task::Move { relocation, .. } = task else { return false };
     is_untouched(&*host.settings.disk, relocation).unwrap_or(false)
 }
 
-/// Carries it out on this host: nothing is stopped for what cannot be.
+/// Checks that the move is possible, and only then stops the node and moves its data.
 ///
 /// # Errors
-/// Why not; in the middle it is to be done again.
+/// The move is refused or fails. A partial move must be repeated.
 pub(crate) async fn move_data(
     host: &Arc<Host>,
     name: &str,
@@ -40,14 +40,14 @@ pub(crate) async fn move_data(
         host.permits_archive(&to)?;
     }
     if is_untouched(disk, relocation)? {
-        match judge(disk, relocation) {
+        match check_move(disk, relocation) {
             Fact::Known(MoveTarget::Free) => {}
             Fact::Known(MoveTarget::Taken(reason)) | Fact::Unknown(reason) => {
                 return Err(TaskError::MoveTargetUnusable { reason });
             }
         }
     }
-    // With files that cannot be used it would not come back.
+    // With unusable certificates the node could not be restarted.
     if let Some(spec) = host.spec()?
         && let Some(node) = spec.node(name)
     {
@@ -61,7 +61,7 @@ pub(crate) async fn move_data(
         return Err(TaskError::DataDirLocked { owner: owner.to_string() });
     }
     let (work, label) = (relocation.clone(), label.to_owned());
-    let carried = tokio::task::spawn_blocking(move || carry_over(&work, &label));
+    let carried = tokio::task::spawn_blocking(move || move_dirs(&work, &label));
     let archived = carried.await??;
     for place in &archived {
         note(host, name, relocation, place);

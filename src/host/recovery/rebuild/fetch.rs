@@ -1,4 +1,5 @@
-//! The image's way from the seed's agent to another, into a file that gets its name once its length and digest are right.
+//! Transfers the recovery image from the seed's agent. The file gets its final name only after its
+//! length and digest are verified.
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc};
 
@@ -17,26 +18,26 @@ use crate::{
     storage::transfer::{Pieces, TransferError, digest, read_pieces, write_pieces},
 };
 
-/// Ends the name of a file that is not whole.
+/// Suffix of an incomplete file.
 pub(crate) const PART: &str = ".part";
 
-/// What is to be built.
+/// The parameters of `Task::Stage`.
 #[derive(Debug, Clone)]
 pub(crate) struct StageOrder {
-    /// Who has the image.
+    /// The host that has the image.
     pub(crate) from_host: String,
-    /// Its digest.
+    /// The image's digest.
     pub(crate) sha256: String,
-    /// Its length.
+    /// The image's length.
     pub(crate) bytes: u64,
-    /// The members of the new lineage, and their peer URLs.
+    /// The members of the new generation, with their peer URLs.
     pub(crate) members: BTreeMap<String, Vec<String>>,
 }
 
-/// Reads the image of an attempt that is in force, made here, piece by piece.
+/// Streams the image of `attempt` to another agent.
 ///
 /// # Errors
-/// Why there is none to send.
+/// The attempt is not in progress, this host is not the seed's, or the file cannot be opened.
 pub fn image_pieces(host: &Host, attempt: Attempt) -> Result<Pieces, RecoveryError> {
     open(host, attempt).map(read_pieces)
 }
@@ -56,10 +57,7 @@ fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryErro
     Ok(host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?)
 }
 
-/// Has the image here, whole: it was made here, was fetched before, or is fetched now.
-///
-/// # Errors
-/// Why not.
+/// Returns the path of a verified local copy of the image, downloading it if necessary.
 pub(crate) async fn fetch(
     host: &Arc<Host>,
     site: &Site,
@@ -75,9 +73,9 @@ pub(crate) async fn fetch(
         let seed = voters.and_then(|voters| voters.get(&choice.seed));
         let seed = seed.ok_or(RecoveryError::SeedNotVoter)?;
         let image = Site::of(host, &seed.node, choice)?.image;
-        return is_whole(disk, image, wanted).await?.ok_or(RecoveryError::ImageMissing);
+        return existing_image(disk, image, wanted).await?.ok_or(RecoveryError::ImageMissing);
     }
-    if let Some(image) = is_whole(disk.clone(), site.image.clone(), wanted).await? {
+    if let Some(image) = existing_image(disk.clone(), site.image.clone(), wanted).await? {
         return Ok(image);
     }
     let others = host.others.as_ref().ok_or(RecoveryError::NoPeers)?;
@@ -104,8 +102,8 @@ pub(crate) async fn fetch(
     Ok(site.image.clone())
 }
 
-/// The file, if it is there and what it should be.
-async fn is_whole(
+/// Returns `path` if the file exists and has the expected length and digest.
+async fn existing_image(
     disk: Arc<dyn Disk>,
     path: PathBuf,
     wanted: &StageOrder,

@@ -1,5 +1,5 @@
-//! `Task::Image`: the seed's log and state as one file, made by `etcd-node image` on a copy and extended by backups and
-//! deltas; or a backup, where no log is left.
+//! `Task::Image`: builds the snapshot file from which all new members are restored. It comes from
+//! the seed's log and database, extended by backups and deltas, or from a backup alone.
 
 use std::{
     io,
@@ -24,17 +24,17 @@ use crate::{
             fetch::PART,
             is_accepted,
             seed_log::{ImageFacts, Salvager, SeedLog},
-            stage::has_room,
+            stage::check_space,
         },
         scratch_member::ScratchMember,
     },
     storage::transfer::digest,
 };
 
-/// Makes the image, and returns its [`ImageFacts`] as JSON.
+/// Builds the image and returns its [`ImageFacts`] as JSON.
 ///
 /// # Errors
-/// Why there is none: the attempt is over, the dir is not what was chosen any more, or the disk fails.
+/// The attempt is over, the seed's log has changed since it was chosen, or the disk fails.
 pub(crate) async fn image(
     host: &Arc<Host>,
     name: &str,
@@ -57,7 +57,7 @@ pub(crate) async fn image(
                 .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
         }),
         Source::Log(log) => {
-            // An agent of an earlier build would neither read the record of a salvage nor wait for a later verification.
+            // Older agents can neither read a salvage record nor wait for a deferred verification.
             let is_current = host.control.state().group.understands(SALVAGE_VERSION);
             let facts = if is_current {
                 salvager.salvage(attempt, &log).await.map_err(RecoveryError::Salvage)
@@ -80,15 +80,15 @@ pub(crate) async fn image(
     Ok(serde_json::to_string(&made.await??)?)
 }
 
-/// What the image is made of.
+/// The source of an image.
 enum Source {
-    /// The seed's log, by a command of the in-tree node.
+    /// The seed's log, converted by `etcd-node image`.
     Log(SeedLog),
     /// A snapshot file.
     Snapshot(PathBuf),
 }
 
-/// Verifies a snapshot file, and copies it to where the image is fetched from.
+/// Verifies a snapshot file and copies it to the image's path.
 fn take(
     path: &Path,
     site: &Site,
@@ -96,7 +96,7 @@ fn take(
     runtime: &Handle,
 ) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
-    has_room(site, bytes).map_err(io::Error::other)?;
+    check_space(site, bytes).map_err(io::Error::other)?;
     let revision = member.carry_out(path, runtime, async |_| ())?.0.revision;
     if path != site.image {
         let mut part = site.image.clone().into_os_string();
@@ -111,14 +111,14 @@ fn take(
 fn source(host: &Host, site: &Site, choice: &Choice) -> Source {
     let state = host.control.state();
     if choice.is_of_snapshot() {
-        // An attempt that only adopted the choice has the copy that the first one made.
+        // An attempt that adopted the choice uses the copy that the original attempt made.
         let own = state
             .recovery
             .as_ref()
             .filter(|recovery| recovery.chosen.as_ref().is_some_and(|chosen| !chosen.is_adopted));
         let file = own.and_then(|recovery| recovery.question.snapshot.as_ref());
         let file = file.map(|file| PathBuf::from(&file.path));
-        // The copy is made before the file goes, and an order may be carried out twice.
+        // The task may run twice. If the file is gone by then, its copy exists.
         let file = file.filter(|file| file.exists() || !site.image.exists());
         return Source::Snapshot(file.unwrap_or_else(|| site.image.clone()));
     }

@@ -1,5 +1,6 @@
-//! `Task::Install`: the built dir takes the place of the old one. Killed between any two steps, the same again comes to the
-//! same end: what is still beside is what is still to be done.
+//! `Task::Install`: archives the old directories and renames the staged ones into place. The task
+//! can be repeated after a crash at any step, because the directories that are still staged show
+//! what remains to be done.
 
 #[cfg(test)]
 mod tests;
@@ -22,13 +23,13 @@ use crate::{
     recovery::{error::RecoveryError, rebuild::Site},
 };
 
-/// Name of the image in the archive of the dir that it was made of.
+/// File name under which the seed's archive keeps the image.
 const KEPT_IMAGE: &str = "snapshot.db";
 
-/// Installs what was staged; says where the old dirs are.
+/// Installs the staged member. The outcome names the archives of the old data.
 ///
 /// # Errors
-/// Why it is not in its place; it is to be done again.
+/// The installation is incomplete and must be repeated.
 pub(crate) async fn install(
     host: &Arc<Host>,
     name: &str,
@@ -78,31 +79,33 @@ pub(crate) async fn install(
     })
 }
 
-/// All that it takes.
+/// The inputs of an installation, owned so that it can run on a blocking thread.
 struct Installation {
     disk: Arc<dyn Disk>,
-    /// Folder of all records.
+    /// Directory of all member records.
     records: PathBuf,
     node: String,
-    /// Name in the archive.
+    /// Name of the archive.
     label: String,
     choice: Choice,
     site: Site,
-    /// What the built dir must be of.
+    /// The ids that the staged WAL must have.
     own: (ClusterId, MemberId),
-    /// Whether the image stays, as a backup of what the new lineage began with: on one host, beside the log that it was made of.
+    /// Whether to keep the image as a backup of the new generation's initial state. Only the seed
+    /// does, in the archive of its old data.
     keeps_image: bool,
     at_ms: u64,
 }
 
 impl Installation {
-    /// Whether nothing is left to do but to remove the image.
+    /// Whether only the removal of the image remains.
     fn is_done(&self) -> Result<bool, RecoveryError> {
         let beside = self.beside()?;
         Ok(!beside.0 && !beside.1 && self.is_own(&self.site.place.log()))
     }
 
-    /// Whether data dir and outside log are still where they were built, in part at least.
+    /// Whether the data directory and the separate WAL directory, respectively, are still at least
+    /// partly staged.
     fn beside(&self) -> Result<(bool, bool), RecoveryError> {
         let (is_home_filling, is_log_filling) = self.filling()?;
         let there = |path: &Path| self.disk.exists(path).map_err(PathError::at(path));
@@ -111,7 +114,8 @@ impl Installation {
         Ok((is_home_filling || there(&staged.data_dir)?, is_log_filling || has_log))
     }
 
-    /// Whether the content of one of them is on its way into a folder that stays: that is the last thing done with it.
+    /// Whether their content is being moved into a directory that cannot be renamed, which is the
+    /// last step for each.
     fn filling(&self) -> Result<(bool, bool), RecoveryError> {
         let Site { home, log, staged, .. } = &self.site;
         let is_filling = |folder: &Folder, from: &Path| {
@@ -132,7 +136,7 @@ impl Installation {
 
     fn carry_out(&self) -> Result<Vec<PathBuf>, RecoveryError> {
         if !self.is_done()? && self.filling()? == (false, false) {
-            self.is_whole()?;
+            self.check_staged()?;
             self.open_fence()?;
             self.retire()?;
         }
@@ -140,7 +144,7 @@ impl Installation {
         let image = &self.site.image;
         let done = match places.first().filter(|_| self.keeps_image) {
             Some(archived) => self.disk.rename(image, &archived.join(KEPT_IMAGE)),
-            // Only a copy: the others have theirs, or are built from another one.
+            // This is only a copy: other hosts fetch the image from the seed.
             None => self.disk.remove_file(image),
         };
         match done {
@@ -152,15 +156,16 @@ impl Installation {
         Ok(places)
     }
 
-    /// Before anything is given up: what takes its place is there, and is of this member of the new lineage.
-    fn is_whole(&self) -> Result<(), RecoveryError> {
+    /// Checks, before anything is archived, that the staged data exists and belongs to the expected
+    /// member.
+    fn check_staged(&self) -> Result<(), RecoveryError> {
         let (data_dir, log) = self.beside()?;
         let staged = &self.site.staged;
         let place = &self.site.place;
         let log = if log || (data_dir && staged.wal_dir.is_none()) {
             staged.log()
         } else {
-            // It took its name before the crash.
+            // The WAL was renamed into place before a crash.
             place.log()
         };
         if data_dir && self.is_own(&log) {
@@ -170,7 +175,7 @@ impl Installation {
         Err(RecoveryError::NotStaged { path: staged.data_dir.clone(), cluster, member })
     }
 
-    /// R3: from here on nothing of the old lineage runs here.
+    /// R3: after this, the old generation can never run on this host.
     fn open_fence(&self) -> Result<(), RecoveryError> {
         let folder = record_dir(&self.records, self.choice.lineage.cluster, &self.node)?;
         let record = Record::seize(self.disk.clone(), &folder)?;
@@ -186,20 +191,21 @@ impl Installation {
         Ok(())
     }
 
-    /// What the old member remembered goes with its data; the new one begins with a record of its own at its start.
+    /// Archives the old member's record. The new member gets its own when it starts.
     fn retire(&self) -> Result<(), RecoveryError> {
         let cluster = self.choice.lineage.cluster;
         Record::retire(&*self.disk, &self.records, cluster, &self.node, &self.label)?;
         Ok(())
     }
 
-    /// The data dir last: while it is beside, the rest is still to be done.
+    /// Installs the data directory last, so that its presence in staging marks the work as
+    /// unfinished.
     fn put_in_place(&self) -> Result<Vec<PathBuf>, RecoveryError> {
         let Site { home, log, staged, .. } = &self.site;
         let mut places = Vec::new();
-        places.extend(self.put_away(home, &staged.data_dir, &self.label)?);
+        places.extend(self.archive(home, &staged.data_dir, &self.label)?);
         if let (Some(log), Some(from)) = (log, &staged.wal_dir) {
-            places.extend(self.put_away(log, from, &format!("{}-wal", self.label))?);
+            places.extend(self.archive(log, from, &format!("{}-wal", self.label))?);
             if self.beside()?.1 {
                 log.fill(&*self.disk, from).map_err(PathError::at(log.path()))?;
             }
@@ -211,8 +217,9 @@ impl Installation {
         Ok(places)
     }
 
-    /// Puts the old folder away while the new one waits whole; says where it is, also if that was done before.
-    fn put_away(
+    /// Archives `folder` if its replacement `new` is still staged. Returns the archive, also if an
+    /// earlier run created it.
+    fn archive(
         &self,
         folder: &Folder,
         new: &Path,

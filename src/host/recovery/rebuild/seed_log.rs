@@ -12,12 +12,11 @@ use supervise::child;
 
 use crate::error::BoxError;
 
-/// The file that all members of a new lineage are built from.
+/// Describes the snapshot file from which all members of a new generation are restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageFacts {
-    /// Its digest, hexadecimal.
+    /// Hexadecimal digest.
     pub sha256: String,
-    /// Its size.
     pub bytes: u64,
     /// The revision of its key space.
     pub revision: i64,
@@ -29,7 +28,6 @@ pub struct ImageFacts {
 /// The output of `etcd-node image`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LogImage {
-    /// The file.
     #[serde(flatten)]
     pub file: ImageFacts,
     /// The states that the log leads to.
@@ -67,7 +65,7 @@ impl SeedLog {
 
 /// Makes the image of a recovery from the seed's log and from backups and deltas, which only the agent can reach.
 pub trait Salvager: Send + Sync {
-    /// Leaves the image in [`SeedLog::draft`]. An error is the outcome of the order.
+    /// Writes the image to [`SeedLog::draft`]. An error becomes the outcome of the task.
     fn salvage<'a>(
         &'a self,
         attempt: Attempt,

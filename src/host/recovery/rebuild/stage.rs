@@ -1,5 +1,5 @@
-//! `Task::Stage`: the image is fetched and restored into a dir beside the one that is there. Nothing of the old one is
-//! touched, and nothing starts from the new one before it is installed.
+//! `Task::Stage`: fetches the image and restores it into a directory next to the current one. The
+//! old data is untouched, and the new directory is not started until it is installed.
 
 use std::{io, sync::Arc};
 
@@ -32,14 +32,14 @@ use crate::{
     storage::scratch::clear,
 };
 
-/// Clients never see a revision go back, whatever the old lineage had answered and lost.
+/// Minimum increase of the revision, so that clients never see it go back even if acknowledged
+/// writes were lost.
 const BUMP: u64 = 1_000_000_000;
-/// More than the revisions of one lineage, with all that recoveries from logs add.
+/// Revision range reserved per epoch when restoring a backup. It exceeds one generation's revisions
+/// plus the bumps of recoveries from logs.
 const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
-/// Builds the dir; what an earlier try left of it goes. The seed's host also verifies the image, if that is still to be done.
-///
-/// # Errors
-/// Why it is not there.
+/// Builds the staged directory, replacing leftovers of an earlier attempt. The seed's host also
+/// verifies the image, if that is still pending.
 pub(crate) async fn stage(
     host: &Arc<Host>,
     name: &str,
@@ -60,7 +60,7 @@ pub(crate) async fn stage(
     let verified = verify(host, &site, attempt);
     // Every member of this host may be built at the same time.
     let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
-    if has_room(&site, wanted.bytes.saturating_mul(at_once)).is_err() {
+    if check_space(&site, wanted.bytes.saturating_mul(at_once)).is_err() {
         verified.await?;
         return built.await;
     }
@@ -68,7 +68,7 @@ pub(crate) async fn stage(
     verified.and(built)
 }
 
-/// Has a temporary member serve the image, and commits that it did.
+/// Verifies the image by serving it from a temporary member, and commits the result.
 async fn verify(host: &Host, site: &Site, attempt: Attempt) -> Result<(), RecoveryError> {
     let member = ScratchMember::new(host, site.verified.clone(), "image");
     let (image, runtime) = (site.image.clone(), Handle::current());
@@ -114,12 +114,12 @@ async fn build(
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
         clear(&site.staged)?;
-        let said = child::tool(&program, &arguments)?;
+        let output = child::tool(&program, &arguments)?;
         give_staged(&site.staged, account.as_ref())?;
-        Ok::<_, io::Error>(said)
+        Ok::<_, io::Error>(output)
     });
-    let said = made.await??;
-    Ok(String::from_utf8_lossy(&said).trim().to_owned())
+    let output = made.await??;
+    Ok(String::from_utf8_lossy(&output).trim().to_owned())
 }
 
 /// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
@@ -140,8 +140,9 @@ fn unreached(choice: &Choice, revision: i64, highest: i64) -> i64 {
     if highest.saturating_add_unsigned(BUMP / 2) > usual { highest } else { 0 }
 }
 
-/// By how much the revisions go up, above those that clients may have `seen`. The higher the lineage the higher it begins: there may
-/// have been one between that was given up, and a backup may come from before recoveries that went up as well.
+/// Computes the revision bump, which must lead above the revision that clients may have `seen`. The
+/// target grows with the epoch, because an aborted generation may lie in between, and a backup may
+/// predate recoveries that bumped too.
 fn bump(choice: &Choice, revision: i64, seen: i64) -> u64 {
     let of_a_lineage = if choice.is_of_snapshot() { LINEAGE_REVISIONS } else { BUMP };
     let from = choice.lineage.epoch.get().saturating_mul(of_a_lineage);
@@ -149,7 +150,8 @@ fn bump(choice: &Choice, revision: i64, seen: i64) -> u64 {
     from.max(above).saturating_sub(u64::try_from(revision).unwrap_or(0)).max(BUMP)
 }
 
-/// What cannot be put away is told before anything is decided, and so is a full disk.
+/// Detects a full disk, or a directory that cannot be archived, while the recovery can still be
+/// aborted.
 fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
     for folder in std::iter::once(&site.home).chain(&site.log) {
         let place = folder.path();
@@ -162,11 +164,11 @@ fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
         let above = place.parent().unwrap_or(place);
         RealDisk.create_dir_all(above).map_err(PathError::at(above))?;
     }
-    has_room(site, bytes)
+    check_space(site, bytes)
 }
 
-/// Whether an image of so many bytes, and what is made of it, finds room.
-pub(crate) fn has_room(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
+/// Checks that there is disk space for an image of `bytes` and the member built from it.
+pub(crate) fn check_space(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
     let above = site.image.parent().unwrap_or(&site.image);
     let free = RealDisk.free_bytes(above).map_err(PathError::at(above))?;
     let needed = rebuild::rebuild_bytes(bytes);
@@ -176,7 +178,7 @@ pub(crate) fn has_room(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
     Ok(())
 }
 
-/// The node's user owns what it will write.
+/// Transfers the staged directories to the node's user.
 fn give_staged(staged: &DataPlace, account: Option<&Account>) -> io::Result<()> {
     let may_give = nix::unistd::Uid::effective().is_root();
     let Some(account) = account.filter(|account| may_give && !account.is_own()) else {
@@ -197,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revisions_never_go_back_whichever_backup_is_taken_again() {
+    fn revisions_never_decrease_whichever_backup_is_restored() {
         let choice = |epoch, index| {
             let lineage = lineage::Identity {
                 cluster: uuid::Uuid::nil(),
@@ -212,9 +214,10 @@ mod tests {
         let after = |revision: i64, choice: &Choice| {
             revision + i64::try_from(bump(choice, revision, 0)).unwrap()
         };
-        // Of two lineages that began with the same log, the second one goes on above the first.
+        // Of two generations built from the same log, the later one starts above the earlier one.
         assert!(after(8, &choice(4, 100)) >= after(8, &choice(3, 100)) + 1_000_000_000);
-        // An old backup, a backup of what came of it, a log, and the old one again.
+        // Restore an old backup, then a backup of the result, then a log, then the old backup
+        // again.
         let mut highest = 5_000;
         let first = after(20, &choice(2, 0));
         let second = after(first + 7, &choice(3, 0));
@@ -223,7 +226,7 @@ mod tests {
             assert!(next > highest + 1000, "{next} after {highest}");
             highest = next;
         }
-        // A cluster that began high up, as one that was restored by hand does.
+        // A cluster with very high revisions, as after a manual restore with a bump.
         let seen = 9_000_000_000_000;
         assert!(bump(&choice(2, 0), 20, seen) > seen.unsigned_abs());
         // Revisions that are recorded but not recovered.

@@ -1,4 +1,4 @@
-//! What a record says about a dir, for every state of both.
+//! Tests of the verdict for each state of a member record and its data directory.
 
 use std::path::PathBuf;
 
@@ -84,7 +84,7 @@ fn a_node_is_started_again_by_its_own_record_only() {
 }
 
 #[test]
-fn a_bootstrap_that_was_given_up_starts_nothing_any_more_r3() {
+fn an_aborted_bootstrap_starts_nothing_r3() {
     let mut host = Host::new();
     host.prepare("d").unwrap();
     let first = host.charter("d");
@@ -108,9 +108,9 @@ fn a_promise_holds_whatever_the_dir_is_r3() {
     );
 }
 
-/// A host that took no part in a recovery and came back.
+/// A host that missed a recovery and then came back.
 #[test]
-fn a_dir_of_a_lineage_that_is_over_is_put_away_and_never_started_r3() {
+fn a_dir_of_a_replaced_generation_is_stale_and_never_started_r3() {
     let host = Host::new();
     host.prepare("d").unwrap();
     host.form();
@@ -119,12 +119,12 @@ fn a_dir_of_a_lineage_that_is_over_is_put_away_and_never_started_r3() {
     let verdict = host.record_verdict("d").unwrap();
     assert_eq!(verdict, RecordVerdict::Older);
     assert_eq!(verdict.forbids(), Some(RecordRefusal::OldGeneration));
-    assert_eq!(verdict.judge(Fact::Known(FORMED), true), Fact::Known(DataDir::Stale));
-    assert_eq!(verdict.judge(Fact::Known(FORMED), false), Fact::Known(DataDir::Stale));
+    assert_eq!(verdict.apply_to(Fact::Known(FORMED), true), Fact::Known(DataDir::Stale));
+    assert_eq!(verdict.apply_to(Fact::Known(FORMED), false), Fact::Known(DataDir::Stale));
 }
 
 #[test]
-fn a_dir_of_another_lineage_than_the_one_in_force_is_put_away_unless_it_is_a_later_one_r3() {
+fn older_and_rival_generations_are_replaced_but_newer_ones_are_not_r3() {
     let identity = |epoch, cluster_id: u64| lineage::Identity {
         cluster: Uuid::nil(),
         epoch: Epoch::new(epoch),
@@ -141,7 +141,7 @@ fn a_dir_of_another_lineage_than_the_one_in_force_is_put_away_unless_it_is_a_lat
 }
 
 #[test]
-fn a_record_that_lost_a_part_says_nothing_r13() {
+fn a_record_without_its_fence_is_unusable_r13() {
     let host = Host::new();
     host.prepare("d").unwrap();
     host.disk.remove_file(&host.record().dir().join("fence")).unwrap();
@@ -150,8 +150,9 @@ fn a_record_that_lost_a_part_says_nothing_r13() {
 }
 
 #[test]
-fn the_word_goes_before_what_the_dir_says() {
-    let known = |verdict: RecordVerdict, found, is_own| verdict.judge(Fact::Known(found), is_own);
+fn the_record_verdict_overrides_the_content_of_the_dir() {
+    let known =
+        |verdict: RecordVerdict, found, is_own| verdict.apply_to(Fact::Known(found), is_own);
     assert_eq!(known(RecordVerdict::Formed, DataDir::Empty, false), Fact::Known(DataDir::Emptied));
     assert_eq!(
         known(RecordVerdict::Unmarked, DataDir::Empty, false),
@@ -182,14 +183,14 @@ fn a_log_that_ends_before_the_mark_is_stale_r17() {
     assert!(!is_stale(&host.disk, &host.dir("other"), &log(4)), "no record is named there");
 }
 
-/// Needs root; without it there is no other user to give anything to.
+/// Needs root, and passes trivially without it.
 #[test]
 fn a_record_and_its_marker_belong_to_the_nodes_user_who_can_reach_them() {
     if !nix::unistd::Uid::effective().is_root() {
         return;
     }
     let host = Host::new();
-    // As an agent of many hosts does, whose own mark comes before any record.
+    // The agent of a multi-host cluster writes its own high-water mark before any record.
     let mark = control::ControlMark::of(1, 1, 1);
     control::Marks::new(host.disk.clone(), &host.records(), "h").write(&mark).unwrap();
     prepare(&host.disk, &host.records(), &host.charter("d"), Some("nobody")).unwrap();

@@ -1,4 +1,5 @@
-//! Each state that a crash can leave is brought to its end, and there is never a second dir to start on.
+//! Tests that a move completes from every state that a crash can leave, and never leaves two
+//! startable directories.
 
 use super::*;
 
@@ -49,24 +50,24 @@ impl Host {
 }
 
 #[test]
-fn a_move_can_be_repeated_and_taken_back() {
+fn a_move_can_be_repeated_and_reversed() {
     let host = Host::new();
     let there = host.relocation();
-    assert_eq!(judge(&RealDisk, &there), Fact::Known(MoveTarget::Free));
+    assert_eq!(check_move(&RealDisk, &there), Fact::Known(MoveTarget::Free));
     assert!(is_untouched(&RealDisk, &there).unwrap());
-    assert_eq!(carry_over(&there, "x").unwrap(), Vec::<PathBuf>::new());
+    assert_eq!(move_dirs(&there, "x").unwrap(), Vec::<PathBuf>::new());
     host.is_moved();
     assert!(!is_untouched(&RealDisk, &there).unwrap());
-    carry_over(&there, "x").unwrap();
+    move_dirs(&there, "x").unwrap();
     host.is_moved();
-    carry_over(&there.reversed(), "x").unwrap();
+    move_dirs(&there.reversed(), "x").unwrap();
     assert!(host.holds("old/n1/member/snap/db", "store") && !host.at("new/deep/n1").exists());
 }
 
 /// R4, R17
 #[test]
-fn a_copy_cut_short_anywhere_comes_to_its_end() {
-    // In the middle of the copy; nothing of the first try is left in the second.
+fn an_interrupted_copy_is_completed() {
+    // Interrupted during the copy. Nothing of the first attempt may survive.
     let host = Host::new();
     host.write("new/deep/n1.moving/member/wal/0.wal", "lo");
     host.write("new/deep/n1.moving/member/wal/7.wal", "gone since");
@@ -76,25 +77,25 @@ fn a_copy_cut_short_anywhere_comes_to_its_end() {
     assert!(!host.at("new/deep/n1/member/wal/7.wal").exists());
     assert_eq!(place, host.at("old/archive/n1-moved"));
     assert!(host.holds("old/archive/n1-moved/member/wal/0.wal", "log"), "R4");
-    // Copied, and not put away: the node may have run there since.
+    // Copied but not archived: the node may have run on the source since.
     let host = Host::new();
     host.write("new/deep/n1.moved/member/wal/0.wal", "older");
     let (from, to) = host.folders();
     copy_over(&from, &to, "n1-moved").unwrap();
     host.is_moved();
-    // Put away, and not in its place.
+    // Archived, but the copy is not yet in place.
     let host = Host::new();
     host.write("new/deep/n1.moved/member/wal/0.wal", "log");
     host.write("new/deep/n1.moved/member/snap/db", "store");
     fs::create_dir_all(host.at("old/archive")).unwrap();
     RealDisk.rename(&host.at("old/n1"), &host.at("old/archive/n1-moved")).unwrap();
-    carry_over(&host.relocation(), "n1-moved").unwrap();
+    move_dirs(&host.relocation(), "n1-moved").unwrap();
     host.is_moved();
 }
 
-/// Only where this machine has a second file system.
+/// Passes trivially unless the machine has a second file system.
 #[test]
-fn another_file_system_gets_a_copy_and_the_old_one_is_put_away() {
+fn a_move_across_file_systems_copies_and_archives_the_source() {
     let host = Host::new();
     let shared = tempfile::tempdir_in("/dev/shm").unwrap();
     if disk::is_one_file_system(host.0.path(), shared.path()).unwrap() {
@@ -102,8 +103,8 @@ fn another_file_system_gets_a_copy_and_the_old_one_is_put_away() {
     }
     let to = DataPlace { data_dir: shared.path().join("n1"), wal_dir: None };
     let relocation = Relocation { from: host.place("old/n1", None), to };
-    assert_eq!(judge(&RealDisk, &relocation), Fact::Known(MoveTarget::Free));
-    let archived = carry_over(&relocation, "n1-moved").unwrap();
+    assert_eq!(check_move(&RealDisk, &relocation), Fact::Known(MoveTarget::Free));
+    let archived = move_dirs(&relocation, "n1-moved").unwrap();
     assert_eq!(archived, [host.at("old/archive/n1-moved")]);
     let read = disk::read(&RealDisk, &shared.path().join("n1/member/wal/0.wal"));
     assert_eq!(read.unwrap(), b"log");
@@ -113,40 +114,40 @@ fn another_file_system_gets_a_copy_and_the_old_one_is_put_away() {
 fn a_log_goes_out_of_its_data_dir_and_in_again() {
     let host = Host::new();
     let out = Relocation { to: host.place("new/deep/n1", Some("wal/n1")), ..host.relocation() };
-    assert_eq!(judge(&RealDisk, &out), Fact::Known(MoveTarget::Free));
+    assert_eq!(check_move(&RealDisk, &out), Fact::Known(MoveTarget::Free));
     assert!(is_untouched(&RealDisk, &out).unwrap());
-    carry_over(&out, "x").unwrap();
+    move_dirs(&out, "x").unwrap();
     assert!(host.holds("wal/n1/0.wal", "log") && !host.at("new/deep/n1/member/wal").exists());
     assert!(!is_untouched(&RealDisk, &out).unwrap());
     let back = out.reversed();
-    assert_eq!(judge(&RealDisk, &back), Fact::Known(MoveTarget::Free));
+    assert_eq!(check_move(&RealDisk, &back), Fact::Known(MoveTarget::Free));
     assert!(is_untouched(&RealDisk, &back).unwrap());
-    carry_over(&back, "x").unwrap();
+    move_dirs(&back, "x").unwrap();
     assert!(host.holds("old/n1/member/wal/0.wal", "log") && !host.at("wal/n1").exists());
 }
 
 #[test]
-fn a_folder_that_exists_is_filled_and_a_link_goes_on_leading_where_it_led() {
+fn an_existing_target_is_filled_and_a_symlink_is_kept() {
     let host = Host::new();
     let (link, empty) = (host.at("link"), host.at("new/deep/n1"));
     std::os::unix::fs::symlink(host.at("old/n1"), &link).unwrap();
     host.write("new/deep/n1/lost+found/1", "the file system's");
     let there = Relocation { from: host.place("link", None), ..host.relocation() };
-    assert_eq!(judge(&RealDisk, &there), Fact::Known(MoveTarget::Free));
-    let archived = carry_over(&there, "n1-moved").unwrap();
+    assert_eq!(check_move(&RealDisk, &there), Fact::Known(MoveTarget::Free));
+    let archived = move_dirs(&there, "n1-moved").unwrap();
     assert_eq!(archived, [host.at("old/archive/n1-moved").canonicalize().unwrap()]);
     assert!(host.holds("new/deep/n1/member/snap/db", "store"));
     assert!(host.holds("old/archive/n1-moved/member/snap/db", "store"), "R4");
     assert_eq!(fs::read_dir(&link).unwrap().count(), 0);
-    carry_over(&there, "n1-moved").unwrap();
-    carry_over(&there.reversed(), "n1-back").unwrap();
+    move_dirs(&there, "n1-moved").unwrap();
+    move_dirs(&there.reversed(), "n1-back").unwrap();
     assert!(host.holds("link/member/wal/0.wal", "log"));
     assert_eq!(fs::read_dir(&empty).unwrap().count(), 1, "the others' file");
 }
 
-/// R17: what is left in the old place is a log without its beginning.
+/// R17: the source is left with a WAL that lacks its first segment.
 #[test]
-fn a_log_that_is_put_away_piece_by_piece_is_never_copied_again() {
+fn a_partly_archived_wal_is_never_copied_again() {
     let host = Host::new();
     for segment in ["0.wal", "1.wal", "2.wal"] {
         host.write(&format!("disk/{segment}"), segment);
@@ -158,7 +159,7 @@ fn a_log_that_is_put_away_piece_by_piece_is_never_copied_again() {
     let place = |wal_dir: &str| host.place("old/n1", Some(wal_dir));
     let relocation = Relocation { from: place("disk"), to: place("new/wal") };
     assert!(!is_untouched(&RealDisk, &relocation).unwrap());
-    assert_eq!(carry_over(&relocation, "n1").unwrap(), [host.at("archive/n1")]);
+    assert_eq!(move_dirs(&relocation, "n1").unwrap(), [host.at("archive/n1")]);
     for segment in ["0.wal", "1.wal", "2.wal"] {
         assert!(host.holds(&format!("new/wal/{segment}"), segment));
         assert!(host.holds(&format!("archive/n1/{segment}"), segment), "R4");
@@ -166,11 +167,11 @@ fn a_log_that_is_put_away_piece_by_piece_is_never_copied_again() {
 }
 
 #[test]
-fn nothing_goes_where_something_is_or_inside_itself() {
+fn an_occupied_or_nested_target_is_refused() {
     let host = Host::new();
     let taken = |to: &str| {
         let to = host.place(to, None);
-        let found = judge(&RealDisk, &Relocation { from: host.place("old/n1", None), to });
+        let found = check_move(&RealDisk, &Relocation { from: host.place("old/n1", None), to });
         matches!(found, Fact::Known(MoveTarget::Taken(_)))
     };
     host.write("used/holiday.jpg", "");
@@ -180,7 +181,7 @@ fn nothing_goes_where_something_is_or_inside_itself() {
     let onto = Relocation { from: host.place("old/n1", None), to: host.place("used", None) };
     assert!(is_untouched(&RealDisk, &onto).unwrap(), "so it is judged before the node is stopped");
     assert!(
-        carry_over(&onto, "x")
+        move_dirs(&onto, "x")
             .is_err_and(|failed| failed.error.kind() == io::ErrorKind::AlreadyExists)
     );
 }

@@ -1,4 +1,4 @@
-//! Installations cut off at every step.
+//! Tests of installations that are interrupted at every possible step.
 
 use base::Epoch;
 use disk::{Open, sim::SimDisk};
@@ -13,7 +13,7 @@ use super::*;
 const CLUSTER: Uuid = Uuid::from_u128(7);
 const OWN: (ClusterId, MemberId) = (ClusterId::new(5), MemberId::new(6));
 const RECORDS: &str = "/records";
-/// Steps after which none of these installations is still under way.
+/// Upper bound on the disk operations of one installation.
 const STEPS_MAX: u64 = 200;
 
 fn identity(epoch: u64) -> Identity {
@@ -21,14 +21,13 @@ fn identity(epoch: u64) -> Identity {
     Identity { cluster: CLUSTER, epoch: Epoch::new(epoch), token, cluster_id: None }
 }
 
-/// Where a host has its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layout {
-    /// The log in its data dir.
+    /// The WAL is inside the data directory.
     Inside,
-    /// The log on its own.
+    /// The WAL has its own directory.
     Outside,
-    /// The same, and both are mount points.
+    /// Like `Outside`, and both directories are mount points.
     Mounted,
 }
 
@@ -53,7 +52,7 @@ fn write(disk: &SimDisk, path: &Path, content: &[u8]) {
     disk.sync_dir(path.parent().unwrap()).unwrap();
 }
 
-/// A host that has accepted lineage 2, with its dir built as this member.
+/// A host that has accepted epoch 2 and has staged the member `built`.
 fn host(layout: Layout, built: (ClusterId, MemberId)) -> (SimDisk, Installation) {
     let disk = SimDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -100,7 +99,7 @@ fn content(disk: &SimDisk, path: &str) -> Vec<u8> {
     disk::read(disk, Path::new(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Where the archives of both dirs are.
+/// The expected paths of the archived data and WAL.
 fn archives(layout: Layout) -> (&'static str, &'static str) {
     match layout {
         Layout::Inside => ("/d/archive/n1-a-e1", "/d/archive/n1-a-e1/member/wal"),
@@ -109,7 +108,7 @@ fn archives(layout: Layout) -> (&'static str, &'static str) {
     }
 }
 
-/// Exactly one of both is to be found, whole, at every moment.
+/// Asserts that the old database and the old WAL each exist in exactly one location.
 fn nothing_is_lost(disk: &SimDisk, layout: Layout) {
     let (data, log) = archives(layout);
     let old = |path: &str| disk::read(disk, Path::new(path)).is_ok_and(|found| found == b"old");
@@ -142,7 +141,7 @@ fn is_in_place(disk: &SimDisk, work: &Installation, layout: Layout) {
     assert_eq!((fence.lineage, fence.hold), (Epoch::new(2), Hold::Free));
     assert_eq!(record.read::<Charter>().unwrap(), None, "the next start makes its own");
     assert_eq!(Marker::read(disk, &work.site.place.data_dir).unwrap(), None);
-    // What a start does.
+    // Create the record, as a start would.
     let new = NewCharter {
         identity: identity(2),
         node: "n1".to_owned(),
@@ -152,7 +151,7 @@ fn is_in_place(disk: &SimDisk, work: &Installation, layout: Layout) {
 }
 
 #[test]
-fn an_installation_cut_off_at_any_step_comes_to_the_same_end_and_loses_nothing_r4() {
+fn an_interrupted_installation_completes_and_loses_nothing_r4() {
     for layout in LAYOUTS {
         for seed in 0..3 {
             let mut step = 0;
@@ -164,7 +163,7 @@ fn an_installation_cut_off_at_any_step_comes_to_the_same_end_and_loses_nothing_r
                 let cut = work.carry_out().is_err();
                 disk.crash(seed);
                 nothing_is_lost(&disk, layout);
-                // And once more, on the way back.
+                // Crash again during the retry.
                 disk.power_off_after(step / 2 + 1);
                 drop(work.carry_out());
                 disk.crash(seed + 1);
@@ -184,7 +183,7 @@ fn an_installation_cut_off_at_any_step_comes_to_the_same_end_and_loses_nothing_r
 }
 
 #[test]
-fn before_what_takes_its_place_is_whole_nothing_is_given_up() {
+fn nothing_is_archived_until_the_staged_member_is_complete() {
     let other = (OWN.0, MemberId::new(99));
     let (disk, work) = host(Layout::Inside, other);
     assert!(matches!(work.carry_out(), Err(RecoveryError::NotStaged { .. })));
