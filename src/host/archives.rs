@@ -136,7 +136,7 @@ fn describe(path: &Path, name: String) -> io::Result<Archive> {
         let member = if held.is_empty() { member } else { held };
         Note { at_ms: changed, node, member, cluster, ..Note::default() }
     });
-    let reason = if cut { "its purge was cut short".to_owned() } else { noted.reason };
+    let reason = if cut { "a purge was interrupted".to_owned() } else { noted.reason };
     Ok(Archive {
         host: String::new(),
         stays: None,
@@ -206,13 +206,13 @@ pub fn in_use(archive: &Archive, spec: &ClusterSpec) -> Option<String> {
     };
     let live = live(spec).into_iter().filter(is_live);
     let used = live.chain(others.into_iter().filter(|dir| overlap(&archive.path, dir))).next();
-    used.map(|dir| format!("{} is used by the spec: {}", archive.name, dir.display()))
+    used.map(|dir| format!("{} is in use by the spec: {}", archive.name, dir.display()))
 }
 
 /// Like [`in_use`], for one of the agent's own paths.
 pub fn holds(archive: &Archive, place: &Path) -> Option<String> {
     let is_used = overlap(&archive.path, place);
-    is_used.then(|| format!("{} is the agent's own: {}", archive.name, place.display()))
+    is_used.then(|| format!("{} overlaps the agent's own files: {}", archive.name, place.display()))
 }
 
 /// Whether one path is, or contains, the other.
@@ -268,7 +268,7 @@ fn note_path(archive: &Path) -> PathBuf {
 /// Writes an archive's note. A failure is only logged, because the data is safe without it.
 pub fn leave_note(disk: &dyn Disk, archive: &Path, note: Note) {
     if let Err(error) = write_note(disk, archive, note) {
-        tracing::warn!("note of {}: {error}", archive.display());
+        tracing::warn!("cannot write the note for archive {}: {error}", archive.display());
     }
 }
 

@@ -26,9 +26,9 @@ const MANAGED: &str = "member/managed";
 /// Why the scripts and units that start a node at boot cannot be replaced by the agent's.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
-    #[error("{} cannot be replaced: {error}", file.display())]
+    #[error("cannot replace {}: {error}", file.display())]
     Replace { file: PathBuf, error: io::Error },
-    #[error("systemd does not go by its new units: {0}")]
+    #[error("cannot activate the new systemd units: {0}")]
     Activate(io::Error),
     #[error(transparent)]
     Panicked(#[from] tokio::task::JoinError),
@@ -37,12 +37,14 @@ pub enum BootError {
 /// Why the original scripts and units must not be restored: they could no longer start the node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreRefusal {
-    #[error("an `etcd-node` that a manager has kept starts by no other means")]
+    #[error(
+        "the data directory belongs to a managed `etcd-node`, which only the manager can start"
+    )]
     ManagedDataDir,
-    #[error("{} starts it in {before}, and its data is in {now} by now: move it back first", file.display())]
+    #[error("{} would start the node in {before}, but its data is now in {now}. Move the data back first", file.display())]
     DataMoved { file: PathBuf, before: Box<DataPlace>, now: Box<DataPlace> },
     #[error(
-        "{} starts {}, which is etcd {version}, and the node is of {node_version} by now: copy {} to {} first",
+        "{} would start {}, which is etcd {version}, but the node now runs {node_version}. Copy {} to {} first",
         file.display(), binary.display(), node_binary.display(), binary.display()
     )]
     OtherRelease {
@@ -71,7 +73,7 @@ pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
             let folder = file.ancestors().skip(1).find(|folder| folder.exists())?;
             let error = access(folder, AccessFlags::W_OK).err()?;
             let (file, folder) = (file.display(), folder.display());
-            Some(format!("{file} cannot be replaced: {folder}: {}", error.desc()))
+            Some(format!("cannot replace {file}: {folder}: {}", error.desc()))
         })
     })
 }
@@ -141,7 +143,9 @@ fn activate_units(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::
     unit::systemctl(&["daemon-reload"])?;
     unit::systemctl(&["enable"].into_iter().chain(units).collect::<Vec<_>>())?;
     if let Err(error) = unit::detach_node(settings, pid) {
-        tracing::warn!("{node}: a restart of its unit still restarts it: {error}");
+        tracing::warn!(
+            "cannot detach {node} from its systemd unit, so restarting the unit still restarts the node: {error}"
+        );
     }
     for (file, note) in new {
         replaced::write_note(settings, &file, &Replaced { is_in_force: true, ..note })?;
@@ -183,10 +187,10 @@ pub(crate) async fn restore_originals(host: &Host, reported: &mut BTreeSet<PathB
         let (settings, own) = (host.settings.clone(), file.clone());
         let done = spawn_blocking(move || restore_file(&settings, &own, &note)).await;
         let text = match done.map_err(io::Error::other).flatten() {
-            Ok(()) => format!("{} is as it was before the cluster was adopted", file.display()),
+            Ok(()) => format!("restored {} to its state before the adoption", file.display()),
             Err(_) if !reported.insert(file.clone()) => continue,
             Err(error) => format!(
-                "{} is not put back: {error}; its copy is {}",
+                "cannot restore {}: {error}. The original is saved as {}",
                 file.display(),
                 replaced::copy_of(&host.settings.state_dir, &file).display()
             ),

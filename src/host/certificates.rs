@@ -62,7 +62,7 @@ pub fn check_certificates(
             let refused = |file: &&PathBuf| matches!(account.may_read(file), Ok(false));
             faults.extend(files.chain(&pair.authorities).find(refused).map(|file| {
                 format!(
-                    "{} may not read {}: give it to that user (chown)",
+                    "user {} cannot read {}; change its owner with `chown`",
                     user.unwrap_or_default(),
                     file.display()
                 )
@@ -93,7 +93,7 @@ fn explain(error: &TlsError) -> String {
     match error {
         TlsError::Unreadable { .. } => {
             format!(
-                "{error} (`etcd-manager pki issue` makes it, docs/pki.md says how it gets here)"
+                "{error} (create it with `etcd-manager pki issue` and copy it to this host; see docs/pki.md)"
             )
         }
         _ => error.to_string(),
@@ -169,8 +169,8 @@ pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) ->
     let authority =
         trusted.and_then(|trusted| Some((trusted, authority_of(all.last()?, trusted)?)));
     match authority.filter(|(_, authority)| authority.not_after < all[0].not_after) {
-        Some((trusted, authority)) => report(trusted, &authority, ["change the authority"; 2], now),
-        None => report(file, &all[0], ["renew it", "issue it again"], now),
+        Some((trusted, authority)) => report(trusted, &authority, ["rotate the CA"; 2], now),
+        None => report(file, &all[0], ["renew it", "issue a new one"], now),
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
             read_certificate(&file, Some(&trusted), now).warning
         };
         let warning = signed_by(&old).unwrap();
-        assert!(warning.contains("ca.pem expires in") && warning.contains("change the authority"));
+        assert!(warning.contains("ca.pem expires in") && warning.contains("rotate the CA"));
         assert_eq!(signed_by(&new), None, "the old one is still trusted, and no longer needed");
     }
 }

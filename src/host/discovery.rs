@@ -33,7 +33,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Why a running member, or the member list of its cluster, cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum DiscoveryError {
-    #[error("pid {pid}: the log of its member in {place} cannot be read")]
+    #[error("pid {pid}: cannot read the member's WAL in {place}")]
     UnreadableWal { pid: i32, place: DataPlace },
     #[error(transparent)]
     Connect(#[from] ConnectError),

@@ -308,7 +308,9 @@ impl Host {
     pub(crate) fn let_go(&self) {
         self.nodes.lock().clear();
         if let Err(error) = supervise::leave_all(&self.settings.state_dir, &*self.settings.disk) {
-            tracing::error!("a stop of this host's service would still stop its nodes: {error}");
+            tracing::error!(
+                "cannot mark the nodes as released, so stopping this host's service would still stop them: {error}"
+            );
         }
     }
 

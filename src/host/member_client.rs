@@ -17,7 +17,7 @@ use tls::{CertificateFiles, ClientSettings, ClientTls, Roots, TlsError};
 /// Why no client can be created for a node. No connection has been attempted.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("it serves no client URL over TCP")]
+    #[error("the node has no TCP client URL")]
     NoTcpUrl,
     /// A certificate, key or CA file cannot be used.
     #[error("{}", ErrorChain(&**.0))]

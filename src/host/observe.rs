@@ -143,7 +143,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     if !look.asks_programs() {
         // A draft can name any file, so read-only callers must not learn what one contains.
         for bad in facts.nodes.iter_mut().filter_map(|node| node.bad_certificates.as_mut()) {
-            *bad = "its certificates cannot be used".to_owned();
+            *bad = "the node's certificates cannot be used".to_owned();
         }
     }
     host.programs
@@ -208,8 +208,7 @@ fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> 
         let files: Vec<String> = found.iter().map(|file| file.display().to_string()).collect();
         (!files.is_empty()).then(|| {
             format!(
-                "the key space of {name} was damaged, and it took another member's: look after its disk. What was damaged is kept, \
-                 until you remove it, in {}",
+                "the database of {name} was corrupt and has been replaced with a copy from another member. Check its disk. The corrupt files are kept until you delete them: {}",
                 files.join(", ")
             )
         })
@@ -244,7 +243,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
-                Some(order) => Fact::Unknown(format!("order {order} is being carried out")),
+                Some(order) => Fact::Unknown(format!("task {order} is in progress")),
                 None => of_this_life(
                     name,
                     process_fact(process, probe, spec, sources.manager),
@@ -310,14 +309,14 @@ fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
         if node.last_version.as_ref() != Some(&status.version)
             && let Err(error) = dir.write_version(&*settings.disk, &status.version)
         {
-            tracing::debug!("the version of {} is not noted: {error:#}", node.name);
+            tracing::debug!("cannot store the version of {}: {error:#}", node.name);
         }
     }
 }
 
 /// The observation of a node that has no supervisor yet.
 fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> NodeObservation {
-    let never = "it was never started".to_owned();
+    let never = "the node has never been started".to_owned();
     let never = sources.held_back.clone().unwrap_or(never);
     let places = places(sources.disk, &node.name, None, spec, sources.state);
     NodeObservation {
@@ -389,7 +388,7 @@ fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> No
         _ => None,
     };
     if let Some(answering) = answering.filter(|answering| Some(*answering) != own) {
-        let reason = format!("member {answering}, which is not this one, answers on its port");
+        let reason = format!("a different member ({answering}) is answering on the node's port");
         node.status = Fact::Unknown(reason.clone());
         node.health = Fact::Known(Health::Unhealthy(reason));
     }

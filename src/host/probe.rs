@@ -50,7 +50,7 @@ const RIGHTS_PAUSE: Duration = Duration::from_secs(600);
 const RIGHTS_PAUSE_MISSING: Duration = Duration::from_secs(5);
 /// The interval during a change, because the operator may have just granted the permission.
 const RIGHTS_PAUSE_HOT: Duration = Duration::from_secs(1);
-const NOT_ASKED: &str = "the cluster was not asked yet whether it takes this user";
+const NOT_ASKED: &str = "the user's permissions have not been checked yet";
 
 /// Whether a change to the cluster is in progress, which calls for fresher results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -192,7 +192,7 @@ impl Subject {
 /// Spawns the probe task. It exits when the node's supervisor does, or when all receivers are
 /// dropped.
 pub(crate) fn begin(subject: Subject) -> watch::Receiver<Probe> {
-    let (publish, probe) = watch::channel(Probe::none("not looked at yet"));
+    let (publish, probe) = watch::channel(Probe::none("not checked yet"));
     tokio::spawn(run(subject, publish));
     probe
 }
@@ -208,7 +208,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
         let running = subject.node.borrow_and_update().phase.running().cloned();
         let Some(run) = running else {
             connection = None;
-            announce(&subject, &publish, Probe::none("its process does not run"));
+            announce(&subject, &publish, Probe::none("the process is not running"));
             if subject.node.changed().await.is_err() {
                 return;
             }
@@ -254,7 +254,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
 
 /// Probes once, for planning without an agent.
 pub(crate) async fn once(run: Option<&RunRecord>, credential: Option<Arc<Credential>>) -> Probe {
-    let Some(run) = run else { return Probe::none("its process does not run") };
+    let Some(run) = run else { return Probe::none("the process is not running") };
     match connect(run, &[]) {
         Ok((_, client)) => {
             probe_once(&client, credential, run, Pace::Hot, &first_probe(run), &mut 0).await
@@ -264,7 +264,7 @@ pub(crate) async fn once(run: Option<&RunRecord>, credential: Option<Arc<Credent
 }
 
 fn first_probe(run: &RunRecord) -> Probe {
-    Probe { run: Some(run.run), ..Probe::none("it was just started") }
+    Probe { run: Some(run.run), ..Probe::none("the process has just started") }
 }
 
 fn connect(run: &RunRecord, others: &[String]) -> Result<(u64, Client), ConnectError> {

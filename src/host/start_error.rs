@@ -11,7 +11,9 @@ use crate::error::{NotAllowed, PathError};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// R2: without a recorded bootstrap, a node could form a second cluster.
-    #[error("no bootstrap was prepared, so nothing is started (R2)")]
+    #[error(
+        "cannot start the node: the cluster has not been bootstrapped. Run `etcd-manager apply`"
+    )]
     NotBootstrapped,
     #[error(transparent)]
     NotAllowed(#[from] NotAllowed),
@@ -19,18 +21,18 @@ pub enum StartError {
     #[error("{reason}")]
     Superseded { reason: String },
     /// R17: a member that has lost its data or WAL must not vote again.
-    #[error("{} lost what it held; the node starts when its data is back", path.display())]
+    #[error("the data in {} is missing; the node will start when it is back", path.display())]
     DataMissing { path: PathBuf },
     #[error(transparent)]
     RecordForbids(#[from] RecordRefusal),
     /// The member record cannot be created, or conflicts with the data directory.
-    #[error("its record does not allow the start: {} (E-NODE-03)", ErrorChain(.0))]
+    #[error("the member record forbids the start: {} (E-NODE-03)", ErrorChain(.0))]
     Record(RecordError),
     #[error("{0}")]
     UnknownUser(io::Error),
     #[error(transparent)]
     Io(#[from] PathError),
-    #[error("the agent ends")]
+    #[error("the agent is shutting down")]
     AgentStopping,
 }
 
@@ -38,15 +40,15 @@ pub enum StartError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordRefusal {
     /// R3
-    #[error("its dir is of a lineage that is over")]
+    #[error("the data directory belongs to a cluster generation that has been replaced")]
     OldGeneration,
     /// R3
-    #[error("a recovery was promised for it")]
+    #[error("the node is fenced by a recovery in progress")]
     Fenced,
     /// R13
-    #[error("its record: {reason}")]
+    #[error("the member record is unusable: {reason}")]
     Unusable { reason: String },
     /// R17
-    #[error("its record knows of a log that is not this one")]
+    #[error("the data directory is not the one that the member record belongs to")]
     OtherDataDir,
 }

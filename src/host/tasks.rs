@@ -105,7 +105,10 @@ async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: 
                 Ok(_) => break,
                 Err(error) if error.is_fatal() => break,
                 Err(error) => {
-                    tracing::warn!("order {id} for {node}: {}", base::ErrorChain(&error));
+                    tracing::warn!(
+                        "cannot commit the outcome of task {id} for {node}: {}",
+                        base::ErrorChain(&error)
+                    );
                     tokio::time::sleep(OUTCOME_PAUSE).await;
                 }
             }
@@ -161,7 +164,7 @@ async fn perform(
             kept.supervisor.start(order).await?;
             let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
             Ok(pid.map_or_else(
-                || "it ended at once".to_owned(),
+                || "the process exited immediately".to_owned(),
                 |pid| format!("pid {pid}{replaced}"),
             ))
         }
@@ -224,9 +227,9 @@ fn archive_dirs(
         {
             let is_destroyed = matches!(host.control.state().goal, Some(Goal::Destroy { .. }));
             let reason = match spec.and_then(|spec| spec.node(node)) {
-                _ if is_destroyed => "its cluster was destroyed",
-                Some(_) => "its member was replaced, or removed by somebody else",
-                None => "the spec no longer names its node",
+                _ if is_destroyed => "the cluster was destroyed",
+                Some(_) => "the member was replaced, or removed outside the manager",
+                None => "the node was removed from the spec",
             };
             let note = Note {
                 at_ms: base::unix_ms(host.settings.clock.wall()),
@@ -298,7 +301,7 @@ async fn start_agent_at_boot(
     }
     let replaced = boot::replace_with_agent(host, order, spec).await?;
     let notes = replaced.iter().map(|file| {
-        format!("; {} starts the agent from now on, and is kept as it was", file.display())
+        format!("; {} now starts the agent, and the original is saved", file.display())
     });
     Ok(notes.collect())
 }
@@ -339,7 +342,7 @@ fn retire(host: &Host, name: &str, label: &str) -> Result<(), TaskError> {
         records::Record::retire(&*settings.disk, &settings.records, lineage.uuid, name, label)
             .map_err(TaskError::ArchiveRecord)?;
     if let Some(place) = place {
-        tracing::info!(node = name, "its record is put away in {}", place.display());
+        tracing::info!(node = name, "archived the member record in {}", place.display());
     }
     Ok(())
 }
@@ -365,7 +368,7 @@ async fn start_unchecked(host: &Host, name: &str) -> Result<String, TaskError> {
         probe.was_ready && probe.run == run
     };
     if run.is_some() && (last.skips_initial_check || serves) {
-        return Ok("is already past its initial corruption check".to_owned());
+        return Ok("has already passed or skipped its initial corruption check".to_owned());
     }
     if !host.control.state().is_wanted(name) {
         return Err(TaskError::StoppedByOperator);
@@ -374,7 +377,7 @@ async fn start_unchecked(host: &Host, name: &str) -> Result<String, TaskError> {
     // An etcd that fails the check spends most of its time in it, waiting for other members that fail it too.
     node.supervisor.stop().await?;
     node.supervisor.start(ShimOrder { skips_initial_check: true, ..order }).await?;
-    Ok("is started without its initial corruption check, so that a majority can be found"
+    Ok("was started without its initial corruption check, so that the members' data can be compared"
         .to_owned())
 }
 

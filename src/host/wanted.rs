@@ -126,13 +126,13 @@ pub(crate) fn credential(auth: &AuthSpec, allow: Option<(&Allow, &str)>) -> Arc<
 enum PasswordError {
     #[error(transparent)]
     Read(#[from] std::io::Error),
-    #[error("it is no file")]
+    #[error("not a regular file")]
     NotAFile,
-    #[error("others than its owner have rights to it ({mode:03o}): chmod 600")]
+    #[error("the file is accessible to group or others (mode {mode:03o}); run `chmod 600` on it")]
     Exposed { mode: u32 },
-    #[error("it is larger than {PASSWORD_BYTES_MAX} bytes")]
+    #[error("the file is larger than {PASSWORD_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("it is empty")]
+    #[error("the file is empty")]
     Empty,
 }
 

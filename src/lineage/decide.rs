@@ -207,7 +207,7 @@ impl Step {
     fn word(self, evidence: &Evidence) -> VoterReport {
         let log = match self {
             Self::Confirm(_) => {
-                let by = "a person".to_owned();
+                let by = "an operator".to_owned();
                 return VoterReport::Confirmed { by, attempt: evidence.attempt };
             }
             Self::AnswerLost(_) => LogState::Empty,

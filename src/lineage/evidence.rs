@@ -138,13 +138,13 @@ impl Evidence {
     #[must_use]
     pub fn class(&self, member: MemberId) -> Class {
         match self.words.get(&member) {
-            None => Class::Unknown("nobody was asked".to_owned()),
+            None => Class::Unknown("its agent has not reported".to_owned()),
             Some(VoterReport::Silent { reason }) => Class::Unknown(reason.clone()),
             Some(VoterReport::Confirmed { attempt, .. }) if *attempt == self.attempt => {
                 Class::Fenced
             }
             Some(VoterReport::Confirmed { attempt, .. }) => Class::Unknown(format!(
-                "it was confirmed off for attempt {}, not for this",
+                "it was confirmed off for a different recovery attempt (generation {})",
                 attempt.epoch
             )),
             Some(VoterReport::Attested(attestation)) => self.class_attested(attestation),
@@ -153,7 +153,7 @@ impl Evidence {
 
     fn class_attested(&self, word: &Attestation) -> Class {
         if word.record == RecordState::Unreadable {
-            return Class::Unknown("its agent cannot read its own record".to_owned()); // R13
+            return Class::Unknown("its agent cannot read the member record".to_owned()); // R13
         }
         let fence = &word.fence;
         let promised = fence.cluster == self.cluster
@@ -161,7 +161,9 @@ impl Evidence {
             && fence.promised == self.attempt
             && fence.hold != Hold::Free;
         if !promised {
-            return Class::Unknown("its agent has not promised this attempt".to_owned());
+            return Class::Unknown(
+                "its agent has not fenced it for this recovery attempt".to_owned(),
+            );
         }
         if word.record == RecordState::Absent {
             return Class::Amnesiac;
@@ -214,19 +216,24 @@ impl Class {
     }
 }
 
+/// Formats as `CLASS: explanation`. The class name is an enumerated value of the recovery report's JSON.
 impl fmt::Display for Class {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Live(log) => {
                 write!(f, "LIVE: log ends at term {}, index {}", log.last.term, log.last.index)
             }
-            Self::Lost(LostBecause::Empty) => f.write_str("LOST: its data dir is empty"),
+            Self::Lost(LostBecause::Empty) => f.write_str("LOST: the data directory is empty"),
             Self::Lost(LostBecause::Corrupt(reason) | LostBecause::Foreign(reason)) => {
                 write!(f, "LOST: {reason}")
             }
             Self::Lost(LostBecause::Stale(stale)) => write!(f, "LOST: {stale}"),
-            Self::Fenced => f.write_str("FENCED: its host is off and boots only wiped"),
-            Self::Amnesiac => f.write_str("AMNESIAC: its agent has no record of what it promised"),
+            Self::Fenced => f.write_str(
+                "FENCED: its host is confirmed off, and must be wiped before it boots again",
+            ),
+            Self::Amnesiac => f.write_str(
+                "AMNESIAC: its host has lost the member record, so its log cannot be trusted",
+            ),
             Self::Unknown(reason) => write!(f, "UNKNOWN: {reason}"),
         }
     }

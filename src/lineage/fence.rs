@@ -89,18 +89,24 @@ pub struct FenceOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Refusal {
-    #[error("it belongs to cluster {found}, and this host serves {own}")]
+    #[error("cluster {found} is not the cluster that this host belongs to ({own})")]
     OtherCluster { found: Uuid, own: Uuid },
-    #[error("it is of lineage {found}, and lineage {own} is in force here")]
+    #[error("cluster generation {found} is not this host's current generation ({own})")]
     OtherLineage { found: Epoch, own: Epoch },
     /// The attempt was aborted, or an equal or higher epoch was promised.
-    #[error("epoch {found} is spent: {promised} was promised")]
+    #[error(
+        "cluster generation {found} cannot be used: this host has already been fenced for generation {promised}"
+    )]
     Spent { found: Epoch, promised: Epoch },
     /// A recovery in progress keeps the node stopped.
-    #[error("epoch {promised} was promised, and is neither opened nor given up")]
+    #[error(
+        "the member is fenced by a recovery to cluster generation {promised} that has not finished"
+    )]
     Fenced { promised: Epoch },
     /// A different choice was already accepted under the same attempt.
-    #[error("a choice of epoch {found} was accepted before")]
+    #[error(
+        "this host has already accepted a different recovery decision, for cluster generation {found}"
+    )]
     OtherChoice {
         /// Epoch of the choice that was accepted.
         found: Epoch,

@@ -111,7 +111,7 @@ impl fmt::Display for Loss {
         match self {
             Self::None => f.write_str("none"),
             Self::AtMost { entries, kept } => {
-                write!(f, "at most {entries} entries; all up to index {kept} are kept")
+                write!(f, "at most {entries} log entries; all entries up to index {kept} are kept")
             }
             Self::Unknown => f.write_str("unknown"),
         }

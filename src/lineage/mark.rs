@@ -63,13 +63,19 @@ pub struct Reservation {
 #[serde(rename_all = "kebab-case")]
 pub enum Stale {
     /// The term of the hard state has decreased.
-    #[error("its term is {found}, but it was in term {mark} before")]
+    #[error(
+        "the log was rolled back: it is at term {found}, but the member had reached term {mark}"
+    )]
     Term { found: Term, mark: Term },
     /// Committed entries are missing.
-    #[error("its log ends at {found}, but it knew entry {mark} to be committed")]
+    #[error(
+        "the log was rolled back: it ends at index {found}, but the member had committed index {mark}"
+    )]
     Commit { found: Index, mark: Index },
     /// Entries are missing that the member acknowledged in its current term.
-    #[error("its log ends at {found}, but it acknowledged entry {mark} in the same term")]
+    #[error(
+        "the log was rolled back: it ends at index {found}, but the member had acknowledged index {mark} in the same term"
+    )]
     Acknowledged { found: Index, mark: Index },
 }
 

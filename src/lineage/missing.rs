@@ -11,23 +11,27 @@ use crate::{Configuration, barrier};
 #[serde(rename_all = "kebab-case")]
 pub enum Missing {
     /// A host already has a newer cluster generation.
-    #[error("lineage {epoch} exists, and it is newer than the one to be replaced")]
+    #[error("a newer cluster generation ({epoch}) already exists, so this one cannot be recovered")]
     NewerLineage { epoch: Epoch },
     /// No witness reported a configuration.
-    #[error("no agent could tell who votes")]
+    #[error("no agent could report the cluster's membership")]
     NoConfiguration,
     /// The old generation could still form a quorum.
-    #[error("voters that may still run could form a quorum: {}", list(free))]
+    #[error("these voters may still be running and could form a quorum: {}", list(free))]
     NotBlocked {
         configuration: Configuration,
         /// The voters that may be running.
         free: Vec<MemberId>,
     },
     /// A newer configuration could have been committed unseen.
-    #[error("the newest voter set may be unknown: nobody who remembers sits in every quorum")]
+    #[error(
+        "the membership may have changed unnoticed, because too few of the responding hosts have a trusted member record"
+    )]
     NotWitnessed { configuration: Configuration },
     /// Too few agents take part for the decision to be unique.
-    #[error("{have} of {voters} voters' agents can decide, {need} must")]
+    #[error(
+        "only {have} of the {voters} voters' hosts can take part in the recovery, and {need} are needed"
+    )]
     NoAuthority {
         configuration: Configuration,
         /// Agents with a trusted member record.
@@ -38,7 +42,7 @@ pub enum Missing {
         voters: usize,
     },
     /// No log can serve as the seed.
-    #[error("no voter's log is intact; a verified backup could take its place")]
+    #[error("no voter has an intact log; the cluster can only be recovered from a verified backup")]
     NoLog,
 }
 

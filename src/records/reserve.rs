@@ -125,7 +125,7 @@ impl Shared {
             Ok(()) => state.durable = what,
             Err(error) => {
                 let text = ErrorChain(&error).to_string();
-                tracing::error!(error = text, "the reservation cannot be written");
+                tracing::error!(error = text, "cannot write the reservation to the member record");
                 state.failure = Some(text);
             }
         }
@@ -140,7 +140,7 @@ impl Drop for Reserver {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the reservation's thread panicked");
+            tracing::error!("the reservation thread panicked");
         }
     }
 }

@@ -43,7 +43,7 @@ impl Account {
     /// `NotFound` if there is no such user.
     pub fn find(name: &str) -> io::Result<Self> {
         let missing =
-            || io::Error::new(io::ErrorKind::NotFound, format!("there is no user {name:?}"));
+            || io::Error::new(io::ErrorKind::NotFound, format!("user {name:?} does not exist"));
         let user = User::from_name(name)?.ok_or_else(missing)?;
         let name = std::ffi::CString::new(name).map_err(io::Error::other)?;
         let groups = nix::unistd::getgrouplist(&name, user.gid)?;
@@ -116,7 +116,7 @@ pub(crate) fn spawn_node(
         .stderr(output.try_clone()?);
     in_own_session(&mut command, account.filter(|account| !account.is_own()));
     command.spawn().map_err(|error| {
-        io::Error::new(error.kind(), format!("start {}: {error}", launch.binary.display()))
+        io::Error::new(error.kind(), format!("cannot start {}: {error}", launch.binary.display()))
     })
 }
 
@@ -137,7 +137,7 @@ pub fn spawn_manager<S: AsRef<OsStr>>(
         .stderr(log);
     in_own_session(&mut command, None);
     command.spawn().map_err(|error| {
-        io::Error::new(error.kind(), format!("start {}: {error}", manager.display()))
+        io::Error::new(error.kind(), format!("cannot start {}: {error}", manager.display()))
     })
 }
 
@@ -145,7 +145,7 @@ pub fn spawn_manager<S: AsRef<OsStr>>(
 /// output. Returns only on failure.
 pub fn become_again(manager: &Path) -> io::Error {
     let error = Command::new(manager).args(std::env::args_os().skip(1)).exec();
-    io::Error::new(error.kind(), format!("start {} again: {error}", manager.display()))
+    io::Error::new(error.kind(), format!("cannot restart {}: {error}", manager.display()))
 }
 
 /// Starts an operator's hook with exactly this environment, in its own process group, writing to
@@ -167,7 +167,7 @@ pub(crate) fn spawn_hook(
         .stderr(output);
     in_own_session(&mut command, None);
     tokio::process::Command::from(command).spawn().map_err(|error| {
-        io::Error::new(error.kind(), format!("start {}: {error}", program.display()))
+        io::Error::new(error.kind(), format!("cannot start {}: {error}", program.display()))
     })
 }
 
@@ -298,7 +298,9 @@ pub async fn version_text(
     drop(child.wait().await);
     match read {
         Ok(read) => read.map(|_| text),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {limit:?}"))),
+        Err(_) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {limit:?}")))
+        }
     }
 }
 

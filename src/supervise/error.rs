@@ -8,35 +8,35 @@ use crate::process::Owner;
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
     /// The supervisor's task has exited, which is a bug.
-    #[error("the supervisor of this node has ended")]
+    #[error("internal error: the node's supervisor has exited")]
     Gone,
-    #[error("it is being stopped")]
+    #[error("the node is being stopped")]
     Stopping,
     /// The node's records are unreadable or contradict the running processes (R13).
     #[error("{reason}")]
     StateUnknown { reason: String },
-    #[error("data dir {} is held by {owner}", path.display())]
+    #[error("data directory {} is locked by {owner}", path.display())]
     DataDirLocked { path: PathBuf, owner: Owner },
     /// The marker of a released node could not be removed.
     #[error("{0}")]
     ClearReleased(io::Error),
-    #[error("write the order of run {run}: {error:#}")]
+    #[error("cannot write the start configuration for run {run}: {error:#}")]
     WriteOrder { run: u64, error: anyhow::Error },
-    #[error("start a shim: {0}")]
+    #[error("cannot start the node's shim process: {0}")]
     SpawnShim(io::Error),
-    #[error("signal shim {pid}: {error}")]
+    #[error("cannot signal the node's shim process (pid {pid}): {error}")]
     SignalShim { pid: i32, error: io::Error },
     /// The shim exited without writing a record, so it left no process running.
-    #[error("the shim of run {run} failed: see {}", log.display())]
+    #[error("the node's shim process failed in run {run}; see {}", log.display())]
     ShimFailed { run: u64, log: PathBuf },
     /// The shim is alive but has not recorded the start. The node may be running.
-    #[error("run {run} was not put on record within {limit:?}")]
+    #[error("the node's shim process did not record the start of run {run} within {limit:?}")]
     RecordTimeout { run: u64, limit: Duration },
-    #[error("no shim could take over pid {pid}: see {}", log.display())]
+    #[error("cannot attach a new shim process to pid {pid}; see {}", log.display())]
     TakeOver { pid: i32, log: PathBuf },
-    #[error("record pid {pid}: {error:#}")]
+    #[error("cannot record the adoption of pid {pid}: {error:#}")]
     RecordAdoption { pid: i32, error: anyhow::Error },
-    #[error("it ended while it was adopted")]
+    #[error("the process exited while it was being adopted")]
     ExitedDuringAdoption,
     /// The process could not be spawned, or exited before its start was seen.
     #[error("{exit} ({remedy})")]

@@ -98,7 +98,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Removed,
         action: ExitAction::StayDown,
-        remedy: "it is no member any more: take it out of the spec",
+        remedy: "the node is no longer a member; remove it from the spec",
         matches: |facts| {
             let logged_removal = facts.ever_logged("permanently removed from the cluster");
             let panicked = facts.logged(&[PANIC_OF_A_REMOVED_MEMBER]);
@@ -112,7 +112,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Stopped,
         action: ExitAction::StayDown,
-        remedy: "etcd-manager start",
+        remedy: "run `etcd-manager start`",
         matches: |facts| facts.stop_asked,
     },
     Row {
@@ -125,25 +125,25 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Fenced,
         action: ExitAction::StayDown,
-        remedy: "leave it down: a recovery took its place, or has promised to (E-NODE-02)",
+        remedy: "leave it stopped: a recovery has replaced it or is in progress (E-NODE-02)",
         matches: |facts| facts.code == Some(8),
     },
     Row {
         cause: Cause::RecordUnusable,
         action: ExitAction::StayDown,
-        remedy: "mount the disk of its record, or see E-NODE-03; then etcd-manager start",
+        remedy: "mount the disk that holds the member record, or see E-NODE-03; then run `etcd-manager start`",
         matches: |facts| facts.code == Some(9),
     },
     Row {
         cause: Cause::DataLost,
         action: ExitAction::StayDown,
-        remedy: "mount the right disk, or remove the member and add it anew (E-NODE-04)",
+        remedy: "mount the correct disk, or replace the member (E-NODE-04)",
         matches: |facts| facts.code == Some(10),
     },
     Row {
         cause: Cause::DiskFull,
         action: ExitAction::Retry,
-        remedy: "free space on the disks of its data dir, its log and the agent's state dir",
+        remedy: "free disk space for the data directory, the WAL and the agent's state directory",
         matches: |facts| {
             facts.logged(&["no space left on device", "disk quota exceeded"])
                 || facts.free_bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
@@ -152,19 +152,19 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::RecordUnwritable,
         action: ExitAction::StayDown,
-        remedy: "mend the disk of its record, then etcd-manager start",
+        remedy: "repair the disk that holds the member record, then run `etcd-manager start`",
         matches: |facts| facts.failed() && facts.logged(&["the record cannot be written"]),
     },
     Row {
         cause: Cause::PortInUse,
         action: ExitAction::Retry,
-        remedy: "end the process that holds the port, or give the node another",
+        remedy: "stop the process that uses the port, or change the node's port",
         matches: |facts| facts.logged(&PORT_IN_USE),
     },
     Row {
         cause: Cause::DataDirInUse,
         action: ExitAction::Retry,
-        remedy: "end the process that holds the data dir",
+        remedy: "stop the process that has locked the data directory",
         matches: |facts| {
             facts.logged(&["file already locked", "holds the file lock", "data dir is in use"])
         },
@@ -172,7 +172,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::KeySpaceLost,
         action: ExitAction::Strike,
-        remedy: "start a member whose key space is whole: this one takes it from there",
+        remedy: "start a member with an intact database; this node will copy it",
         matches: |facts| {
             facts.failed() && facts.logged(&["no other member gives its key space now"])
         },
@@ -186,7 +186,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::DataDirDamaged,
         action: ExitAction::StayDown,
-        remedy: "keep the data dir as it is: beside a quorum etcd-manager apply archives it and adds the member anew",
+        remedy: "leave the data directory unchanged; if the cluster has quorum, `etcd-manager apply` archives it and replaces the member",
         matches: |facts| {
             facts.logged(&[
                 "crc mismatch",
@@ -202,7 +202,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::DataDirRefused,
         action: ExitAction::Strike,
-        remedy: "let the node's user write its data dir, and read its certificates and keys",
+        remedy: "give the node's user write access to the data directory and read access to its certificates and keys",
         matches: |facts| {
             facts.failed() && facts.logged(&["permission denied", "read-only file system"])
         },
@@ -226,7 +226,7 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::Panicked,
         action: ExitAction::Strike,
-        remedy: "keep the log and report it",
+        remedy: "keep the log and report a bug",
         matches: |facts| {
             facts.logged(&["panic:", "panicked at", "goroutine "]) || facts.signal == Some(SIGABRT)
         },
@@ -240,19 +240,19 @@ pub const EXIT_TABLE: [Row; 21] = [
     Row {
         cause: Cause::LeftQuietly,
         action: ExitAction::Strike,
-        remedy: "read its log",
+        remedy: "check `etcd-manager logs`",
         matches: |facts| facts.code == Some(0),
     },
     Row {
         cause: Cause::Failed,
         action: ExitAction::Strike,
-        remedy: "read its log",
+        remedy: "check `etcd-manager logs`",
         matches: |facts| facts.code.is_some(),
     },
     Row {
         cause: Cause::Unknown,
         action: ExitAction::Strike,
-        remedy: "read its log",
+        remedy: "check `etcd-manager logs`",
         matches: |_| true,
     },
 ];
@@ -383,24 +383,24 @@ impl fmt::Display for Cause {
             Self::Stopped => "stopped",
             Self::Removed => "removed from the cluster",
             Self::CannotStart => "could not be started",
-            Self::BadConfiguration => "refused its configuration",
-            Self::PortInUse => "its port is in use",
-            Self::DiskFull => "the disk is full",
-            Self::DataDirInUse => "its data dir is in use",
-            Self::DataDirDamaged => "its data dir is damaged",
-            Self::DataDiffers => "its data differs from a peer's",
-            Self::KeySpaceLost => "its key space is lost, and nobody gives another yet",
-            Self::Fenced => "fenced",
-            Self::RecordUnusable => "its record cannot be relied on",
-            Self::DataLost => "its data dir does not hold what it acknowledged",
-            Self::RecordUnwritable => "its record could not be written",
-            Self::DataDirRefused => "it may not use its data dir",
+            Self::BadConfiguration => "invalid configuration",
+            Self::PortInUse => "port in use",
+            Self::DiskFull => "disk full",
+            Self::DataDirInUse => "data directory in use",
+            Self::DataDirDamaged => "data directory corrupt",
+            Self::DataDiffers => "data differs from a peer's",
+            Self::KeySpaceLost => "database lost, and no other member has supplied a copy yet",
+            Self::Fenced => "fenced by a recovery",
+            Self::RecordUnusable => "member record unusable",
+            Self::DataLost => "acknowledged data is missing from the data directory",
+            Self::RecordUnwritable => "cannot write the member record",
+            Self::DataDirRefused => "cannot access its files",
             Self::OutOfMemory => "killed for lack of memory (the kernel's OOM counter rose)",
             Self::Panicked => "panicked",
-            Self::Killed => "killed by a signal from outside",
-            Self::LeftQuietly => "exited without being asked",
+            Self::Killed => "killed by an external signal",
+            Self::LeftQuietly => "exited unexpectedly",
             Self::Failed => "failed",
-            Self::Unknown => "ended unseen",
+            Self::Unknown => "exit not observed",
         })
     }
 }

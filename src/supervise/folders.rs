@@ -59,7 +59,11 @@ pub fn give(folder: &Path, account: &Account) -> io::Result<bool> {
         None => Ok(false),
     });
     given.map_err(|error| {
-        let text = format!("give {} to uid {}: {error}", folder.display(), account.uid);
+        let text = format!(
+            "cannot change the owner of {} to uid {}: {error}",
+            folder.display(),
+            account.uid
+        );
         io::Error::new(error.kind(), text)
     })
 }
@@ -128,7 +132,7 @@ fn give_open(
             give_open(inside.as_fd(), account, depth, &|_| false)?;
         }
     } else if kind.is_file() && found.st_nlink > 1 && found.st_uid != account.uid.as_raw() {
-        let text = "a file in it has another name elsewhere (a hard link): give it by hand";
+        let text = "it contains a file with a hard link; change that file's owner manually";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     if found.st_uid == account.uid.as_raw() {

@@ -56,13 +56,13 @@ pub enum ReadProcessError {
     Io { pid: i32, error: io::Error },
     #[error("pid {pid}: {error}")]
     Settings { pid: i32, error: SettingsError },
-    #[error("pid {pid} does not say which etcd it is")]
+    #[error("pid {pid} did not report an etcd version")]
     NoVersion { pid: i32 },
-    #[error("pid {pid} has ended")]
+    #[error("pid {pid} has exited")]
     Exited { pid: i32 },
-    #[error("user {uid}: {error}")]
+    #[error("cannot look up uid {uid}: {error}")]
     UserLookup { uid: u32, error: nix::Error },
-    #[error("user {uid} has no name, and a spec has names of users")]
+    #[error("uid {uid} has no user name, which the spec requires")]
     UnnamedUser { uid: u32 },
 }
 
@@ -76,7 +76,7 @@ pub enum SettingsError {
     ReadFile { file: PathBuf, error: io::Error },
     #[error("{}: {problem}", file.display())]
     ParseFile { file: PathBuf, problem: String },
-    #[error("{}: `allowed-cn` for clients has no flag, and no spec can say it", file.display())]
+    #[error("{}: `allowed-cn` for clients has no equivalent flag, so a spec cannot express it", file.display())]
     AllowedClientNames { file: PathBuf },
 }
 

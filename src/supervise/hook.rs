@@ -49,18 +49,18 @@ pub enum HookError {
 /// How a hook that was started failed. The message follows the hook's path.
 #[derive(Debug, thiserror::Error)]
 pub enum HookFailure {
-    #[error(" ended with {0}")]
+    #[error(" exited with status {0}")]
     Status(i32),
-    #[error(" ended by signal {0}")]
+    #[error(" was killed by signal {0}")]
     Signal(i32),
-    #[error(" took longer than {0:?} and was ended")]
+    #[error(" timed out after {0:?} and was killed")]
     TimedOut(Duration),
     #[error(": {0}")]
     Wait(io::Error),
 }
 
 fn quoted(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!("; it said: {output}") }
+    if output.is_empty() { String::new() } else { format!("; output: {output}") }
 }
 
 /// Runs the hook and waits for it to exit.

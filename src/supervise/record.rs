@@ -289,7 +289,7 @@ impl NodeDir {
         match serde_json::from_slice::<Versioned<T>>(&bytes) {
             Ok(found) if found.version == RECORD_VERSION => Record::Known(found.record),
             Ok(found) => Record::Unreadable(format!(
-                "{}: version {} is not {RECORD_VERSION}",
+                "{}: unsupported version {} (expected {RECORD_VERSION})",
                 path.display(),
                 found.version
             )),

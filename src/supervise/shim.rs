@@ -59,9 +59,9 @@ pub struct ShimArguments {
 /// The order is unreadable, another shim holds the directory, or a record cannot be written.
 pub fn run(arguments: ShimArguments, disk: &dyn Disk, clock: &dyn Clock) -> Result<()> {
     let dir = NodeDir::at(arguments.dir);
-    let _lock = disk.lock(&dir.lock()).context("another shim holds this node")?;
+    let _lock = disk.lock(&dir.lock()).context("another shim is running for this node")?;
     let Record::Known(order) = dir.read_order(disk) else {
-        bail!("no readable order in {}", dir.root().display());
+        bail!("cannot read the start configuration in {}", dir.root().display());
     };
     let mut asked = SigSet::empty();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGPIPE] {
@@ -99,7 +99,7 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     if disk.exists(&pipe)? {
         disk.remove_file(&pipe)?;
     }
-    mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).context("make the output pipe")?;
+    mkfifo(&pipe, Mode::S_IRUSR | Mode::S_IWUSR).context("create the output pipe")?;
     let output = open_reader(dir)?;
     // Opened read-write, so that the node gets no SIGPIPE if its shim is killed.
     let writer = OpenOptions::new().read(true).write(true).open(&pipe)?;
@@ -148,7 +148,7 @@ fn prepare_folders(order: &ShimOrder, disk: &dyn Disk, account: Option<&Account>
     for folder in std::iter::once(&order.data_dir).chain(&order.wal_dir) {
         let is_new = !disk.exists(folder)?;
         if is_new {
-            make_private(disk, folder).with_context(|| format!("make {}", folder.display()))?;
+            make_private(disk, folder).with_context(|| format!("create {}", folder.display()))?;
         }
         // Without root the spawn itself fails, with a clearer message.
         let Some(account) = account.filter(|account| is_root && !account.is_own()) else {
@@ -165,10 +165,10 @@ fn prepare_folders(order: &ShimOrder, disk: &dyn Disk, account: Option<&Account>
 }
 
 fn take_over(dir: &NodeDir, disk: &dyn Disk) -> Result<Node> {
-    let Record::Known(mut run) = dir.run(disk) else { bail!("no readable run record") };
+    let Record::Known(mut run) = dir.run(disk) else { bail!("cannot read the run record") };
     let process = run.process.clone();
     if !process.is_alive()? {
-        bail!("the node of the run record has ended");
+        bail!("the node in the run record has exited");
     }
     run.shim = own_process()?;
     dir.write_run(disk, &run)?;
@@ -311,7 +311,7 @@ impl Shim<'_> {
 /// Returns `Some` once the node has exited, with its status if this shim is its parent.
 fn ended(node: &mut Node) -> Result<Option<Option<ExitStatus>>> {
     match &mut node.child {
-        Some(child) => Ok(child.try_wait().context("ask for the node's exit status")?.map(Some)),
+        Some(child) => Ok(child.try_wait().context("get the node's exit status")?.map(Some)),
         None => Ok((!node.process.is_alive()?).then_some(None)),
     }
 }

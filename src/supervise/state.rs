@@ -28,7 +28,9 @@ impl NodeState {
     #[must_use]
     pub fn ended(&self) -> Option<String> {
         match (&self.last_end, &self.obstacle) {
-            (Some(end), Some(obstacle)) => Some(format!("{}; since then: {obstacle}", end.text)),
+            (Some(end), Some(obstacle)) => {
+                Some(format!("{}; the restart failed: {obstacle}", end.text))
+            }
             (Some(end), None) => Some(end.text.clone()),
             (None, obstacle) => obstacle.clone(),
         }
@@ -128,7 +130,7 @@ impl EndSeen {
             _ => facts.last_message(),
         };
         if let Some(words) = words {
-            text = format!("{text}; last words: {words}");
+            text = format!("{text}; last message: {words}");
         }
         Self {
             run: exit.run,

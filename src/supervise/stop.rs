@@ -29,7 +29,7 @@ impl RestartPolicy for StopOnly {
     }
 
     fn restart_order(&self, _last: &ShimOrder) -> Result<ShimOrder, RestartRefusal> {
-        Err("its host's service is being stopped".into())
+        Err("the host's service is stopping".into())
     }
 
     fn is_wanted(&self, _node: &str) -> bool {
@@ -62,11 +62,11 @@ pub async fn stop_together(
         stopping.spawn(async move {
             match supervisor.stop().await {
                 Ok(()) => {
-                    tracing::info!("{name}: stopped with its host's service");
+                    tracing::info!("{name}: stopped because the host's service is stopping");
                     None
                 }
                 Err(reason) => {
-                    tracing::error!("{name}: not stopped: {reason}");
+                    tracing::error!("cannot stop {name}: {reason}");
                     Some(StopFailure { node: name, reason: reason.to_string() })
                 }
             }
@@ -142,7 +142,7 @@ pub async fn stop_left(
             && let Some(owner) = data_dir_owner(&run.data_dir)
             && !failures.iter().any(|failure| failure.node == *name)
         {
-            let reason = format!("{owner} has {}", run.data_dir.display());
+            let reason = format!("{owner} still has a lock on {}", run.data_dir.display());
             failures.push(StopFailure { node: name.clone(), reason });
         }
     }

@@ -306,7 +306,10 @@ impl Task {
         let event = NodeEvent { node: self.node.clone(), text, restarts, ended_run };
         // Never block: the receiver may itself be waiting for this supervisor.
         if let Err(TrySendError::Full(_)) = self.context.events.try_send(event) {
-            tracing::warn!(node = self.node, "the journal is full; this event is only in the log");
+            tracing::warn!(
+                node = self.node,
+                "the event queue is full, so this event is not in `etcd-manager events`"
+            );
         }
         // A closed channel means that the agent is stopping. The next agent reports any exit.
     }

@@ -37,7 +37,7 @@ fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> 
         managed.processes()?.into_iter().filter(|(_, line)| line.contains("etcd-node")).collect();
     ensure!(nodes.is_empty(), "{nodes:?}");
     let archives = managed.ended(&["archives", "list"], 0)?;
-    assert_eq!(archives.matches("its cluster was destroyed").count(), 3, "{archives}");
+    assert_eq!(archives.matches("the cluster was destroyed").count(), 3, "{archives}");
     let events = managed.ended(&["events"], 0)?;
     ensure!(events.contains("the cluster is destroyed"), "{events}");
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;

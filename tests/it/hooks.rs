@@ -44,13 +44,16 @@ fn hooks_surround_each_step_and_one_before_can_forbid_it() -> Result<()> {
     write_hook(&managed, "before", "echo 'the balancer still sends traffic' >&2; exit 7")?;
     managed.write_spec(&spec(6000, "20s"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("ended with 7") && said.contains("still sends traffic"), "{said}");
+    ensure!(
+        said.contains("exited with status 7") && said.contains("still sends traffic"),
+        "{said}"
+    );
     assert_eq!(pids(&managed.status()?)?, before);
     // One that hangs is ended, and forbids as well.
     write_hook(&managed, "before", "exec sleep 1000")?;
     managed.write_spec(&spec(6000, "300ms"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("took longer than 300ms"), "{said}");
+    ensure!(said.contains("timed out after 300ms"), "{said}");
     assert_eq!(pids(&managed.status()?)?, before);
     // One after a step fails: that is told, and changes nothing.
     write_hook(&managed, "before", TELL)?;

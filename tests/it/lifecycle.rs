@@ -168,7 +168,7 @@ async fn a_log_damaged_in_its_middle_is_replaced() -> Result<()> {
     let refused = managed.run(&["start", "n2"])?;
     ensure!(refused.code == 1, "{refused:?}");
     let status = managed.status()?.to_string();
-    ensure!(status.contains("its data dir is damaged"), "{status}");
+    ensure!(status.contains("data directory corrupt"), "{status}");
     let said = applied(&managed)?;
     assert_eq!(members(&managed, 0)?, ["n1", "n2", "n3"]);
     let after = ctl::ok(Version::V35, &managed.endpoints(), &["member", "list"])?;

@@ -125,7 +125,7 @@ fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<(
     assert_eq!(archive["at_is_about"], false);
     ensure!(archive["bytes"].as_u64() > Some(0), "{archive}");
     let reason = archive["reason"].as_str().context("reason")?;
-    assert_eq!(reason, "the spec no longer names its node");
+    assert_eq!(reason, "the node was removed from the spec");
     let name = archive["name"].as_str().context("name")?;
     let path = archive["path"].as_str().context("path")?;
     refused(managed, &["archives", "purge"], 2, "required")?;

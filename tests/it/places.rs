@@ -106,7 +106,7 @@ fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> 
     fs::create_dir_all(taken.join("photos"))?;
     edit(&managed, Kind::Ours, &[("n1", data_dir(&taken))])?;
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains("is there already"), "{said}");
+    ensure!(said.contains("exists and is not empty"), "{said}");
     ensure!(manager::pids(&managed.status()?)? == before, "it was not touched");
     // A flag with which it cannot run, and a new place.
     let new = managed.root().join("new/n1");

@@ -203,8 +203,8 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
     for (binary, why) in [
         (&old, "below its cluster's version"),
         (&far, "go over 3.6"),
-        (&mute, "names no version of etcd"),
-        (&none, "there is no program at"),
+        (&mute, "did not print an etcd version"),
+        (&none, "binary not found"),
     ] {
         managed.write_spec(&spec(binary, ""))?;
         let said = managed.run(&["apply", "cluster.toml"])?;

@@ -68,7 +68,7 @@ expect 0 start; seen "start brings them back" three
 # What an .rpm's script is started by at boot is chkconfig's work, and Debian has no chkconfig.
 if [ "$kind" = deb ]; then
     inside shutdown -r now; wait "$nspawn"; echo "ok: went down for reboot ($?)"
-    [ "$(tail -n 12 "$work/root/var/log/etcd-manager.log" | grep -c "stopped with its host's service")" -eq 3 ] || failed "the shutdown did not stop etcd"
+    [ "$(tail -n 12 "$work/root/var/log/etcd-manager.log" | grep -c "stopped because the host's service is stopping")" -eq 3 ] || failed "the shutdown did not stop etcd"
     echo "ok: the shutdown stopped the nodes"
     boot; seen "nodes are up after a boot by themselves" three
 fi

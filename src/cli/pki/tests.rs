@@ -333,7 +333,7 @@ fn files_that_the_nodes_user_may_not_read_are_named() {
         |spec: &ClusterSpec| host::check_certificates(spec, &spec.nodes[0], SystemClock.wall());
     spec.user = Some("nobody".to_owned());
     let text = check(&spec).unwrap_err().to_string();
-    assert!(text.contains("nobody may not read") && text.contains("server.pem"), "{text}");
+    assert!(text.contains("nobody cannot read") && text.contains("server.pem"), "{text}");
     let nobody = supervise::child::Account::find("nobody").unwrap();
     for given in [host.parent().unwrap(), &host] {
         nobody.chown(given).unwrap();

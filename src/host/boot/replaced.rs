@@ -143,7 +143,9 @@ pub(crate) fn restore(settings: &HostSettings, path: &Path, note: &Replaced) -> 
         return Ok(());
     }
     if !is_own(path) {
-        return Err(io::Error::other("somebody has put another one there, or removed it"));
+        return Err(io::Error::other(
+            "the file was changed or removed after the manager replaced it",
+        ));
     }
     match &note.before {
         Before::File => replace_keeping(path, &fs::read(path)?, &fs::read(&copy)?),

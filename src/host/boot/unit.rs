@@ -123,12 +123,12 @@ pub(crate) fn hindrance(pid: i32) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let is_users = groups.lines().any(|line| line.contains("/user@") && line.contains(&unit));
     let reason = match (is_users, unit.contains("etcd")) {
-        (true, _) => "which is a unit of a user's own",
-        (false, false) => "which may be for other programs too",
+        (true, _) => "which is a user unit",
+        (false, false) => "which may also start other programs",
         (false, true) => return None,
     };
     Some(format!(
-        "pid {pid} is run by systemd as {unit}, {reason}: start etcd by a system unit that is named after it, one host after the other"
+        "pid {pid} runs under systemd unit {unit}, {reason}. Restart etcd under a system unit with `etcd` in its name, one host at a time"
     ))
 }
 
@@ -172,7 +172,11 @@ pub(crate) fn detach_node(settings: &HostSettings, pid: Option<i32>) -> io::Resu
     drop(settings.disk.remove_empty_dir(&folder));
     systemctl(&["daemon-reload"])?;
     parted?;
-    if is_main()? { Err(io::Error::other(format!("{unit} keeps it"))) } else { Ok(()) }
+    if is_main()? {
+        Err(io::Error::other(format!("the node is still the main process of {unit}")))
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether systemd starts this host's agent at boot.

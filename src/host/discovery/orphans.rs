@@ -83,7 +83,7 @@ enum IdentityError {
     #[error("{}", ErrorChain(.0))]
     Record(RecordError),
     #[error(
-        "its record is {}, but this agent keeps records in {}. Use the `state-dir` and `record-dir` that the cluster had before",
+        "the member record is in {}, but this agent keeps records in {}. Use the `state-dir` and `record-dir` that the cluster had before",
         record.display(), records.display()
     )]
     RecordElsewhere { record: PathBuf, records: PathBuf },

@@ -21,7 +21,7 @@ pub enum ExamineError {
     #[error("parse the output of `etcd-node inspect`")]
     Parse(#[from] serde_json::Error),
     /// The file is absent or unreadable.
-    #[error("its store file is {0}")]
+    #[error("its database file is {0}")]
     Unavailable(String),
 }
 

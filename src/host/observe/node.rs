@@ -93,15 +93,17 @@ pub(crate) fn health_fact(
 ) -> Fact<Health> {
     let Some(run) = node.phase.running() else {
         let reason = match (&node.phase, node.ended()) {
-            (Phase::BackingOff { .. } | Phase::Held, Some(ended)) => format!("it ended: {ended}"),
-            (Phase::Foreign { owner }, _) => format!("its data dir is held by {owner}"),
+            (Phase::BackingOff { .. } | Phase::Held, Some(ended)) => {
+                format!("the process exited: {ended}")
+            }
+            (Phase::Foreign { owner }, _) => format!("the data directory is locked by {owner}"),
             (Phase::Unknown { reason }, _) => reason.clone(),
-            _ => "its process does not run".to_owned(),
+            _ => "the process is not running".to_owned(),
         };
         return Fact::Known(Health::Unhealthy(reason));
     };
     if probe.run != Some(run.run) {
-        return Fact::Unknown("it was just started".to_owned());
+        return Fact::Unknown("the process has just started".to_owned());
     }
     // Check the file: the probe's connection may predate the expiry.
     if let Some(expired) = certificates::expired(&run.launch, now) {

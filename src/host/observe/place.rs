@@ -92,7 +92,7 @@ pub(crate) fn cannot_listen(node: &NodeSpec) -> Option<String> {
     lists.into_iter().find_map(|(key, urls)| {
         let (address, all) = urls.iter().find_map(all)?;
         Some(format!(
-            "no interface of its host has {address}: write `{key} = [\"{all}\"]` to listen on all addresses; others are still told `host`"
+            "{address} is not an address of this host. Set `{key} = [\"{all}\"]` to listen on all addresses; `host` is still advertised"
         ))
     })
 }

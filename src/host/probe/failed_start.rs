@@ -127,7 +127,7 @@ impl Inspections {
 }
 
 fn unknown() -> Fact<DataDir> {
-    Fact::Unknown("its data dir is being inspected, because its start failed".to_owned())
+    Fact::Unknown("the data directory is being inspected after a failed start".to_owned())
 }
 
 /// Returns the last run if its data directory may have caused the exit, and no restart is imminent.

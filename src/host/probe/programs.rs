@@ -31,8 +31,7 @@ const OWN_MARK: &str = "etcd-node Version:";
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
 
 /// Why upstream etcd must not create a new WAL in a mount point.
-pub(crate) const WAL_DIR_IS_MOUNT_POINT: &str = "its WAL dir is a mount point: a real etcd that begins there deletes all that is in it, \
-    archives too, and then fails to rename another folder to its place";
+pub(crate) const WAL_DIR_IS_MOUNT_POINT: &str = "the WAL directory is a mount point; upstream etcd would delete its content, including archives, and then fail to start";
 
 /// The cache of `--version` results, by path.
 #[derive(Debug, Default)]
@@ -136,7 +135,7 @@ impl Programs {
 
     async fn ask(&self, user: Option<&str>, asks: bool, binary: &Path) -> Fact<VersionInfo> {
         let Some(stamp) = FileStamp::of(binary) else {
-            return Fact::Unknown(format!("there is no program at {}", binary.display()));
+            return Fact::Unknown(format!("binary not found: {}", binary.display()));
         };
         let attributes_ns = attributes_ns(binary);
         if let Some(answer) = self.known.lock().get(binary)
@@ -157,7 +156,7 @@ impl Programs {
             Ok(text) => parse_version(&text).map_or_else(
                 || {
                     Fact::Unknown(format!(
-                        "{} --version names no version of etcd",
+                        "{} --version did not print an etcd version",
                         binary.display()
                     ))
                 },

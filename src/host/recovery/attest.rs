@@ -111,7 +111,7 @@ impl StoppedNode {
     fn remember(&self, record: &Record, order: &FenceOrder) -> Remembered {
         self.read(record, order).unwrap_or_else(|error| {
             let reason = ErrorChain(&error).to_string();
-            tracing::warn!(node = self.node, "its record counts for nothing: {reason}");
+            tracing::warn!(node = self.node, "cannot read the member record: {reason}");
             Remembered {
                 state: RecordState::Unreadable,
                 charter: None,
@@ -158,11 +158,11 @@ impl StoppedNode {
         };
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
             Ok(document) if self.is_divergent => Seen {
-                log: LogState::Corrupt("its data differs from the majority's".to_owned()),
+                log: LogState::Corrupt("its data differs from that of the majority".to_owned()),
                 ..evidence::evaluate(&document, own)
             },
             Ok(document) => evidence::evaluate(&document, own),
-            Err(error) => Seen::unread(format!("its dir cannot be inspected: {error}")),
+            Err(error) => Seen::unread(format!("cannot inspect the data directory: {error}")),
         }
     }
 

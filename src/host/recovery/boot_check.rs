@@ -25,9 +25,10 @@ impl Host {
             return None;
         }
         let obstacle = check.obstacle.lock();
-        let why = if obstacle.is_empty() { "the other agents are being asked" } else { &obstacle };
+        let why =
+            if obstacle.is_empty() { "waiting for the other agents to respond" } else { &obstacle };
         Some(format!(
-            "its host was booted, and `[recovery] boot-check` is on: {why}. To start it all the same, turn that off and apply"
+            "the host has rebooted, and `[recovery] boot-check` has not passed: {why}. To start the node anyway, disable `boot-check` and run `etcd-manager apply`"
         ))
     }
 

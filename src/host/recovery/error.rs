@@ -16,76 +16,78 @@ use crate::{
 /// Why this host could not do its part of a recovery. [`Self::kind`] classifies the variants.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("no spec was applied")]
+    #[error("no spec has been applied")]
     NoSpec,
-    #[error("no cluster was formed: there is nothing to recover")]
+    #[error("there is nothing to recover: no cluster has been formed")]
     NotFormed,
     /// The attempt was aborted, replaced or has left the phase that the task belongs to.
-    #[error("that recovery is not under way any more")]
+    #[error("the recovery attempt is no longer in progress")]
     AttemptOver,
-    #[error("nothing is chosen")]
+    #[error("the recovery has not chosen a member to recover from yet")]
     NoSeed,
-    #[error("it is no voter of the lineage")]
+    #[error("the node is not a voter of the cluster being recovered")]
     NotVoter,
-    #[error("the seed is no voter")]
+    #[error("the member chosen to recover from is not a voter")]
     SeedNotVoter,
-    #[error("the seed is {seed}, and {node} is {member}")]
+    #[error("the recovery uses the log of member {seed}, but {node} is member {member}")]
     NotSeed { node: String, member: MemberId, seed: MemberId },
-    #[error("the seed's host is {host:?}")]
+    #[error("the recovery image is on host {host:?}")]
     SeedElsewhere { host: String },
-    #[error("it is none of the new members")]
+    #[error("the node is not a member of the recovered cluster")]
     NotNewMember,
-    #[error("this host has not accepted that choice, or has promised another attempt since")]
+    #[error(
+        "this host has not accepted the recovery decision, or has since joined a newer attempt"
+    )]
     NotAccepted,
     /// The control state has not opened the generation that the task installs.
-    #[error("that lineage is not in force")]
+    #[error("the recovered cluster is not the current cluster generation")]
     GenerationNotOpen,
     /// R3: the host's fence is at another generation.
-    #[error("lineage {current} is in force here, not {wanted}")]
+    #[error("this host is at cluster generation {current}, not {wanted}")]
     WrongGeneration { current: Epoch, wanted: Epoch },
     #[error("{0}")]
     Fenced(lineage::Refusal),
     #[error(transparent)]
     NotAllowed(#[from] NotAllowed),
 
-    #[error("there is no node {node} here")]
+    #[error("node {node} is not supervised on this host")]
     NotSupervised { node: String },
-    #[error("it runs again")]
+    #[error("the node is still running")]
     StillRunning,
     #[error("{reason}")]
     ProcessUnknown { reason: String },
     /// Another task changed the fence between reading and locking it.
-    #[error("it changes")]
+    #[error("another task changed the fence at the same time")]
     FenceChanged,
-    #[error("the address of the seed's agent is not known")]
+    #[error("the address of the agent that has the recovery image is unknown")]
     SeedAddressUnknown,
-    #[error("the image of {host} is not to be had: {error}")]
+    #[error("cannot download the recovery image from {host}: {error}")]
     Fetch { host: String, error: TransferError },
     #[error("{}", ErrorChain(.0))]
     Commit(ControlError),
 
-    #[error("its data dir is held by {owner}")]
+    #[error("the data directory is locked by {owner}")]
     DataDirLocked { owner: String },
-    #[error("where the data of {node} is cannot be told")]
+    #[error("the data directory of {node} is unknown")]
     DataDirUnknown { node: String },
-    #[error("its fence is gone")]
+    #[error("the member record has no fence file")]
     FenceMissing,
-    #[error("the image is gone")]
+    #[error("the recovery image is missing or corrupt")]
     ImageMissing,
-    #[error("the image: {0}")]
+    #[error("cannot read the recovery image: {0}")]
     ImageUnreadable(io::Error),
     /// The image is on another host, but this agent has no control group to fetch it through.
-    #[error("this agent is alone")]
+    #[error("cannot download the recovery image: this agent is not connected to other hosts")]
     NoPeers,
     #[error("{}", ErrorChain(&**.0))]
     Salvage(BoxError),
-    #[error("{} cannot be put away: {reason}", path.display())]
+    #[error("cannot archive {}: {reason}", path.display())]
     CannotArchive { path: PathBuf, reason: String },
     #[error("{reason}")]
     CannotCreate { reason: String },
-    #[error("{free} bytes are free in {}, and it takes up to {needed}", path.display())]
+    #[error("not enough disk space in {}: {free} bytes are free, up to {needed} are needed", path.display())]
     NoSpace { path: PathBuf, free: u64, needed: u64 },
-    #[error("{} is not there, or not built as member {member} of cluster {cluster}", path.display())]
+    #[error("{} is missing, or was not built as member {member} of cluster {cluster}", path.display())]
     NotStaged { path: PathBuf, cluster: ClusterId, member: MemberId },
     #[error("{}", ErrorChain(.0))]
     Record(RecordError),

@@ -89,7 +89,9 @@ impl Seen {
 pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
     let document: Document = match serde_json::from_slice(document) {
         Ok(document) => document,
-        Err(error) => return Seen::unread(format!("its inspection is not understood: {error}")),
+        Err(error) => {
+            return Seen::unread(format!("cannot parse the output of `etcd-node inspect`: {error}"));
+        }
     };
     let start = document.start.map_or_else(Index::default, |start| start.index);
     let log = log(&document, own, start);
@@ -118,33 +120,46 @@ fn log(document: &Document, own: Own, start: Index) -> LogState {
         "absent" if matches!(document.kind.as_str(), "absent" | "empty" | "etcd-node") => {
             return LogState::Empty;
         }
-        "absent" => return LogState::Foreign(format!("its dir is of kind {}", document.kind)),
-        "corrupt" => return LogState::Corrupt(format!("its log is damaged: {}", what())),
-        _ => return LogState::Unread(format!("its log cannot be read: {}", what())),
+        "absent" => {
+            return LogState::Foreign(format!(
+                "the data directory has no etcd-node WAL (kind: {})",
+                document.kind
+            ));
+        }
+        "corrupt" => return LogState::Corrupt(format!("the WAL is corrupt: {}", what())),
+        _ => return LogState::Unread(format!("cannot read the WAL: {}", what())),
     }
     if document.member_id.is_some_and(|found| found != own.member) {
-        return LogState::Foreign("its log is another member's".to_owned());
+        return LogState::Foreign("the WAL belongs to another member".to_owned());
     }
     match (&document.managed, own.claim) {
         (None, Some(_)) => {
-            return LogState::Foreign("its dir was never marked as its own".to_owned()); // R17
+            return LogState::Foreign(
+                "the data directory is not marked as this member's".to_owned(),
+            ); // R17
         }
         (Some(dir), Some(claim)) if dir.claim != claim || dir.cluster_uuid != own.cluster => {
-            return LogState::Foreign("its dir is of another record".to_owned());
+            return LogState::Foreign(
+                "the data directory belongs to another member record".to_owned(),
+            );
         }
         (Some(dir), _) if dir.epoch != own.epoch => {
-            return LogState::Foreign(format!("its dir is of lineage {}", dir.epoch)); // R3
+            return LogState::Foreign(format!(
+                "the data directory belongs to cluster generation {}",
+                dir.epoch
+            )); // R3
         }
         _ => {}
     }
     let Some(last) = document.last else { return LogState::Empty };
     if document.applied.is_some_and(|applied| applied > last.index) {
-        let text = format!("its log ends at {}, before what its key space has applied", last.index);
+        let text =
+            format!("the WAL ends at index {}, before the database's applied index", last.index);
         return LogState::Corrupt(text); // R17
     }
     // An image needs the database for the state before the log's first entry.
     if document.backend.integrity.state != "intact" && start > Index::default() {
-        let text = format!("its key space is lost, and its log begins after entry {start}");
+        let text = format!("the database is lost, and the WAL only starts after index {start}");
         return LogState::Corrupt(text);
     }
     let hard_state = document.hard_state.as_ref();

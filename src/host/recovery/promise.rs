@@ -54,7 +54,7 @@ pub(crate) async fn fence(
     let attempt = order.attempt;
     let entry = RecoveryEntry::Attested { attempt, member, attestation };
     host.control.commit(Entry::Recovery(entry)).await?;
-    Ok(format!("stopped; epoch {} is promised", attempt.epoch))
+    Ok(format!("stopped and fenced for cluster generation {}", attempt.epoch))
 }
 
 /// Durably accepts the choice and commits the acceptance.
@@ -152,7 +152,7 @@ async fn follow(host: &Arc<Host>, state: &ControlState) -> bool {
     let mut is_settled = true;
     for name in host.nodes().into_keys() {
         if let Err(reason) = follow_node(host, state, lineage, &name).await {
-            tracing::warn!(node = name, "its fence is not as it should be: {reason}");
+            tracing::warn!(node = name, "cannot update the recovery fence: {reason}");
             is_settled = false;
         }
     }
@@ -196,7 +196,11 @@ async fn follow_node(
         return Err(RecoveryError::FenceChanged);
     }
     record.write(&next)?;
-    tracing::info!(node = name, "its promise of epoch {} is over", fence.promised.epoch);
+    tracing::info!(
+        node = name,
+        "released the recovery fence for cluster generation {}",
+        fence.promised.epoch
+    );
     Ok(())
 }
 

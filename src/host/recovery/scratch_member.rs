@@ -151,7 +151,11 @@ impl ScratchMember {
         // `kill` fails only if the process has already exited.
         node.kill().unwrap_or_default();
         node.wait()?;
-        let text = |why| format!("the copy does not serve: {why}; {log} has its last words");
+        let text = |why| {
+            format!(
+                "the test member restored from the snapshot does not serve requests: {why}; see {log}"
+            )
+        };
         let answer =
             answer.map_err(|error| io::Error::new(error.kind(), text(error.to_string())))?;
         for left in [&self.socket, &self.log] {
@@ -166,15 +170,15 @@ impl ScratchMember {
         let begun = Instant::now();
         loop {
             let answer = timeout(ANSWER_MAX, write_and_read(&self.socket)).await;
-            let answer = answer.unwrap_or_else(|_elapsed| Err("no answer".into()));
+            let answer = answer.unwrap_or_else(|_elapsed| Err("no response".into()));
             let Err(reason) = answer else { return Ok(()) };
             if let Some(status) = node.try_wait()? {
                 let killed = status.signal() == Some(SIGKILL);
                 let kind = if killed { io::ErrorKind::Interrupted } else { io::ErrorKind::Other };
-                return Err(io::Error::new(kind, format!("its node ended: {status}")));
+                return Err(io::Error::new(kind, format!("the process exited: {status}")));
             }
             if begun.elapsed() > SERVES_MAX {
-                let text = format!("no answer within {SERVES_MAX:?}: {reason}");
+                let text = format!("no response within {SERVES_MAX:?}: {reason}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

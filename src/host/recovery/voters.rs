@@ -124,9 +124,11 @@ fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
     match &probe.status {
         Fact::Known(status) => attest::running(status.term, status.commit, status.applied, epoch),
         Fact::Unknown(_) if is_lost || last == Some(Cause::KeySpaceLost) => {
-            let what = "its key space is lost, and no other member has given its own";
+            let what = "the database is lost, and no other member has supplied a copy";
             Seen { log: LogState::Corrupt(what.to_owned()), ..Seen::unread(String::new()) }
         }
-        Fact::Unknown(reason) => Seen::unread(format!("it runs, and says nothing: {reason}")),
+        Fact::Unknown(reason) => {
+            Seen::unread(format!("the node is running but does not respond: {reason}"))
+        }
     }
 }

@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(look_at(&dir.path().join("absent")), Fact::Known(DataDir::Empty));
         assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty));
         drop(fs::File::create(dir.path().join(".touch")).unwrap());
-        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty), "a real etcd begins");
+        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty), "upstream etcd is starting");
         fs::create_dir_all(dir.path().join("member/snap")).unwrap();
         for others in ["lost+found", ".snapshot/hourly.0", ".ssh", "archive/n1-ab"] {
             fs::create_dir_all(dir.path().join(others)).unwrap();

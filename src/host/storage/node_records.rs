@@ -182,7 +182,9 @@ impl RecordVerdict {
     /// recorded member.
     pub(crate) fn apply_to(&self, found: Fact<DataDir>, is_own: bool) -> Fact<DataDir> {
         match (self, &found) {
-            (Self::Unusable(reason), _) => Fact::Unknown(format!("its record: {reason}")),
+            (Self::Unusable(reason), _) => {
+                Fact::Unknown(format!("the member record is unusable: {reason}"))
+            }
             (Self::Fenced, _) => Fact::Known(DataDir::Fenced), // R3
             // Like any stale directory, it is archived and never started (R3).
             (Self::Older, Fact::Known(DataDir::Formed { .. })) => Fact::Known(DataDir::Stale),

@@ -26,7 +26,7 @@ const SPARE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A directory could not be moved. The move must be repeated or reversed.
 #[derive(Debug, thiserror::Error)]
-#[error("{} to {}: {error}", from.display(), to.display())]
+#[error("cannot move {} to {}: {error}", from.display(), to.display())]
 pub struct MoveError {
     from: PathBuf,
     to: PathBuf,
@@ -68,26 +68,26 @@ fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     }
     let target = match Folder::find_target(to) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return why(format!("{shown} is a file, or below one"));
+            return why(format!("{shown} or one of its parents is a file"));
         }
         found => found?,
     };
     if target.is_used(disk)? {
-        return why(format!("{shown} is there already, with something in it"));
+        return why(format!("{shown} exists and is not empty"));
     }
     if !from.try_exists()? {
         return Err(io::ErrorKind::NotFound.into());
     }
     let source = Folder::find(from)?;
     if let Some(hindrance) = source.hindrance()? {
-        return why(format!("{at} cannot be put away: {hindrance}"));
+        return why(format!("cannot archive {at}: {hindrance}"));
     }
     if let Some(obstacle) = target.obstacle()? {
-        return why(format!("{shown} cannot be made: {obstacle}"));
+        return why(format!("cannot create {shown}: {obstacle}"));
     }
     let near = nearest(target.path())?;
     if !near.is_dir() {
-        return why(format!("{} is no folder", near.display()));
+        return why(format!("{} is not a directory", near.display()));
     }
     if !source.stays() && disk::is_one_file_system(from, &near)? {
         return Ok(None);
@@ -95,8 +95,10 @@ fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     let (needed, free) = (source.bytes(disk)?, disk.free_bytes(&near)?);
     let needed = needed.saturating_add(SPARE_BYTES);
     if free < needed {
-        let text =
-            format!("there are {free} bytes free in {}, and it takes {needed}", near.display());
+        let text = format!(
+            "not enough disk space in {}: {free} bytes are free, {needed} are needed",
+            near.display()
+        );
         return why(text);
     }
     Ok(None)
@@ -162,11 +164,11 @@ fn move_dir(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>> 
             return Ok(None);
         }
         (false, false) => {
-            let text = "neither is there";
+            let text = "neither directory contains data";
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         (true, true) => {
-            let text = "both are there";
+            let text = "both directories contain data";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
     }

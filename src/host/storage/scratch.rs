@@ -45,7 +45,10 @@ fn clear_one(folder: &Path, is_own: &dyn Fn(&str) -> bool) -> io::Result<()> {
     let names: BTreeSet<String> =
         RealDisk.list(folder)?.into_iter().map(|item| item.name).collect();
     if let Some(foreign) = names.iter().find(|name| !is_own(name)) {
-        let text = format!("{} holds {foreign:?}, which no recovery put there", folder.display());
+        let text = format!(
+            "refusing to delete {}: it contains {foreign:?}, which the manager did not create",
+            folder.display()
+        );
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
     }
     disk::purge(above, name)

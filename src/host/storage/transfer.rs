@@ -29,13 +29,13 @@ pub enum TransferError {
     /// The sender or the connection failed.
     #[error("{}", ErrorChain(&**.0))]
     Interrupted(BoxError),
-    #[error("nothing came for {STALL:?}")]
+    #[error("no data received for {STALL:?}")]
     Stalled,
-    #[error("it is longer than {expected} bytes")]
+    #[error("received more than the expected {expected} bytes")]
     TooLong { expected: u64 },
-    #[error("it ends after {received} of {expected} bytes")]
+    #[error("received only {received} of {expected} bytes")]
     Truncated { received: u64, expected: u64 },
-    #[error("its digest is not that of what was made")]
+    #[error("the SHA-256 checksum does not match")]
     DigestMismatch,
     #[error(transparent)]
     Write(#[from] io::Error),

@@ -23,20 +23,20 @@ use crate::{
 /// Why a task did not take effect. [`Self::kind`] classifies the variants.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
-    #[error("no spec was applied")]
+    #[error("no spec has been applied")]
     NoSpec,
     #[error("{node} is not in the spec")]
     NotInSpec { node: String },
     /// R3: the task was issued for a cluster generation that has been replaced.
-    #[error("it was to be started for epoch {epoch}, which is over")]
+    #[error("the start was requested for cluster generation {epoch}, which has been replaced")]
     EpochOver { epoch: u64 },
-    #[error("the operator stopped it")]
+    #[error("the node was stopped by an operator")]
     StoppedByOperator,
     /// The previous configuration no longer fits the node's directories or peers.
     #[error("{reason}")]
     CannotRollBack { reason: String },
     /// R4: upstream etcd would delete the archives in the mount point.
-    #[error("{WAL_DIR_IS_MOUNT_POINT}: name a folder below {}", path.display())]
+    #[error("{WAL_DIR_IS_MOUNT_POINT}. Set `wal-dir` to a subdirectory of {}", path.display())]
     WalDirIsMountPoint { path: PathBuf },
     #[error("{reason}")]
     MoveTargetUnusable { reason: String },
@@ -45,18 +45,18 @@ pub enum TaskError {
     #[error(transparent)]
     Certificates(#[from] CertificateError),
 
-    #[error("there is no node {node} here")]
+    #[error("node {node} is not supervised on this host")]
     NotSupervised { node: String },
-    #[error("the leader does not run")]
+    #[error("the leader is not running")]
     LeaderNotRunning,
     #[error(transparent)]
     LeaderTransfer(#[from] LeaderTransferError),
 
-    #[error("its last order is unreadable")]
+    #[error("cannot read the configuration of the node's last start")]
     LastStartUnreadable,
-    #[error("its data is held by {owner}")]
+    #[error("the data directory is locked by {owner}")]
     DataDirLocked { owner: String },
-    #[error("{place} does not hold what was moved there")]
+    #[error("after the move, {place} does not contain the expected member")]
     WrongMemberAfterMove { place: DataPlace },
     #[error("{}", ErrorChain(.0))]
     ArchiveRecord(RecordError),

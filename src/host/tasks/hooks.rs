@@ -24,7 +24,7 @@ pub async fn run_hook(
     call: &HookCall,
 ) -> Result<String, TaskError> {
     let Some(wanted) = hook_of(spec, call) else {
-        return Ok("there is no hook any more".to_owned());
+        return Ok("the hook was removed from the spec".to_owned());
     };
     if let Some((allow, name)) = host.wanted.rules() {
         allow.permits_hook(&wanted.program, name).map_err(NotAllowed)?;
@@ -41,7 +41,7 @@ pub async fn run_hook(
         output: host.settings.state_dir.join(file),
     };
     hook::run(&hook).await?;
-    Ok("the hook has done its work".to_owned())
+    Ok("the hook succeeded".to_owned())
 }
 
 fn hook_environment(spec: &ClusterSpec, call: &HookCall) -> BTreeMap<String, String> {

@@ -16,7 +16,7 @@ pub const MOVE_LEADER_PAUSE: Duration = Duration::from_millis(20);
 pub enum LeaderTransferError {
     #[error("{0}")]
     Request(Box<ClientError>),
-    #[error("{target} does not lead after {MOVE_LEADER_MAX:?}")]
+    #[error("member {target} did not become the leader within {MOVE_LEADER_MAX:?}")]
     TimedOut { target: MemberId },
 }
 
@@ -31,7 +31,7 @@ pub async fn hand_over(client: &Client, target: MemberId) -> Result<String, Lead
         if let Ok(status) = client.status().await
             && status.leader == Some(target)
         {
-            return Ok(format!("{target} leads"));
+            return Ok(format!("{target} is the leader"));
         }
         if Instant::now() >= deadline {
             return Err(LeaderTransferError::TimedOut { target });

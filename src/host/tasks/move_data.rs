@@ -73,9 +73,13 @@ pub(crate) async fn move_data(
     }
     Ok(match archived.first() {
         Some(place) => {
-            format!("its data is in {}; the old one in {}", relocation.to, place.display())
+            format!(
+                "moved the data to {}; the original is archived in {}",
+                relocation.to,
+                place.display()
+            )
         }
-        None => format!("its data is in {}", relocation.to),
+        None => format!("moved the data to {}", relocation.to),
     })
 }
 
@@ -84,7 +88,7 @@ fn note(host: &Host, name: &str, relocation: &Relocation, place: &Path) {
         at_ms: base::unix_ms(host.settings.clock.wall()),
         node: name.to_owned(),
         from: relocation.from.data_dir.display().to_string(),
-        reason: format!("its data was moved to {}", relocation.to),
+        reason: format!("the data was moved to {}", relocation.to),
         ..Note::default()
     };
     leave_note(&*host.settings.disk, place, note);

@@ -97,7 +97,7 @@ pub const ROWS: &[Row] = &[
     row(RECORDED, FREE, CORRUPT, EITHER_IN, ANY_BOOT, ANY, Action::RepairOrReplace),
     row(RECORDED, FREE, CORRUPT, UNASKED, ANY_BOOT, ANY, Action::AttestLost),
     row(RECORDED, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
-    row(RECORDED, FREE, NEWER, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R17: the record was put back
+    row(RECORDED, FREE, NEWER, ANY_LISTED, ANY_BOOT, ANY, Action::WaitForRecord), // R17: the record was rolled back
 
     // The directory is empty, and the member has a record.
     row(FORMED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),

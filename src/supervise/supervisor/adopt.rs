@@ -34,7 +34,8 @@ impl Task {
     pub(crate) async fn adopt(&mut self) {
         self.live = Live::Idle;
         if self.is_shim_unrecorded().await {
-            return self.mark_unknown("its shim has not put its start on record yet".to_owned());
+            return self
+                .mark_unknown("the node's shim process has not recorded the start yet".to_owned());
         }
         let disk = &*self.context.disk;
         let run = match self.dir.run(disk) {
@@ -69,7 +70,7 @@ impl Task {
             if Self::is_alive(&run.process) {
                 if !Self::holds_data_dir(&run) {
                     let reason = format!(
-                        "pid {} runs, but another process holds {}",
+                        "pid {} is running, but another process has locked {}",
                         run.process.pid,
                         run.data_dir.display()
                     );
@@ -80,7 +81,7 @@ impl Task {
             return self.watch(run);
         }
         if Self::is_alive(&run.process) {
-            let adopted = format!("adopted pid {}, whose shim is gone", run.process.pid);
+            let adopted = format!("adopted pid {}, whose shim process had exited", run.process.pid);
             self.take_over(run).await;
             if matches!(self.live, Live::Watching { .. }) {
                 self.event(adopted);
@@ -180,7 +181,10 @@ impl Task {
             self.retry_later(order, phase, obstacle.to_string());
             return Err(obstacle);
         }
-        self.event(format!("adopted pid {}, which no record named", run.process.pid));
+        self.event(format!(
+            "adopted pid {}, which was running without a run record",
+            run.process.pid
+        ));
         self.take_over(run).await;
         match &self.publish.borrow().phase {
             Phase::Running(_) => Ok(()),

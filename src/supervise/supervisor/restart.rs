@@ -32,7 +32,7 @@ impl Task {
             Ok(order) => {
                 self.publish.send_modify(|state| state.restarts += 1);
                 if let Err(error) = self.launch(order).await {
-                    tracing::warn!(node = self.node, "not restarted: {error}");
+                    tracing::warn!(node = self.node, "cannot restart the node: {error}");
                 }
             }
             Err(reason) => {
@@ -62,7 +62,7 @@ impl Task {
         match self.dir.exit(&*self.context.disk) {
             Record::Known(exit) if exit.run == run.run => self.on_node_end(&exit),
             _ if run.process.is_alive().unwrap_or(true) => {
-                self.event(format!("its shim {} was killed; a new one takes over", run.shim.pid));
+                self.event(format!("shim process {} was killed; starting a new one", run.shim.pid));
                 self.take_over(*run).await;
             }
             _ => self.on_node_end(&self.unseen_end(&run)),
@@ -74,7 +74,7 @@ impl Task {
         let mut seen = EndSeen::of(exit);
         let port = exit.facts().port_refused();
         if let Some(owner) = port.and_then(|port| Some((port, port_owner(port)?))) {
-            seen.text = format!("{}; port {} is held by {}", seen.text, owner.0, owner.1);
+            seen.text = format!("{}; port {} is in use by {}", seen.text, owner.0, owner.1);
         }
         let text = seen.text.clone();
         let asked = !self.stop_answers.is_empty() || !self.context.policy.is_wanted(&self.node);
@@ -129,19 +129,19 @@ impl Task {
 
     fn decide(&mut self, action: ExitAction, exit: &ExitRecord) -> (Live, Phase, String) {
         let (after, crash_loop) = match self.next_pause(action, exit.lasted()) {
-            Decision::StayDown => return (Live::Idle, Phase::Held, "; it stays down".to_owned()),
+            Decision::StayDown => return (Live::Idle, Phase::Held, "; not restarting".to_owned()),
             Decision::Restart { after } => (after, false),
             Decision::CrashLoop { after, .. } => (after, true),
         };
         let Record::Known(order) = self.dir.read_order(&*self.context.disk) else {
-            let reason = "its order cannot be read".to_owned();
+            let reason = "cannot read the configuration of the node's last start".to_owned();
             let then = format!("; {reason}");
             return (Live::unknown(), Phase::Unknown { reason }, then);
         };
         let phase = Phase::BackingOff { launch: order.launch.clone(), crash_loop };
         let until = tokio::time::Instant::now() + after;
         let looping = if crash_loop { "; crash loop" } else { "" };
-        let then = format!("{looping}; starts again in {after:.1?}");
+        let then = format!("{looping}; restarting in {after:.1?}");
         (Live::Pausing { until, order: Box::new(order) }, phase, then)
     }
 

@@ -104,7 +104,7 @@ fn a_node_is_not_stopped_for_a_user_that_is_not_there() -> Result<()> {
     let pid = pid_of(&managed.status()?["members"][0])?;
     managed.write_spec("[defaults]\nuser = \"no-such-user\"\n")?;
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains("there is no user \"no-such-user\""), "{said}");
+    ensure!(said.contains("user \"no-such-user\" does not exist"), "{said}");
     assert_eq!(pid_of(&managed.status()?["members"][0])?, pid);
     Ok(())
 }

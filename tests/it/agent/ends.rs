@@ -59,8 +59,8 @@ fn a_full_disk_is_named_as_such() -> Result<()> {
     let managed = Managed::new(1, spec)?;
     let _disk = SmallDisk::mount(&managed.root().join("data").join("n1"), "256k")?;
     let (said, member) = failed_apply(&managed, "disk-full")?;
-    ensure!(said.err.contains("the disk is full"), "{said:?}");
-    ensure!(member["last_exit"]["remedy"].to_string().contains("free space"), "{member}");
+    ensure!(said.err.contains("disk full"), "{said:?}");
+    ensure!(member["last_exit"]["remedy"].to_string().contains("free disk space"), "{member}");
     Ok(())
 }
 

@@ -44,7 +44,7 @@ fn a_killed_shim_is_replaced_under_its_running_node() -> Result<()> {
     let shim = parent_of(node)?;
     kill(shim, Signal::SIGKILL)?;
     let said =
-        |status: &serde_json::Value| status["journal"].to_string().contains("a new one takes over");
+        |status: &serde_json::Value| status["journal"].to_string().contains("starting a new one");
     wait::until_blocking(super::SOON, "the agent puts a new shim under it", || {
         let status = managed.status()?;
         ensure!(said(&status), "{}", status["journal"]);

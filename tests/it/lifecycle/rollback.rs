@@ -85,10 +85,13 @@ async fn a_damaged_record_holds_its_node_and_a_lost_one_is_made_anew() -> Result
     let fence = fs::read(own.join("fence"))?;
     fs::write(own.join("fence"), &fence[..fence.len() / 2])?;
     let refused = managed.run(&["start", "n2", "--timeout", "3s"])?;
-    ensure!(refused.code == 1 && refused.err.contains("its record"), "{refused:?}");
+    ensure!(refused.code == 1 && refused.err.contains("member record"), "{refused:?}");
     ensure!(managed.status()?["members"][1]["pid"].is_null(), "nothing was started");
     let plan = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(plan.out.contains("its record: ") && !plan.out.contains("+ "), "R13: {plan:?}");
+    ensure!(
+        plan.out.contains("member record is unusable: ") && !plan.out.contains("+ "),
+        "R13: {plan:?}"
+    );
 
     fs::rename(own, own.with_extension("damaged"))?;
     ok(&managed, &["start", "n2"])?;

@@ -186,7 +186,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
 fn give_back(by_hand: &ByHand, scripts: &str) -> Result<()> {
     let said = by_hand.adopt(&["--undo"])?;
     ensure!(
-        said.code == 0 && said.out.contains("/etc/init.d/etcd is as it was before"),
+        said.code == 0 && said.out.contains("restored /etc/init.d/etcd to its state before"),
         "{said:?}"
     );
     assert_eq!(by_hand.script_of(16)?, scripts);
@@ -243,7 +243,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     ensure!(status()?["converged"] == true, "{:#}", status()?);
     let said = run(&["adopt", "--undo"])?;
     ensure!(
-        said.code == 0 && said.out.contains("/etc/init.d/etcd is as it was before"),
+        said.code == 0 && said.out.contains("restored /etc/init.d/etcd to its state before"),
         "{said:?}"
     );
     let pid = run(&["adopt", "other.toml", "--dry-run"])?.err;
@@ -278,7 +278,7 @@ fn after_an_upgrade_nothing_is_given_back_before_the_old_script_starts_the_new_r
     ensure!(by_hand.script_of(15)?.contains("DAEMON_ARGS="), "nothing was given back");
     fs::copy(&next, &etcd)?;
     let said = run(&["adopt", "--undo"])?;
-    ensure!(said.code == 0 && said.out.contains("is as it was before"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains("to its state before the adoption"), "{said:?}");
     ensure!(run(&["stop", "--agent"])?.code == 0, "its agent ends");
     Ok(())
 }

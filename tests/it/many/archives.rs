@@ -42,7 +42,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
         Ok::<_, anyhow::Error>(found)
     })?;
     for (archive, host) in found.iter().zip(0..) {
-        ensure!(archive["reason"] == "its cluster was destroyed", "{archive}");
+        ensure!(archive["reason"] == "the cluster was destroyed", "{archive}");
         let node = archive["node"].as_str().unwrap_or_default();
         let on = archive["host"].as_str().unwrap_or_default();
         ensure!(on == node.replace('n', "10.0.34."), "{host}: {archive}");

@@ -62,6 +62,6 @@ fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     let log = hosts.log_of(15);
-    ensure!(log.contains("n15: stopped with its host's service"), "{log}");
+    ensure!(log.contains("n15: stopped because the host's service is stopping"), "{log}");
     Ok(())
 }

@@ -211,7 +211,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
     })?;
     assert_eq!(now["cluster_id"], before["cluster_id"], "the same lineage");
     let told = now["notes"].to_string();
-    ensure!(told.contains("the key space of n17 was damaged"), "its disk may fail: {told}");
+    ensure!(told.contains("the database of n17 was corrupt"), "its disk may fail: {told}");
     ensure!(!told.contains("n16"), "that of n16 was removed, not damaged: {told}");
     for number in [15, 16, 17] {
         assert_eq!(read(&hosts, number)?.0.len(), 50);

@@ -260,7 +260,7 @@ fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Res
     wait::until_blocking(SOON, "it could not be started again", || {
         let member = managed.status()?["members"][0].clone();
         let reason = member["reason"].to_string();
-        let is_told = reason.contains("the disk is full") && reason.contains("since then");
+        let is_told = reason.contains("disk full") && reason.contains("the restart failed");
         ensure!(member["state"] == "backing-off" && is_told, "{member:#}");
         Ok::<_, anyhow::Error>(())
     })?;

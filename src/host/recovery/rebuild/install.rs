@@ -69,10 +69,10 @@ pub(crate) async fn install(
     let kept = kept.filter(|kept| settings.disk.exists(kept).unwrap_or(false));
     let places: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
     Ok(match (places.as_slice(), kept) {
-        ([], _) => "there was no old data".to_owned(),
-        (places, None) => format!("the old data is in {}", places.join(" and ")),
+        ([], _) => "there was no old data to archive".to_owned(),
+        (places, None) => format!("the old data is archived in {}", places.join(" and ")),
         (places, Some(kept)) => format!(
-            "the old data is in {}, with a backup of what the new lineage began with: {}",
+            "the old data is archived in {}; a snapshot of the recovered state is in {}",
             places.join(" and "),
             kept.display()
         ),
@@ -248,7 +248,7 @@ impl Installation {
             at_ms: self.at_ms,
             node: self.node.clone(),
             from: from.display().to_string(),
-            reason: format!("lineage {} took its place", self.choice.lineage.epoch),
+            reason: format!("replaced by cluster generation {}", self.choice.lineage.epoch),
             ..Note::default()
         };
         leave_note(&*self.disk, archived, note);

@@ -186,7 +186,10 @@ fn give_staged(staged: &DataPlace, account: Option<&Account>) -> io::Result<()> 
     };
     for dir in std::iter::once(&staged.data_dir).chain(&staged.wal_dir) {
         if !give(dir, account)? {
-            let text = format!("{} is behind a link that another than root made", dir.display());
+            let text = format!(
+                "cannot change the owner of {}: the path contains a symlink that a non-root user could have created",
+                dir.display()
+            );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
     }

@@ -163,7 +163,7 @@ fn the_record_verdict_overrides_the_content_of_the_dir() {
     assert_eq!(known(RecordVerdict::Unmarked, FORMED, false), Fact::Known(FORMED), "another's");
     assert_eq!(known(RecordVerdict::Fenced, FORMED, true), Fact::Known(DataDir::Fenced));
     let said = known(RecordVerdict::Unusable("damaged".to_owned()), FORMED, true);
-    assert_eq!(said, Fact::Unknown("its record: damaged".to_owned()));
+    assert_eq!(said, Fact::Unknown("the member record is unusable: damaged".to_owned()));
 }
 
 #[test]

@@ -45,8 +45,9 @@ fn walk(case: &Case, has_backup: bool) -> Result<Vec<String>> {
             let has_exited = member["pid"] != before["members"][at]["pid"];
             ensure!(has_exited || !LASTING[1..].contains(fault), "{status:#}");
             // Until the node has read its store, no dry run can know of the damage.
-            let is_known =
-                member["role"].is_string() || member["reason"].to_string().contains("key space");
+            let is_known = member["role"].is_string()
+                || member["reason"].to_string().contains("key space")
+                || member["last_exit"]["cause"] == "key-space-lost";
             ensure!(is_known || *fault != Some(Fault::StoreDamaged), "{status:#}");
         }
         Ok::<_, anyhow::Error>(())
