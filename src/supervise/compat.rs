@@ -1,10 +1,21 @@
-//! Event texts that other agents parse. Do not reword them.
+//! Texts that are matched across processes and releases. Do not reword them.
 //!
 //! The replicated event log stores a node event as plain text. Every agent, including releases 23db566 and e3bad29, recognises
 //! the events after which a node is down by these prefixes.
 
 const EXITED: &str = "ended: ";
 const NOT_RESTARTED: &str = "not restarted: ";
+
+/// Lower-case fragments of the fatal messages of `etcd-node` by which its exits are classified. These causes have no
+/// exit status of their own, and the node may be of another release than the agent.
+pub(crate) mod node_log {
+    pub(crate) const RECORD_UNWRITABLE: &str = "the record cannot be written";
+    pub(crate) const DATA_DIR_IN_USE: &str = "data dir is in use";
+    pub(crate) const NO_DATABASE_COPY: &str = "no other member gives its key space now";
+    pub(crate) const WAL_CORRUPT: &str = " is corrupt at offset ";
+    /// Follows the reason for rejecting the configuration.
+    pub(crate) const HELP_HINT: &str = "see 'etcd-node --help'";
+}
 
 pub(crate) fn exit_event(details: &str) -> String {
     format!("{EXITED}{details}")

@@ -6,7 +6,7 @@ mod tests;
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
-use crate::logfile::is_trace_head;
+use crate::{compat::node_log, logfile::is_trace_head};
 
 /// The input of [`classify`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -153,7 +153,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         cause: Cause::RecordUnwritable,
         action: ExitAction::StayDown,
         remedy: "repair the disk that holds the member record, then run `etcd-manager start`",
-        matches: |facts| facts.failed() && facts.logged(&["the record cannot be written"]),
+        matches: |facts| facts.failed() && facts.logged(&[node_log::RECORD_UNWRITABLE]),
     },
     Row {
         cause: Cause::PortInUse,
@@ -166,16 +166,14 @@ pub const EXIT_TABLE: [Row; 21] = [
         action: ExitAction::Retry,
         remedy: "stop the process that has locked the data directory",
         matches: |facts| {
-            facts.logged(&["file already locked", "holds the file lock", "data dir is in use"])
+            facts.logged(&["file already locked", "holds the file lock", node_log::DATA_DIR_IN_USE])
         },
     },
     Row {
         cause: Cause::KeySpaceLost,
         action: ExitAction::Strike,
         remedy: "start a member with an intact database; this node will copy it",
-        matches: |facts| {
-            facts.failed() && facts.logged(&["no other member gives its key space now"])
-        },
+        matches: |facts| facts.failed() && facts.logged(&[node_log::NO_DATABASE_COPY]),
     },
     Row {
         cause: Cause::DataDiffers,
@@ -195,7 +193,7 @@ pub const EXIT_TABLE: [Row; 21] = [
                 "failed to recover v3 backend",
                 "found bad file",
                 "file corrupt",
-                " is corrupt at offset ",
+                node_log::WAL_CORRUPT,
             ])
         },
     },
@@ -213,7 +211,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         remedy: "correct the flags in the spec and apply it",
         matches: |facts| {
             // A key file that cannot be read may be on a disk that is mounted later.
-            let is_refusal = facts.logged(&[HINT_AT_HELP]) && !facts.logged(&["(os error "]);
+            let is_refusal = facts.logged(&[node_log::HELP_HINT]) && !facts.logged(&["(os error "]);
             facts.failed() && (is_refusal || facts.logged(&BAD_CONFIGURATION))
         },
     },
@@ -273,8 +271,7 @@ const BAD_CONFIGURATION: [&str; 9] = [
 ];
 /// Upstream etcd panics with this text if it gets a status request after its own removal.
 const PANIC_OF_A_REMOVED_MEMBER: &str = "failed to find local id";
-/// `etcd-node` prints this after the reason for rejecting its configuration.
-const HINT_AT_HELP: &str = "see 'etcd-node --help'";
+
 /// Number of characters of a log line that are quoted in the status.
 const QUOTE_CHARS_MAX: usize = 200;
 const SIGABRT: i32 = 6;
@@ -338,7 +335,7 @@ impl ExitFacts {
     #[must_use]
     pub(crate) fn last_message(&self) -> Option<String> {
         let is_message = |line: &&String| {
-            let is_hint = line.to_lowercase().starts_with(HINT_AT_HELP);
+            let is_hint = line.to_lowercase().starts_with(node_log::HELP_HINT);
             !line.is_empty() && !is_trace_head(line.as_bytes()) && !is_hint
         };
         self.tail.iter().rev().find(is_message).map(|line| shortened(line))

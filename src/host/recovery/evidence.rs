@@ -90,7 +90,9 @@ pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
     let document: Document = match serde_json::from_slice(document) {
         Ok(document) => document,
         Err(error) => {
-            return Seen::unread(format!("cannot parse the output of `etcd-node inspect`: {error}"));
+            return Seen::unread(format!(
+                "cannot parse the output of `etcd-node inspect`: {error}"
+            ));
         }
     };
     let start = document.start.map_or_else(Index::default, |start| start.index);
