@@ -28,7 +28,7 @@ use crate::{
     host::{Host, HostSettings, Node},
     member_client,
     observe::{
-        node::{health_fact, of_this_life, process_fact, status_fact},
+        node::{health_fact, mismatch, of_this_life, process_fact, status_fact},
         place::{cannot_listen, places, storage, target},
         report::HostFacts,
     },
@@ -295,8 +295,8 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
 
 fn without_key_space(sources: &Sources<'_>) -> Vec<String> {
     let nodes = sources.nodes.iter();
-    let lost = nodes
-        .filter(|(_, (node, probe))| probe::key_space::is_lost(sources.disk, node, probe));
+    let lost =
+        nodes.filter(|(_, (node, probe))| probe::key_space::is_lost(sources.disk, node, probe));
     lost.map(|(name, _)| name.clone()).collect()
 }
 
@@ -388,7 +388,7 @@ fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> No
         _ => None,
     };
     if let Some(answering) = answering.filter(|answering| Some(*answering) != own) {
-        let reason = format!("a different member ({answering}) is answering on the node's port");
+        let reason = mismatch(&node.name, answering, own, recorded);
         node.status = Fact::Unknown(reason.clone());
         node.health = Fact::Known(Health::Unhealthy(reason));
     }

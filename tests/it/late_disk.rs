@@ -47,7 +47,7 @@ fn a_node_starts_when_its_data_appears() -> Result<()> {
         format!("binary = {:?}\n", oracle::tool(Version::V35, "etcd")?.display().to_string());
     for binary in ["", &stock] {
         let managed = Managed::new(1, &format!("[defaults]\n{binary}"))?;
-        boot_without(&managed, "data/n1", " held ")?;
+        boot_without(&managed, "data/n1", "data/n1 is missing")?;
     }
     Ok(())
 }

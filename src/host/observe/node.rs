@@ -77,6 +77,27 @@ pub(crate) fn process_fact(
     })
 }
 
+/// Explains why the member that answers on a node's port is not the one in its data directory, `stored`.
+pub(crate) fn mismatch(
+    node: &str,
+    answering: MemberId,
+    stored: Option<MemberId>,
+    recorded: Option<MemberId>,
+) -> String {
+    match stored {
+        _ if recorded != Some(answering) => {
+            format!("a different member ({answering}) is answering on the node's port")
+        }
+        Some(stored) => format!(
+            "the data directory now holds member {stored}, but the running process is member {answering}. Unmount the disk \
+             that was mounted there or move the directory away, then run `etcd-manager member replace {node}`"
+        ),
+        None => format!(
+            "the data directory holds no readable WAL of the running member {answering}. Check its disk"
+        ),
+    }
+}
+
 /// Whether the CA bundles have changed since the process started. A missing bundle does not count
 /// as a change.
 fn has_other_bundles(run: &RunRecord) -> bool {
@@ -93,6 +114,10 @@ pub(crate) fn health_fact(
 ) -> Fact<Health> {
     let Some(run) = node.phase.running() else {
         let reason = match (&node.phase, node.ended()) {
+            // The refusal to restart matters more than the exit, which may have been an ordinary shutdown.
+            (Phase::Held, _) if node.obstacle.is_some() => {
+                node.obstacle.clone().unwrap_or_default()
+            }
             (Phase::BackingOff { .. } | Phase::Held, Some(ended)) => {
                 format!("the process exited: {ended}")
             }
@@ -139,5 +164,17 @@ fn role(member: MemberId, leader: Option<MemberId>, is_learner: bool) -> Role {
         _ if is_learner => Role::Learner,
         Some(leader) if leader == member => Role::Leader,
         _ => Role::Follower,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_swapped_data_directory_is_distinguished_from_another_process() {
+        let (own, other) = (MemberId::new(1), MemberId::new(2));
+        assert!(mismatch("n1", own, Some(other), Some(own)).contains("member replace n1"));
+        assert!(mismatch("n1", other, Some(own), Some(own)).contains("a different member"));
     }
 }

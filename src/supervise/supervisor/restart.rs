@@ -39,7 +39,10 @@ impl Task {
                 let is_reported = matches!(self.publish.borrow().phase, Phase::Held);
                 if !(is_data_missing && is_reported) {
                     self.event(compat::restart_refused_event(&reason.to_string()));
-                    self.publish.send_modify(|state| state.phase = Phase::Held);
+                    self.publish.send_modify(|state| {
+                        state.phase = Phase::Held;
+                        state.obstacle = Some(reason.to_string());
+                    });
                 }
                 if is_data_missing {
                     let until = tokio::time::Instant::now() + DATA_POLL;
