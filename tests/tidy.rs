@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Which crate may import which (docs/architecture.md, "Who may import whom").
+/// Which crate may import which (docs/architecture.md, "Crates").
 const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("disk", &["base"]),
