@@ -252,7 +252,7 @@ class Hosts:
 
 
 def change_settings(hosts: Hosts) -> None:
-    """Provokes every end of a trial and every outcome of a goal."""
+    """Triggers every outcome of a trial and of a goal."""
     hosts.sections["defaults.flags"] = "snapshot-count = 5000"
     hosts.apply("--deadline=1ms", expect=[6])
     hosts.apply()

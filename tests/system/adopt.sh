@@ -1,7 +1,11 @@
 #!/bin/bash
-# One machine whose etcd is started by a script or a unit that somebody has written, under systemd: the package is installed beside
-# it, the cluster is adopted, and given back: adopt.sh ROOT PACKAGE ETCD_DIR HOW. HOW is script or unit, ETCD_DIR has a
-# real etcd and its etcdctl, ROOT is a tree with systemd (docs/testing.md); it is not changed. Run by hand, as root.
+# Tests adoption on one systemd host whose etcd is started by a custom init script or unit. It installs the package,
+# adopts the cluster and undoes the adoption.
+#
+# Usage, as root: adopt.sh ROOT PACKAGE ETCD_DIR script|unit
+#
+# ROOT is a root file system with systemd (docs/testing.md) and is not modified. ETCD_DIR holds a stock etcd and
+# etcdctl.
 set -u
 root=$(realpath "$1") package=$(realpath "$2") programs=$(realpath "$3") how=$4
 kind=${package##*.}
@@ -39,7 +43,7 @@ END
     chmod 755 "$start_file"
 else
     start_file=$work/root/etc/systemd/system/etcd.service
-    # As `systemctl edit` leaves it.
+    # A drop-in, as `systemctl edit` creates it.
     mkdir "$start_file.d"; printf '[Service]\nLimitNOFILE=12345\n' >"$start_file.d/override.conf"
     printf '[Service]\nType=notify\nExecStart=/usr/local/bin/etcd %s\nRestart=always\n[Install]\nWantedBy=multi-user.target\n' "$(echo $flags)" >"$start_file"
 fi
@@ -48,23 +52,23 @@ boot
 [ "$how" = unit ] || inside update-rc.d etcd defaults
 inside systemctl daemon-reload
 [ "$how" = script ] || inside systemctl enable -q etcd
-inside systemctl start etcd; seen "etcd runs by a $how of its own" inside etcdctl put key value
+inside systemctl start etcd; seen "etcd is started by a custom $how" inside etcdctl put key value
 
 before=$(etcd); install "$package"; cat "$work/said" | tail -n 3
-{ cmp -s "$start_file" "$work/started" && same; } || failed "the package touched what runs"
+{ cmp -s "$start_file" "$work/started" && same; } || failed "installing the package changed the running etcd or its start file"
 reboot; seen "the same $how starts etcd at the next boot, with the package installed" runs
 before=$(etcd)
 
 if [ "$how" = script ]; then
-    # As on one host of several: its agent is there before, by the package's unit.
+    # As in a multi-host cluster, start the agent through the package's unit before adopting.
     echo 'DAEMON_ARGS="--config /etc/etcd-manager/agent.toml"' >"$work/root/etc/etcd-manager/service.conf"
     sed -i 's/^# host = .*/host = "127.0.0.1"/; s/^# insecure/insecure/; s/^# binaries/binaries/' "$work/root/etc/etcd-manager/agent.toml"
-    inside systemctl start etcd-manager || failed "the agent beside etcd"
+    inside systemctl start etcd-manager || failed "start the agent alongside etcd"
 fi
 inside etcd-manager adopt /etc/etcd-manager/cluster.toml || failed "adopt"
 same || failed "the adoption touched etcd"
-if [ "$how" = unit ] && grep -q LimitNOFILE "$start_file.d/override.conf"; then failed "a setting of the old unit is left in force"; fi
-expect 0 start; seen "service etcd start: systemd's agent keeps the process" is_kept; same || failed "start touched etcd"
+if [ "$how" = unit ] && grep -q LimitNOFILE "$start_file.d/override.conf"; then failed "a drop-in of the old unit is still active"; fi
+expect 0 start; seen "service etcd start: systemd's agent supervises the process" is_kept; same || failed "start touched etcd"
 for verb in start restart reload force-reload condrestart try-restart; do
     expect 0 $verb; seen "service etcd $verb" is_kept; same || failed "service etcd $verb touched etcd"
 done
@@ -73,15 +77,15 @@ again() { [ "$(etcd)" != "$before" ] && runs; }
 seen "a killed etcd is started again" again
 expect 0 stop; [ -z "$(etcd)" ] || failed "stop left etcd"
 expect 0 start; seen "service etcd stop and start" runs
-reboot; seen "the agent starts etcd at the next boot" is_kept; runs || failed "without its data"
+reboot; seen "the agent starts etcd at the next boot" is_kept; runs || failed "etcd lost its data"
 before=$(etcd)
 
 inside etcd-manager adopt --undo /etc/etcd-manager/cluster.toml || failed "adopt --undo"
 { cmp -s "$start_file" "$work/started" && same; } || failed "undo: etcd $before, $(etcd)"
-[ ! -e "$work/root/etc/systemd/system/etcd-manager.service" ] || failed "a unit of ours is left"
+[ ! -e "$work/root/etc/systemd/system/etcd-manager.service" ] || failed "etcd-manager's unit was not removed"
 [ "$how" = script ] || grep -q LimitNOFILE "$start_file.d/override.conf" || failed "a setting of the old unit is lost"
 reboot; seen "after --undo the old $how starts etcd at the next boot" runs
 before=$(etcd); remove; [ "$kind" = rpm ] || inside dpkg -P etcd-manager >"$work/said" 2>&1 || failed "purge"
-{ cmp -s "$start_file" "$work/started" && same; } || failed "the package took etcd along"
-reboot; seen "and without the package" runs
-echo "walked: adopt $how $kind"
+{ cmp -s "$start_file" "$work/started" && same; } || failed "removing the package changed the running etcd or its start file"
+reboot; seen "etcd starts at boot without the package" runs
+echo "passed: adopt $how $kind"

@@ -1,13 +1,13 @@
 # shellcheck shell=bash
-# A container with an init system as pid 1, for the walks beside this file, which source it after setting `root`, a Debian
-# tree that is not changed, and `kind`, deb or rpm. It ends with them.
+# Functions for a container that boots an init system as pid 1. Set `root` (a Debian root file system, which is not
+# modified) and `kind` (deb or rpm) before sourcing this file. The container is removed on exit.
 work=$(mktemp -d /var/tmp/em-container.XXXXXX)
 name=em$$
 leader='' nspawn=''
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
 finish() {
-    # Its init: all else in its pid namespace ends with it.
+    # Killing init kills every process in its PID namespace.
     [ -z "$leader" ] || kill -9 "$leader" 2>/dev/null
     [ -z "$nspawn" ] || wait "$nspawn" 2>/dev/null
     umount "$work/root" && umount "$work" && rmdir "$work"
@@ -21,7 +21,7 @@ printf '127.0.0.1 localhost\n' >"$work/root/etc/hosts"
 mkdir "$work/root/pkg"
 options=/etc/default/etcd
 if [ "$kind" = rpm ]; then
-    # As on Red Hat, the other way round.
+    # Red Hat has /etc/rc.d/init.d, with the symlink in the opposite direction.
     mkdir "$work/root/etc/rc.d"; ln -s ../init.d "$work/root/etc/rc.d/init.d"
     [ -e "$work/root/etc/inittab" ] || cp "$here/redhat-service" "$work/root/usr/sbin/service"
     options=/etc/sysconfig/etcd
@@ -43,7 +43,7 @@ boot() {
         leader=$(cat "/proc/$nspawn/task/$nspawn/children" 2>/dev/null); leader=${leader%% *}
         [ -z "$leader" ] || ! is_up || { inside ip link set lo up; return; }
     done
-    failed "it does not boot"
+    failed "the container did not boot"
 }
 failed() {
     echo "FAILED: $*"
@@ -54,7 +54,7 @@ failed() {
     fi
     exit 1
 }
-# seen WHAT COMMAND...: a bounded look
+# seen DESCRIPTION COMMAND...: polls until the command succeeds, or fails the test.
 seen() {
     what=$1; shift
     for _ in $(seq 200); do "$@" >/dev/null 2>&1 && { echo "ok: $what"; return; }; sleep 0.2; done
@@ -63,13 +63,13 @@ seen() {
 # expect CODE VERB
 expect() {
     inside timeout 100 service etcd "$2" >"$work/said" 2>&1; code=$?
-    [ $code -eq "$1" ] || failed "service etcd $2 gave $code, not $1"
+    [ $code -eq "$1" ] || failed "service etcd $2 exited with status $code, expected $1"
 }
 install() {
     cp "$1" "$work/root/pkg/"
     case $kind in
         deb) inside dpkg --force-confold -i "/pkg/${1##*/}" ;;
-        # Debian's root knows no package `shadow-utils`: files, scripts and upgrades are what is walked.
+        # Debian has no `shadow-utils` package, so skip dependencies. Only files, scripts and upgrades are tested.
         rpm) inside rpm -U --nodeps "/pkg/${1##*/}" ;;
     esac >"$work/said" 2>&1 || failed "install $1"
 }
@@ -77,7 +77,7 @@ remove() {
     case $kind in deb) inside dpkg -r etcd-manager ;; rpm) inside rpm -e etcd-manager ;; esac >"$work/said" 2>&1 ||
         failed "remove"
 }
-# Not those that an agent asks for their version.
+# Excludes the `--version` processes that an agent runs.
 nodes() { inside pgrep -fx /usr/bin/etcd-node | sort; }
 three() { [ "$(nodes | grep -c .)" -eq 3 ]; }
 none() { [ -z "$(nodes)" ]; }

@@ -1,8 +1,11 @@
 #!/bin/bash
-# A program on etcd's own Go client sees the same of ours and of a real etcd: go-client.sh NODE ETCD.
-# Needs Debian 12's golang-go and golang-etcd-server-dev. Run by hand.
+# Checks that a program using etcd's Go client sees the same results from etcd-node and stock etcd.
+#
+# Usage: go-client.sh NODE ETCD
+#
+# Requires Debian 12's golang-go and golang-etcd-server-dev. Not run in CI.
 set -euo pipefail
-[ $# = 2 ] || { echo "go-client.sh: takes the paths of etcd-node and of a real etcd" >&2; exit 2; }
+[ $# = 2 ] || { echo "go-client.sh: expected the paths of etcd-node and a stock etcd" >&2; exit 2; }
 unset "${!ETCD@}"
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -r "$work"' EXIT
@@ -10,7 +13,7 @@ GO111MODULE=off GOPATH=/usr/share/gocode go build -o "$work/walk" "$(dirname "$0
 
 free_url() { python3 -c 'import socket; print("http://127.0.0.1:%d" % socket.create_server(("127.0.0.1", 0)).getsockname()[1])'; }
 
-# walk NAME PROGRAM. The client waits for the server, for a minute at most.
+# walk NAME PROGRAM: starts a server and runs the client, which waits up to a minute for it.
 walk() {
     local url
     url=$(free_url)
@@ -23,4 +26,4 @@ walk real "$2"
 walk ours "$1"
 diff "$work/real.seen" "$work/ours.seen"
 cat "$work/ours.seen"
-echo "ok: the same of both"
+echo "ok: both servers gave the same results"

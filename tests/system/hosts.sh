@@ -1,7 +1,11 @@
 #!/bin/bash
-# Three hosts, 10.0.34.15 to 17, each a container with an init system as pid 1 and the package: `service etcd start` on
-# each, one apply, an upgrade and a stop of one host: hosts.sh ROOT FIRST.deb SECOND.deb. ROOT is a tree with sysvinit or
-# with systemd (docs/testing.md); it is not changed. Run by hand, as root. Everything it starts ends with it.
+# Tests the package on three containers (10.0.34.15 to 17), each with an init system as pid 1. It starts the service on
+# each, applies a spec, and then upgrades and stops one host.
+#
+# Usage, as root: hosts.sh ROOT FIRST.deb SECOND.deb
+#
+# ROOT is a root file system with sysvinit or systemd (docs/testing.md) and is not modified. The containers are removed
+# on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 work=$(mktemp -d /var/tmp/em-hosts.XXXXXX)
@@ -22,13 +26,13 @@ failed() {
     for at in 15 16 17; do echo "== $at"; tail -n 8 "$work/$at/root/var/log/etcd-manager.log" 2>/dev/null || on $at journalctl --no-pager -n 12; done
     exit 1
 }
-# seen WHAT COMMAND...: a bounded look
+# seen DESCRIPTION COMMAND...: polls until the command succeeds, or fails the test.
 seen() {
     what=$1; shift
     for _ in $(seq 200); do "$@" >/dev/null 2>&1 && { echo "ok: $what"; return; }; sleep 0.2; done
     failed "$what"
 }
-# Not one that an agent asks for its version.
+# Excludes the `--version` processes that an agent runs.
 node() { on "$1" pgrep -fx /usr/bin/etcd-node; }
 agent() { on "$1" head -n 1 /run/etcd-manager.pid; }
 up() {
@@ -98,6 +102,6 @@ on 15 service etcd stop >"$work/said" 2>&1 || failed "service etcd stop"
 echo "ok: service etcd stop on one host stops its node only"
 on 15 service etcd start >"$work/said" 2>&1 || failed "start after stop"
 seen "service etcd start brings it back" node 15
-apply || failed "the cluster is not whole again"
+apply || failed "the cluster did not recover"
 on 16 etcd-manager status /etc/etcd-manager/cluster.toml
-echo "walked: hosts"
+echo "passed: hosts"

@@ -1,22 +1,25 @@
 #!/bin/bash
-# Two Patronis with PostgreSQL on three nodes on loopback, through the death of etcd's leader, a failover and a switchover:
-# patroni.sh PROGRAMS ETCD_DIR AUTH [BINARY]. PROGRAMS has etcd-manager and etcd-node, ETCD_DIR a real etcdctl, AUTH is off or
-# on; BINARY is another etcd to run as the nodes, to compare with. The folder with the logs stays after a failure, and with
-# KEEP=1.
-# Needs Debian's packages (docs/testing.md). Run by hand, as root.
+# Runs two Patroni instances with PostgreSQL against three nodes on loopback. It tests the loss of etcd's leader, a
+# failover and a switchover.
+#
+# Usage, as root: patroni.sh PROGRAMS ETCD_DIR off|on [BINARY]
+#
+# PROGRAMS holds etcd-manager and etcd-node, and ETCD_DIR a stock etcdctl. The third argument sets authentication.
+# BINARY is another etcd to run as the nodes, for comparison. Logs are kept after a failure, or with KEEP=1. Requires
+# the Debian packages listed in docs/testing.md.
 set -u
 refuse() { echo "patroni.sh: $*" >&2; exit 2; }
-[[ ${3:-} =~ ^(off|on)$ ]] || refuse "takes PROGRAMS ETCD_DIR off|on [BINARY]"
+[[ ${3:-} =~ ^(off|on)$ ]] || refuse "usage: patroni.sh PROGRAMS ETCD_DIR off|on [BINARY]"
 programs=$(realpath "$1") etcdctl=$(realpath "$2")/etcdctl auth=$3 binary=${4:+$(realpath "$4")}
 postgres=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
 [ "$(id -u)" = 0 ] || refuse "needs root, to run PostgreSQL as its user"
 for program in "$programs/etcd-manager" "${binary:-$programs/etcd-node}" "$etcdctl" "$postgres/initdb" patroni jq ss pgrep; do
     command -v "$program" >/dev/null || refuse "$program is missing (docs/testing.md)"
 done
-# These would lead to the clusters of whoever runs this.
+# These variables could point at the caller's own clusters.
 unset "${!ETCD@}" "${!PATRONI@}" "${!PG@}"
 
-# In seconds: the life of a Patroni's lease, and the longest wait for anything.
+# Patroni's lease TTL and the timeout of every wait, in seconds.
 ttl=30 patience=180
 prefix=/service/walk/
 declare -A port patroni
@@ -29,27 +32,27 @@ failed() {
     cat said; manager status; tail -n 20 pg?.log 2>/dev/null
     exit 1
 }
-# must WHAT COMMAND...: one try
+# must DESCRIPTION COMMAND...: runs the command once, and fails the test if it fails.
 must() { "${@:2}" >said 2>&1 || failed "$1"; }
-# seen WHAT COMMAND...: a bounded look
+# seen DESCRIPTION COMMAND...: polls until the command succeeds, or fails the test.
 seen() {
     local end=$((SECONDS + patience))
     until "${@:2}" >said 2>&1; do [ $SECONDS -lt $end ] || failed "$1"; sleep 0.5; done
     echo "ok: $1"
 }
-# stays SECONDS WHAT COMMAND...: true at every look for so long
+# stays SECONDS DESCRIPTION COMMAND...: checks that the command keeps succeeding.
 stays() {
     local end=$((SECONDS + $1))
     while [ $SECONDS -lt $end ]; do must "${@:2}"; sleep 0.5; done
     echo "ok: $2"
 }
-# says TEXT COMMAND...
+# says TEXT COMMAND...: succeeds if the command prints exactly TEXT.
 says() {
     local text
     text=$("${@:2}") && [ "$text" = "$1" ] && return
     echo "${*:2}: '$text', not '$1'"; return 1
 }
-# kill_tree PID: frozen first, so that it neither starts another child nor answers the end of one
+# kill_tree PID: stops the process first, so that it cannot fork or react to a child's exit.
 kill_tree() {
     local child
     kill -STOP "$1" 2>/dev/null || return 0
@@ -61,7 +64,7 @@ finish() {
     for name in "${!patroni[@]}"; do crash "$name"; done
     if ! manager stop --agent >stopped 2>&1; then
         echo "FAILED: the cluster does not stop"; cat stopped; code=1
-        # The agent and the shims, which name this run's folder.
+        # The agent and the shims have this run's directory in their arguments.
         for pid in $(pgrep -f "^$programs/etcd-manager .*$work/"); do kill_tree "$pid"; done
     fi
     if [ $code = 0 ] && [ -z "${KEEP:-}" ]; then rm -rf "$work"; else echo "the logs are in $work"; fi
@@ -73,7 +76,7 @@ status() { manager status --output json | jq -er "$1"; }
 etcd_leader() { status ".members[] | select(.role == \"leader\") | .$1"; }
 ctl() { "$etcdctl" --endpoints "$endpoints" --dial-timeout 20s --command-timeout 20s "${login[@]}" "$@"; }
 holder() { ctl get "${prefix}leader" --print-value-only; }
-# lock FIELD: of the leader key. Not by jq, which rounds the number of a lease.
+# lock FIELD: prints a field of the leader key. Avoids jq, which would round a lease ID.
 lock() { ctl get "${prefix}leader" -w fields | sed -n "s/^\"$1\" : //p" | grep .; }
 seconds_left() { ctl lease timetolive "$(printf %x "$1")" -w fields | sed -n 's/^"TTL" : //p'; }
 denied() { ctl "$@" 2>&1 | grep 'permission denied'; }
@@ -97,7 +100,8 @@ start() {
     patroni[$1]=$!
     disown
 }
-# crash NAME: Patroni first, which would give up the key. PostgreSQL is not its child, and would leave its shared memory behind.
+# crash NAME: kills Patroni first, so that it cannot release the key. PostgreSQL is not its child, so kill it separately
+# and remove its shared memory.
 crash() {
     local pid
     kill_tree "${patroni[$1]}"; unset "patroni[$1]"
@@ -110,7 +114,7 @@ crash() {
 write_spec() {
     printf '[cluster]\nname = "patroni"\ndir = "%s/etcd"\n' "$work"
     [ -z "$binary" ] || printf '[defaults]\nbinary = "%s"\n' "$binary"
-    # A killed node stays away until Patroni has had to turn to another one.
+    # Keep a killed node down until Patroni has had to switch to another.
     printf '[supervise]\nbackoff-min = "20s"\n'
     [ "$auth" = off ] || printf '[auth]\nuser = "root"\npassword-file = "%s/password"\n' "$work"
     for name in n1 n2 n3; do
@@ -147,7 +151,7 @@ END
     [ "$auth" = off ] || printf '  username: patroni\n  password: %s\n' "$password" >>"$1.yml"
 }
 
-# Below the ports of the suite and those that the kernel gives out.
+# Stay below the test suite's ports and the ephemeral range.
 next=$((10000 + RANDOM % 9000))
 for name in n{1,2,3}{,-peer} pg{1,2}{,-api}; do
     while [ -n "$(ss -Htan "sport = $next")" ]; do next=$((next + 1)); done
@@ -158,7 +162,7 @@ password=p$(cat /proc/sys/kernel/random/uuid)
 (umask 077; echo "$password" >password)
 write_spec; configure pg1; configure pg2
 trap finish EXIT
-# A signal may come while the output goes into `said`.
+# A signal may arrive while output is redirected to `said`.
 exec 3>&1
 trap 'echo "interrupted: the logs are in $work" >&3; exit 1' HUP INT TERM
 
@@ -172,7 +176,7 @@ if [ "$auth" = on ]; then
     must "rights on the prefix" ctl role grant-permission patroni --prefix readwrite $prefix
     must "auth enable" ctl auth enable
     login=(--user "patroni:$password")
-    seen "Patroni's user may not write beside its prefix" denied put /service/other/leader pg1
+    seen "Patroni's user may not write outside its prefix" denied put /service/other/leader pg1
     login=(--user "root:$password")
 fi
 
@@ -180,18 +184,18 @@ start pg1; seen "pg1 is the primary" leads pg1
 must "a table" sql pg1 'create table walk (n int)'
 start pg2; replicates pg1 pg2 1
 
-# The worst node to lose: it leads, and the primary's Patroni talks to it.
+# The worst node to lose is the leader that the primary's Patroni is connected to.
 leads_where_pg1_asks() {
     local url id
     url=$(sed -n 's/.*Selected new etcd server //p' pg1.log | tail -n 1)
     id=$(status ".members[] | select(.client_urls | index(\"$url\")) | .id") || return
     says "$id" etcd_leader id || { ctl move-leader "$id"; return 1; }
 }
-seen "etcd's leader is the node that pg1 asks" leads_where_pg1_asks
-{ lease=$(lock Lease) && revision=$(lock ModRevision) && term=$(etcd_leader term); } || failed "who leads"
+seen "etcd's leader is the node that pg1 is connected to" leads_where_pg1_asks
+{ lease=$(lock Lease) && revision=$(lock ModRevision) && term=$(etcd_leader term); } || failed "read the leader key and etcd's term"
 must "etcd's leader is killed" kill -9 "$(etcd_leader pid)"
 stays $((ttl * 3 / 2)) "etcd's leader is killed: no failover, for longer than a lease lives" unchanged
-seen "etcd has had an election, and is whole again" status ".quorum.healthy == 3 and all(.members[]; .term > $term)"
+seen "etcd has had an election, and is healthy again" status ".quorum.healthy == 3 and all(.members[]; .term > $term)"
 must "the leader key was not written" says "$revision" lock ModRevision
 replicates pg1 pg2 2
 
@@ -213,4 +217,4 @@ seen "patronictl lists both, on the third timeline" says "pg1 Leader 3, pg2 Repl
 
 echo "Patroni's warnings and errors:"
 sed -nE 's/0x[0-9a-f]+//g; s/^[-0-9]+ [0-9:,]+ (WARNING|ERROR|CRITICAL)/\1/p' pg?.log | cut -c 1-200 | sort | uniq -c
-echo "walked: patroni, authentication $auth"
+echo "passed: patroni, authentication $auth"

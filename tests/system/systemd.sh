@@ -1,8 +1,10 @@
 #!/bin/bash
-# Boots systemd as pid 1 of a container, installs, upgrades and removes a package there, and walks the units and `service
-# etcd`: systemd.sh ROOT FIRST SECOND, both .deb or both .rpm, SECOND of a higher version. ROOT is a Debian tree with
-# systemd, dbus, adduser, procps and rpm (docs/testing.md says how to make one); it is not changed. Run by hand, as root.
-# Everything it starts ends with it.
+# Tests install, upgrade, removal, the units and `service etcd` in a container with systemd as pid 1.
+#
+# Usage, as root: systemd.sh ROOT FIRST SECOND
+#
+# FIRST and SECOND are both .deb or both .rpm, and SECOND has the higher version. ROOT is a Debian root file system with
+# systemd, dbus, adduser, procps and rpm (docs/testing.md) and is not modified. The container is removed on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 kind=${first##*.}
@@ -17,7 +19,7 @@ boot; echo "ok: booted"
 
 install "$first"
 [ "$(show ActiveState)" = inactive ] || failed "started without a spec"
-# An .rpm goes by the distribution's presets.
+# An .rpm follows the distribution's presets.
 inside systemctl is-enabled -q etcd-manager etcd || [ "$kind" = rpm ] || failed "not enabled"
 inside systemd-analyze verify --man=no /lib/systemd/system/etcd-manager.service /lib/systemd/system/etcd.service || failed "systemd-analyze verify"
 inside service etcd start >"$work/said" 2>&1 && failed "start without a spec succeeded"
@@ -25,7 +27,7 @@ write_spec sd
 inside systemctl start etcd || failed "start"
 [ "$(show ActiveState)" = active ] || failed "the agent is not up after start"
 inside etcd-manager apply /etc/etcd-manager/cluster.toml | tail -n 2
-three || failed "no three nodes"
+three || failed "expected three nodes"
 [ "$(inside ps -o user= -p "$(nodes | head -n 1)")" = etcd ] || failed "not run as etcd"
 seen "Status= names the nodes" named
 before=$(nodes)
@@ -37,15 +39,15 @@ seen "kill -9: another agent" changed; same || failed "kill -9 touched nodes"
 inside systemctl stop etcd-manager; same || failed "stop of the agent touched nodes"
 inside systemctl start etcd-manager; same || failed "start of the agent touched nodes"; echo "ok: stop and start of the agent: same nodes"
 agent=$(show MainPID); inside kill -STOP "$agent"
-seen "a hung agent is replaced by the watchdog" changed; same || failed "the watchdog took nodes along"
-said Watchdog || failed "no word of the watchdog"
+seen "a hung agent is replaced by the watchdog" changed; same || failed "the watchdog killed nodes"
+said Watchdog || failed "the journal does not mention the watchdog"
 agent=$(show MainPID); install "$second"
 { changed && same; } || failed "the upgrade touched nodes"; echo "ok: upgrade: new agent, same nodes"
 inside etcd-manager status /etc/etcd-manager/cluster.toml
 
-# What `service etcd` says and does, by Debian's `service` or one that does as Red Hat's. An agent that is none of systemd's has no MainPID.
+# Test `service etcd`, using Debian's `service` or the Red Hat emulation. MainPID is 0 for an agent outside systemd.
 expect 0 start; expect 0 start; expect 0 status
-{ [ "$(show MainPID)" != 0 ] && same; } || failed "start of what is up touched nodes"
+{ [ "$(show MainPID)" != 0 ] && same; } || failed "starting an active service touched nodes"
 for verb in restart reload force-reload condrestart try-restart; do
     agent=$(show MainPID); expect 0 $verb
     { changed && same; } || failed "service etcd $verb: agent $agent, $(show MainPID), nodes $before, $(nodes)"
@@ -56,25 +58,25 @@ echo "ok: service etcd start, status, restart, reload, force-reload, condrestart
 for signal in TERM KILL; do
     holder=$(inside systemctl show -p MainPID --value etcd); inside kill -s $signal "$holder"
     seen "etcd.service is up again after SIG$signal" inside sh -c "systemctl is-active -q etcd && [ \$(systemctl show -p MainPID --value etcd) != $holder ]"
-    same || failed "the end of etcd.service's process touched nodes"
+    same || failed "the exit of etcd.service's process touched nodes"
 done
 spec=$work/root/etc/etcd-manager/cluster.toml; mv "$spec" "$spec.away"
 agent=$(show MainPID); inside kill -9 "$agent"
-seen "an agent that fails for good has the service fail" inside sh -c '! systemctl is-active -q etcd && [ "$(systemctl is-active etcd-manager)" = failed ]'
+seen "a permanent agent failure makes the service fail" inside sh -c '! systemctl is-active -q etcd && [ "$(systemctl is-active etcd-manager)" = failed ]'
 same || failed "its failure touched nodes"
 mv "$spec.away" "$spec"; expect 0 start; seen "service etcd start: agent up again" named; same || failed "the next start touched nodes"
-inside systemctl stop etcd-manager; same || failed "the agent's end touched nodes"
+inside systemctl stop etcd-manager; same || failed "the agent's exit touched nodes"
 expect 0 stop; none || failed "nodes left by a stop without an agent"; expect 3 status
 echo "ok: service etcd stop without an agent: no nodes"
 apply() { inside etcd-manager apply /etc/etcd-manager/cluster.toml >"$work/said" 2>&1 || failed "apply without the service"; }
 apply
-# Red Hat's `service` asks the script, Debian's systemctl alone.
+# Red Hat's `service` runs the init script. Debian's only calls systemctl.
 if [ "$kind" = rpm ]; then expect 0 stop; none || failed "stop left what apply had started"; apply; fi
 seen "apply starts an agent and nodes without the service" three; before=$(nodes)
 printf 'DAEMON_ARGS="--file /etc/etcd-manager/cluster.toml"\r\n\r\n' >"$work/root$options"
-expect 0 start; seen "service etcd start: systemd's agent keeps the nodes" named
-{ [ "$(show MainPID)" != 0 ] && same; } || failed "start beside that agent"
-echo "ok: service etcd start takes the agent's place, with Windows line ends in $options"
+expect 0 start; seen "service etcd start: systemd's agent supervises the nodes" named
+{ [ "$(show MainPID)" != 0 ] && same; } || failed "start did not take over from that agent"
+echo "ok: service etcd start replaces the agent, with Windows line endings in $options"
 
 inside systemctl stop etcd || failed "stop etcd"
 none || failed "nodes left after stop"; [ "$(show ActiveState)" = inactive ] || failed "agent left after stop"
@@ -83,12 +85,12 @@ inside systemctl start etcd; seen "systemctl start etcd brings them back" three
 inside systemctl enable -q etcd || failed "enable"
 
 inside systemctl reboot; wait "$nspawn"; echo "ok: went down for reboot ($?)"
-boot; seen "nodes are up after a reboot by themselves" three
+boot; seen "nodes start automatically after a reboot" three
 
 remove
 none || failed "nodes left after a removal"
 for file in etc/etcd-manager/cluster.toml var/lib/etcd-manager/sd; do
-    [ -e "$work/root/$file" ] || failed "$file went with a removal"
+    [ -e "$work/root/$file" ] || failed "$file was deleted on removal"
 done
 echo "ok: removal: nodes stopped, spec and data kept"
 if [ "$kind" = deb ]; then
@@ -97,4 +99,4 @@ if [ "$kind" = deb ]; then
     [ -e "$work/root/var/lib/etcd-manager/sd" ] || failed "a purge deleted data"
     echo "ok: purge: conffiles gone, data kept"
 fi
-echo "walked: systemd $kind"
+echo "passed: systemd $kind"

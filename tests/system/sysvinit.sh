@@ -1,7 +1,10 @@
 #!/bin/bash
-# Boots sysvinit as pid 1 of a container, installs, upgrades and removes a package there, and walks `service etcd`:
-# sysvinit.sh ROOT FIRST SECOND, both .deb or both .rpm, SECOND of a higher version. ROOT is a Debian tree with sysvinit
-# (docs/testing.md says how to make one); it is not changed. Run by hand, as root. Everything it starts ends with it.
+# Tests install, upgrade, removal and `service etcd` in a container with sysvinit as pid 1.
+#
+# Usage, as root: sysvinit.sh ROOT FIRST SECOND
+#
+# FIRST and SECOND are both .deb or both .rpm, and SECOND has the higher version. ROOT is a Debian root file system with
+# sysvinit (docs/testing.md) and is not modified. The container is removed on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 kind=${first##*.}
@@ -37,7 +40,7 @@ write_spec sv
 expect 7 reload; expect 0 condrestart; expect 0 try-restart; expect 0 stop; expect 2 bogus
 expect 0 start; expect 0 start; expect 0 status
 inside etcd-manager apply /etc/etcd-manager/cluster.toml >"$work/said" 2>&1 || failed "apply"
-three || failed "no three nodes"
+three || failed "expected three nodes"
 [ "$(inside ps -o user= -p "$(nodes | head -n 1)")" = etcd ] || failed "not run as etcd"
 before=$(nodes)
 for verb in restart reload force-reload condrestart try-restart; do
@@ -61,24 +64,24 @@ if [ "$kind" = deb ]; then
 else
     inside rpm -U --nodeps --replacepkgs "/pkg/${second##*/}" >"$work/said" 2>&1 || failed "the same package again"
 fi
-{ same && three; } || failed "scripts run again touched nodes"; echo "ok: the scripts run again change nothing"
+{ same && three; } || failed "rerunning the scripts touched nodes"; echo "ok: rerunning the scripts changes nothing"
 
 expect 0 stop; none || failed "nodes left after stop"; expect 3 status; expect 0 stop
 expect 0 start; seen "start brings them back" three
-# What an .rpm's script is started by at boot is chkconfig's work, and Debian has no chkconfig.
+# An .rpm relies on chkconfig to start at boot, and Debian has no chkconfig.
 if [ "$kind" = deb ]; then
     inside shutdown -r now; wait "$nspawn"; echo "ok: went down for reboot ($?)"
     [ "$(tail -n 12 "$work/root/var/log/etcd-manager.log" | grep -c "stopped because the host's service is stopping")" -eq 3 ] || failed "the shutdown did not stop etcd"
     echo "ok: the shutdown stopped the nodes"
-    boot; seen "nodes are up after a boot by themselves" three
+    boot; seen "nodes start automatically at boot" three
 fi
 
 remove
 none || failed "nodes left after a removal"
 for file in etc/etcd-manager/cluster.toml var/lib/etcd-manager/sv; do
-    [ -e "$work/root/$file" ] || failed "$file went with a removal"
+    [ -e "$work/root/$file" ] || failed "$file was deleted on removal"
 done
-inside getent passwd etcd >/dev/null || failed "the user went"
+inside getent passwd etcd >/dev/null || failed "the etcd user was deleted"
 echo "ok: removal: nodes stopped, spec, data and user kept"
 if [ "$kind" = deb ]; then
     inside dpkg -P etcd-manager >"$work/said" 2>&1 || failed "purge"
@@ -88,4 +91,4 @@ if [ "$kind" = deb ]; then
 else
     [ -e "$work/root$options.rpmsave" ] || failed "an edited $options was not saved"
 fi
-echo "walked: sysvinit $kind"
+echo "passed: sysvinit $kind"

@@ -1,4 +1,4 @@
-"""The asyncio client `aetcd` against the endpoint in argv[1]: many calls and watches at once on one connection."""
+"""Runs concurrent calls and watches on one connection of the asyncio client `aetcd`. argv[1] is the endpoint."""
 import asyncio, json, sys
 import aetcd
 

@@ -1,4 +1,4 @@
-// The Node.js client `etcd3` against the endpoint in argv[2].
+// Exercises the Node.js client `etcd3`. argv[2] is the endpoint.
 'use strict';
 const { Etcd3 } = require('etcd3');
 

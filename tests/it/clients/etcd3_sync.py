@@ -1,4 +1,4 @@
-"""The Python client `etcd3` against the endpoint in argv[1]: one line of JSON for each thing that a program may rely on."""
+"""Exercises the Python client `etcd3`, and prints one line of JSON per result. argv[1] is the endpoint."""
 import io, json, sys, threading
 import etcd3
 import grpc

@@ -1,4 +1,4 @@
-"""The Python client `etcd3gw`, which speaks JSON over HTTP, against the endpoint in argv[1] below the path in argv[2]."""
+"""Exercises the JSON gateway with the Python client `etcd3gw`. argv[1] is the endpoint, and argv[2] the API path."""
 import json, sys
 import etcd3gw
 from etcd3gw.exceptions import Etcd3Exception

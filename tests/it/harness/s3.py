@@ -1,8 +1,10 @@
-"""s3.py SCHEME ADDRESS PORT FOLDER: moto's S3 with the buckets `one` and `two`, behind a check of signatures by AWS's own library.
+"""A mock S3 server: moto with the buckets `one` and `two`, behind a signature check by AWS's own library.
 
-FOLDER/fault says what is wrong with `one`; FOLDER/calls gets a line for each call that reaches moto. For HTTPS, FOLDER/cert.pem is to be
-trusted. It also takes the tokens of the service account FOLDER/google.json, since Google's XML API has the calls of S3, and hands out its
-credentials as the metadata service of EC2 does.
+Usage: s3.py SCHEME ADDRESS PORT FOLDER
+
+FOLDER/fault selects a fault for bucket `one`. FOLDER/calls logs each request that reaches moto. For HTTPS, clients must trust
+FOLDER/cert.pem. The server also accepts tokens of the service account FOLDER/google.json, because Google's XML API mirrors S3,
+and it serves its credentials in the format of the EC2 metadata service.
 """
 
 import base64

@@ -1,7 +1,10 @@
 #!/bin/sh
-# Walks sysvinit/etcd through its verbs in a throw-away copy of this machine's root: verbs.sh REPO BIN_DIR SHELL STYLE.
-# Run as: unshare --mount --pid --fork --net --kill-child sh verbs.sh ...; whatever it starts ends with the namespace.
-# STYLE: plain, lsb, redhat (a stub of their functions file, or the real one that REDHAT_FUNCTIONS names). A failed expectation ends it with status 1 and says which.
+# Tests every action of sysvinit/etcd in a temporary overlay of this machine's root file system.
+#
+# Usage: unshare --mount --pid --fork --net --kill-child sh verbs.sh REPO BIN_DIR SHELL STYLE
+#
+# STYLE is plain, lsb or redhat. Red Hat's functions file is stubbed, unless REDHAT_FUNCTIONS names a real one. A failed
+# check is printed, and the script exits with status 1. All processes exit with the namespace.
 set -u
 repo=$1 bin=$2 shell=$3 style=$4
 
@@ -27,10 +30,10 @@ service() { $shell /etc/init.d/etcd "$@" >/walk/said 2>&1; }
 expect() {
     wanted=$1; shift
     service "$@"; code=$?
-    [ $code -eq "$wanted" ] || failed "etcd $* gave $code, not $wanted"
+    [ $code -eq "$wanted" ] || failed "etcd $* exited with status $code, expected $wanted"
 }
 agent() { head -n 1 /var/run/etcd-manager.pid; }
-# Not those that an agent asks for their version.
+# Excludes the `--version` processes that an agent runs.
 nodes() {
     for pid in $(pidof etcd-node); do
         # shellcheck disable=SC2002
@@ -41,11 +44,11 @@ nodes() {
     done
 }
 runs() { [ -n "$(nodes)" ]; }
-# soon WHAT COMMAND...: a bounded look
+# soon DESCRIPTION COMMAND...: polls until the command succeeds, or fails the test.
 soon() {
     what=$1; shift
     for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
-    failed "never: $what"
+    failed "timed out: $what"
 }
 gone() { ! kill -0 "$1" 2>/dev/null; }
 
@@ -61,7 +64,7 @@ case $style in
             'failure() { local rc=$?; echo -n " [FAILED]"; return $rc; }' >/etc/rc.d/init.d/functions
         [ ! -e /walk/functions ] || cp /walk/functions /etc/rc.d/init.d/functions ;;
 esac
-# As an editor on Windows writes it.
+# With Windows line endings.
 printf '# Options\r\n\r\nDAEMON=/walk/bin/etcd-manager\r\nDAEMON_ARGS="--file /etc/etcd-manager/cluster.toml"\r\n' >/etc/default/etcd
 
 expect 2
@@ -82,9 +85,9 @@ case $style in
         [ "$shell" = bash ] || wanted='Starting etcd: ok'   # their file is for bash only
         [ -e /var/lock/subsys/etcd ] || failed "no subsys lock" ;;
 esac
-# The real ones may move to a column and colour the word.
+# The real functions may emit cursor and colour escapes.
 plainly() { sed 's/\x1b\[[0-9;]*[Gm]//g; s/\r$//; s/ *\(\[ *[A-Z]* *\]\)/ \1/' /walk/said; }
-plainly | grep -qF "$wanted" || failed "not said: $wanted"
+plainly | grep -qF "$wanted" || failed "output lacks: $wanted"
 first=$(agent)
 expect 0 start
 [ "$(agent)" = "$first" ] || failed "a second start replaced the agent"
@@ -100,27 +103,27 @@ for verb in restart reload force-reload condrestart try-restart; do
     [ "$(nodes)" = "$node" ] || failed "$verb touched the node"
 done
 
-# What monitoring asks, which is not root.
+# Monitoring calls `status` as an unprivileged user.
 of_nobody() { setpriv --reuid 65534 --regid 65534 --clear-groups "$shell" /etc/init.d/etcd status >/walk/said 2>&1; }
 of_nobody || failed "status is $? for another user"
 chmod 600 /var/run/etcd-manager.pid; of_nobody; code=$?
-[ $code -eq 4 ] || failed "status is $code for a user who may not know"
+[ $code -eq 4 ] || failed "status is $code for a user who cannot read the pid file"
 
-# A killed agent is started again.
+# A killed agent is restarted.
 killed=$(agent)
 kill -9 "$killed"
 is_replaced() { [ "$(agent)" != "$killed" ] && service status; }
 soon "another agent" is_replaced
-[ "$(nodes)" = "$node" ] || failed "a killed agent took its node along"
+[ "$(nodes)" = "$node" ] || failed "killing the agent affected its node"
 
-# Ends the agent and whatever would start it again: they are one process group.
+# Kills the agent and its restart loop, which share a process group.
 kill_for_good() {
     killed=$(agent)
     kill -9 "-$(cut -d ' ' -f 5 "/proc/$killed/stat")"
     soon "the agent is gone" gone "$killed"
 }
 
-# The pid of a dead agent, given to another process.
+# Another process reuses the pid of a dead agent.
 kill_for_good
 expect 1 status
 sleep 1000 & other=$!
@@ -128,9 +131,9 @@ sed -i "1s/.*/$other/" /var/run/etcd-manager.pid
 expect 1 status
 expect 0 start
 kill -0 $other || failed "the process with the recycled pid was signalled"
-[ "$(nodes)" = "$node" ] || failed "a killed agent took its node along"
+[ "$(nodes)" = "$node" ] || failed "killing the agent affected its node"
 
-# stop: the node gracefully, then the agent; the next start brings it back.
+# stop shuts down the node gracefully, then the agent. The next start brings the node back.
 expect 0 stop
 [ -z "$(nodes)" ] || failed "stop left the node"
 [ ! -e /var/run/etcd-manager.pid ] || failed "stop left the pid file"
@@ -138,30 +141,30 @@ expect 3 status
 expect 0 start
 soon "the node is started again" runs
 
-# stop after a killed agent stops what it left.
+# stop also shuts down the node of a killed agent.
 kill_for_good
 runs || failed "the node should have survived"
 expect 0 stop
 [ -z "$(nodes)" ] || failed "stop left a killed agent's node"
-kill -0 $other || failed "an innocent process was signalled"
+kill -0 $other || failed "an unrelated process was signalled"
 
-# An agent that `apply` started is none of the service's: stop ends it, and start takes its place.
+# An agent started by `apply` is outside the service: stop terminates it, and start replaces it.
 apply_alone() { /walk/bin/etcd-manager apply /etc/etcd-manager/cluster.toml >/walk/said 2>&1 || failed "apply without the service"; }
 apply_alone; runs || failed "no node without the service"
 expect 0 stop
 [ -z "$(nodes)" ] || failed "stop left the node of an agent that apply started"
 apply_alone; node=$(nodes)
 expect 0 start
-[ "$(nodes)" = "$node" ] || failed "start beside an agent that apply started touched the node"
+[ "$(nodes)" = "$node" ] || failed "start alongside an agent that apply started touched the node"
 [ "$(pgrep -cf 'etcd-manager agent ')" -eq 2 ] || failed "not one agent and its guard: $(pgrep -af 'etcd-manager agent ')"
 expect 0 stop
 
-# An agent among those of other hosts: as it is shipped its file names no host, and nothing else is wrong with it.
+# Multi-host mode. The shipped agent.toml is valid except that it names no host.
 printf 'DAEMON=/walk/bin/etcd-manager\nDAEMON_ARGS="--config /etc/etcd-manager/agent.toml"\n' >/etc/default/etcd
 expect 6 start
 cp "$repo/config/agent.toml" /etc/etcd-manager/agent.toml
 expect 6 start
-grep -qF '`host` is missing' /var/log/etcd-manager.log || failed "no word of the missing host"
+grep -qF '`host` is missing' /var/log/etcd-manager.log || failed "the log does not mention the missing host"
 sed -i 's|^# host = .*|host = "127.0.0.1"|; s|^# \(spec\|binaries\|insecure\|data-roots\)|\1|' /etc/etcd-manager/agent.toml
 expect 0 start
 expect 0 status
@@ -175,7 +178,7 @@ expect 5 start
 [ "$shell $style" != 'bash redhat' ] || plainly | grep -qF '[FAILED]' || failed "no FAILED"
 RUNLEVEL=2 $shell /etc/init.d/etcd start >/walk/said 2>&1 || failed "a script whose package is gone fails at boot"
 
-# Where systemd has the agent's unit, it alone starts and stops the agent.
+# If systemd has the agent's unit, every action is delegated to systemctl.
 mkdir -p /run/systemd/system
 printf '#!/bin/sh\n[ "$1" = show ] && echo LoadState=loaded || echo "called: $*"\n' >/sbin/systemctl
 chmod 755 /sbin/systemctl

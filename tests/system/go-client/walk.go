@@ -1,4 +1,4 @@
-// Walks etcd's own Go client and the libraries on top of it against one member, and prints what it sees.
+// Exercises etcd's Go client and its helper libraries against one member, and prints the results.
 package main
 
 import (
@@ -91,7 +91,7 @@ func leases(client *clientv3.Client) {
 }
 
 func number(text string) int {
-	parsed, _ := strconv.Atoi(text) // A key that is not there counts as zero.
+	parsed, _ := strconv.Atoi(text) // A missing key counts as zero.
 	return parsed
 }
 
@@ -138,7 +138,7 @@ func election(client *clientv3.Client) {
 	fmt.Println("leads", string(must(leader.Leader(ctx)).Kvs[0].Value))
 }
 
-// A client that caches a key gives it up when another writes it.
+// A cached key is invalidated when another client writes it.
 func cache(client *clientv3.Client) {
 	reader, closeReader, err := leasing.NewKV(client, "leasing/")
 	check(err)
