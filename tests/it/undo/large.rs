@@ -44,8 +44,12 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
         });
         api.kv.txn(TxnRequest { success: puts.collect(), ..Default::default() }).await?;
     }
+    let mistake = api.put("/other", "kept").await? + 1;
     run(&managed, "backup create", 0)?;
-    let mistake = delete_app(&mut api).await?;
+    // Deleting a million keys can outlast etcd's request timeout, and is applied anyway.
+    if let Err(error) = delete_app(&mut api).await {
+        note(&format!("the deletion was not acknowledged: {error:#}"));
+    }
     await_revision(&managed, mistake)?;
 
     let diff = json_lines(&managed, &format!("backup diff --since {}", mistake - 1), 0)?;
