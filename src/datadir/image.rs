@@ -16,7 +16,7 @@ use std::{
 };
 
 use aws_lc_rs::digest;
-use backend::{Backend, BackendError, Options};
+use backend::{Backend, BackendError, Inspection, Options};
 use base::{ClusterId, ErrorChain, MemberId};
 use bolt::BoltError;
 use disk::{Disk, DiskLock, Open};
@@ -243,7 +243,8 @@ impl Source {
         Ok(Image { sha256, bytes, revision: log.end.revision, log })
     }
 
-    /// Copies the store that a start would use to `copy`, and opens it.
+    /// Copies the store that a start would use to `copy`, and opens it. A store that fails its
+    /// checksums is never used (R7): the result is then empty, for a log that is complete.
     fn copy_store(
         &self,
         disk: &Arc<dyn Disk>,
@@ -259,7 +260,8 @@ impl Source {
             layout.guard(&**disk).map_err(disk_error("read", &layout.guard))? == Some(false);
         let store = if is_of_go { &layout.guard } else { &layout.store };
         let has_store = exists(store)?;
-        if has_store {
+        let damage = if has_store && !is_of_go { damage_of(&**disk, store)? } else { None };
+        if has_store && damage.is_none() {
             if is_of_go {
                 import_snapshot_db(disk, store, 0, copy, options.clone())?;
             } else {
@@ -274,7 +276,13 @@ impl Source {
         // The member stopped while installing a leader's snapshot.
         if begins > 0 && exists(&received)? {
             import_snapshot_db(disk, &received, begins, copy, options.clone())?;
-        } else if has_store || begins > 0 {
+        } else if let Some(damage) = damage.filter(|_| begins > 0) {
+            let text = format!(
+                "the store {} is damaged ({damage}), and the log begins after entry {begins}. Use another member's data directory or a backup",
+                store.display()
+            );
+            return Err(ImageError::Unfit(text));
+        } else if begins > 0 {
             let text = format!(
                 "the store {} lacks entries before {begins}, where the log begins",
                 store.display()
@@ -343,6 +351,15 @@ impl Source {
         let (committed, tail) = entries.split_at(entries.partition_point(|it| it.index <= commit));
         apply_all(&mut machine, committed, consistent)?;
         Ok((machine, tail))
+    }
+}
+
+/// Verifies every page of a store file, and describes the damage if there is any.
+fn damage_of(disk: &dyn Disk, store: &Path) -> Result<Option<String>, ImageError> {
+    match Inspection::open(disk, store) {
+        Ok(_) | Err(backend::InspectError::Absent) => Ok(None),
+        Err(backend::InspectError::Corrupt(what)) => Ok(Some(what)),
+        Err(backend::InspectError::Unreadable(error)) => Err(disk_error("read", store)(error)),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     harness::{
         api::Api,
         cluster::Cluster,
-        ctl,
+        ctl, flip,
         oracle::{self, Kind, Version},
     },
     restore::{flags, inspect, ours, run},
@@ -44,6 +44,36 @@ fn image(dir: &Path, end: &str, out: &Path) -> Result<ctl::Said> {
 
 fn ours_image(arguments: &[String]) -> Result<ctl::Said> {
     run(oracle::server(Kind::Ours)?, &[&["image".to_owned()], arguments].concat())
+}
+
+/// R7
+#[tokio::test]
+async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refused() -> Result<()> {
+    for (flags, has_complete_log) in [(&[][..], true), (&["--snapshot-count=5"][..], false)] {
+        let mut cluster = Cluster::start(Kind::Ours, 1, flags).await?;
+        let node = &mut cluster.nodes[0];
+        let mut api = node.api()?;
+        api.put("k", flip::GOOD).await?;
+        for number in 0..20 {
+            api.put(&format!("k{number}"), "v").await?;
+        }
+        node.stop()?;
+        let (dir, file) = (node.data_dir(), node.root().join("image.db"));
+        flip::value(&flip::store(Kind::Ours, &dir))?;
+        let last = &inspect(&dir)?["last"];
+        let made = image(&dir, &format!("{}/{}", last["term"], last["index"]), &file)?;
+        if has_complete_log {
+            ensure!(made.code == 0, "{made:?}");
+            let content = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
+            ensure!(content.contains(flip::GOOD) && !content.contains(flip::FLIPPED));
+        } else {
+            ensure!(
+                made.code != 0 && made.err.contains("is damaged") && !file.exists(),
+                "{made:?}"
+            );
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]
