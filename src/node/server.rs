@@ -119,6 +119,8 @@ pub struct Server {
     /// When this member first saw the current leader.
     leader_elected: Mutex<Option<Instant>>,
     raising_nospace: AtomicBool,
+    /// Set while scrubs keep failing to finish.
+    scrub_failure: Mutex<Option<String>>,
     /// Number of defragmentations in progress.
     defragmenting: watch::Sender<usize>,
     /// Followers that are being sent a snapshot.

@@ -30,7 +30,8 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
     let members = report
         .members
         .iter()
-        .flat_map(|member| [full(member), slow(member), flapping(member)].into_iter().flatten());
+        .flat_map(|member| [full(member), slow(member), flapping(member), other_error(member)])
+        .flatten();
     thin.into_iter().chain(members).chain(unsound(report)).chain(adopted(report)).collect()
 }
 
@@ -93,6 +94,13 @@ fn slow(member: &MemberReport) -> Option<String> {
     ))
 }
 
+/// An error in the member's own status, such as a failing scrub. Alarms and a missing leader are reported elsewhere.
+fn other_error(member: &MemberReport) -> Option<String> {
+    let is_etcds_own = |error: &str| error.contains("alarm:") || error.starts_with("etcdserver:");
+    let error = member.errors.iter().find(|error| !is_etcds_own(error))?;
+    Some(format!("{}: {error}. Check its log and its disk", member.name))
+}
+
 fn flapping(member: &MemberReport) -> Option<String> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
@@ -125,6 +133,8 @@ mod tests {
         member.fsync_ms = Some(250);
         member.version = Some("3.5.2".to_owned());
         member.restarts = 5;
+        let errors = ["memberID:5 alarm:NOSPACE", "etcdserver: no leader", "the scrub failed"];
+        member.errors = errors.map(str::to_owned).into();
         member.last_exit = Some(LastExit {
             cause: "killed".to_owned(),
             text: "killed by signal 9".to_owned(),
@@ -137,10 +147,11 @@ mod tests {
             "low disk space (1.0 MiB free)",
             "takes 250 ms",
             "restarted 5 times; last exit: killed by signal 9",
+            "n1: the scrub failed",
             "n1 (3.5.2): this etcd version",
         ]) {
             assert!(found.contains(word), "{word}: {found}");
         }
-        assert_eq!(found.len(), 5);
+        assert_eq!(found.len(), 6);
     }
 }

@@ -146,6 +146,7 @@ impl Server {
             compaction_finished: watch::Sender::new(machine.kv.compaction_finished()),
             leader_elected: Mutex::new(None),
             raising_nospace: false.into(),
+            scrub_failure: Mutex::default(),
             defragmenting: watch::Sender::new(0),
             catch_ups: Arc::default(),
             backups: Arc::new(Semaphore::new(backup::BACKUPS_MAX)),

@@ -58,6 +58,7 @@ impl MaintenanceService {
             errors.push(ApiError::NoLeader.to_string());
         }
         errors.extend(self.server.alarms().list().iter().map(Self::alarm_text));
+        errors.extend(self.server.scrub_failure());
         StatusResponse {
             header: Some(self.server.header()),
             version: crate::VERSION.to_owned(),
