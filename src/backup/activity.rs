@@ -81,8 +81,17 @@ impl Catalog {
     pub fn activity(&self, window: Window<'_>, visit: &mut dyn FnMut(Activity)) {
         let (epoch, mut after) = (window.epoch, window.after);
         while after < window.until {
+            let conflict = self.first_conflict(epoch, after, window.until);
+            let until = conflict.as_ref().map_or(window.until, |it| it.revision - 1);
+            if let Some(conflict) = conflict.filter(|_| until == after) {
+                let last = conflict.last_shared().min(window.until);
+                visit(Activity::Gap { first: after + 1, last, cause: Some(conflict.to_string()) });
+                after = last;
+                continue;
+            }
             let read = self.read_next(epoch, Position { revision: after, puts: 0 }, |store, id| {
-                Ok(Some((summarise(store, id, Window { after, ..window })?, id.end.revision)))
+                let revisions = summarise(store, id, Window { after, until, ..window })?;
+                Ok(Some((revisions, id.end.revision.min(until))))
             });
             if let Ok((revisions, end)) = read {
                 revisions.into_iter().map(Activity::Revision).for_each(&mut *visit);

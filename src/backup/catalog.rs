@@ -6,6 +6,7 @@
 //! listings. When a file turns out to be unusable, the catalog records that, tries the other
 //! copies, and stops offering states that depend on the file.
 
+mod agreement;
 mod check;
 mod reading;
 #[cfg(test)]
@@ -22,8 +23,14 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::reading::is_out_of_space;
-pub use self::timeline::{Certainty, ClockReading, Moment, TimeError};
+pub use self::{
+    agreement::Conflict,
+    timeline::{Certainty, ClockReading, Moment, TimeError},
+};
+pub(crate) use self::{
+    agreement::{DeltaCopy, row_hash},
+    reading::is_out_of_space,
+};
 use crate::{
     chain::{chain_bytes, reach},
     delta::{DeltaId, Position},
@@ -53,6 +60,7 @@ struct Findings {
     foreign: BTreeSet<(usize, DeltaId, Position)>,
     /// The revision at which a chain from this backup has ended early.
     dead_ends: BTreeMap<BackupId, i64>,
+    compared: agreement::Compared,
     faults: Vec<Fault>,
 }
 
@@ -115,7 +123,8 @@ impl Catalog {
     #[must_use]
     pub fn findings_count(&self) -> usize {
         let findings = self.findings.lock();
-        findings.unusable.len() + findings.foreign.len() + findings.dead_ends.len()
+        let chains = findings.dead_ends.len() + findings.compared.conflicts.len();
+        findings.unusable.len() + findings.foreign.len() + chains
     }
 
     /// All restorable states, in ascending order.

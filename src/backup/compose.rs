@@ -116,6 +116,10 @@ impl Catalog {
         history: History,
         to: &Path,
     ) -> io::Result<()> {
+        if let Some(conflict) = self.first_conflict(base.epoch, base.position.revision, until) {
+            let end = ChainEnd { reached: conflict.revision - 1, cause: conflict.into() };
+            return Err(io::Error::new(end.cause.kind(), end));
+        }
         let mut newest = None;
         if history == History::Dropped {
             let newest = newest.insert(BTreeMap::new());

@@ -40,7 +40,9 @@ mod upload;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
 pub use bolt::Packing;
-pub use catalog::{Catalog, Certainty, ClockReading, Fault, Moment, Route, StateRange, TimeError};
+pub use catalog::{
+    Catalog, Certainty, ClockReading, Conflict, Fault, Moment, Route, StateRange, TimeError,
+};
 pub use chain::chain_bytes;
 pub use compose::{Base, History};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
@@ -51,7 +53,7 @@ pub use keyring::{KeyFileError, Keyring, MissingKey, generate_key};
 pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl};
 pub use log_tail::{Chain, LogTail};
 pub use manifest::{Content, KeysHash, Manifest, Verified};
-pub use repair::{Refill, Refilled};
+pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys};
 pub use retention::{Candidate, Judged, Verdict, judge};
 pub use room::{has_room, no_room, room};

@@ -107,6 +107,7 @@ impl Catalog {
     #[must_use]
     pub fn follow_log(&self, epoch: u64, tail: &LogTail, until: i64) -> Chain {
         let revision = *tail.revisions.start();
+        let until = self.agreed_reach(epoch, revision, until);
         let anchor = tail.position(revision);
         let (from, mut is_foreign) = (anchor.unwrap_or(Position { revision, puts: 0 }), false);
         let first = self.read_next(epoch, from, |store, id| {
@@ -115,8 +116,9 @@ impl Catalog {
             is_foreign |= !follows;
             Ok(follows.then_some(delta))
         });
-        match first {
-            Ok(delta) => {
+        match first.map(|delta| delta.until(until)) {
+            Ok(None) => Chain { end: revision, contradicted: None },
+            Ok(Some(delta)) => {
                 let rest = self.follow(epoch, delta.end(), tail, until);
                 Chain { contradicted: tail.contradiction(&delta).or(rest.contradicted), ..rest }
             }
@@ -131,7 +133,8 @@ impl Catalog {
         let Some(from) = manifest.position() else {
             return Chain { end: revision, contradicted: None };
         };
-        let chain = self.follow(manifest.id.epoch, from, tail, i64::MAX);
+        let until = self.agreed_reach(manifest.id.epoch, revision, i64::MAX);
+        let chain = self.follow(manifest.id.epoch, from, tail, until);
         let differs = tail.position(revision).is_some_and(|own| own != from);
         Chain { contradicted: differs.then_some(revision).or(chain.contradicted), ..chain }
     }
@@ -143,7 +146,7 @@ impl Catalog {
             let next = self.read_next(epoch, from, |store, id| {
                 Ok(Some(store.read_delta(id)?).filter(|delta| delta.follows(from)))
             });
-            let Ok(delta) = next else { break };
+            let Some(delta) = next.ok().and_then(|delta| delta.until(until)) else { break };
             contradicted = contradicted.or_else(|| tail.contradiction(&delta));
             from = delta.end();
         }

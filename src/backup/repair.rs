@@ -1,5 +1,7 @@
 //! Takes damaged files out of use, and refills a directory from the other copies in a catalog.
 
+mod contradicted;
+
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind, Write as _},
@@ -8,6 +10,7 @@ use std::{
 use disk::Open;
 use spec::BackupSpec;
 
+pub use self::contradicted::Replaced;
 use crate::{
     catalog::Catalog,
     chain::holes,
@@ -142,7 +145,7 @@ impl Refill<'_> {
                 Err(error) => refilled.errors.push(format!("cannot copy backup {id}: {error}")),
             }
         }
-        if let Err(error) = self.refill_deltas(&mut refilled.revisions) {
+        if let Err(error) = self.refill_deltas(&mut refilled) {
             refilled.errors.push(format!("cannot copy deltas: {error}"));
         }
         refilled
@@ -218,7 +221,7 @@ impl Refill<'_> {
         self.catalog.listed_backups().filter(is_same).find_map(|backup| backup.verified.as_ref())
     }
 
-    fn refill_deltas(&self, refilled: &mut Vec<DeltaId>) -> io::Result<()> {
+    fn refill_deltas(&self, refilled: &mut Refilled) -> io::Result<()> {
         let target = Source::list(self.target.store.clone())?;
         // Deltas that were set aside did not lead to the next backup. Other copies of them are no better.
         let rejected: Vec<DeltaId> = set_aside_in(&target.store.files()?).collect();
@@ -228,7 +231,10 @@ impl Refill<'_> {
             }
             for run in self.available(&target, hole) {
                 let copied = self.copy_revisions(run)?;
-                refilled.extend(copied);
+                refilled.revisions.extend(copied);
+                let conflict =
+                    self.catalog.first_conflict(run.end.epoch, run.after, run.end.revision);
+                refilled.errors.extend(conflict.map(|it| it.to_string()));
             }
         }
         self.clear_quarantine()
@@ -263,16 +269,22 @@ impl Refill<'_> {
         runs
     }
 
-    /// Copies a run of revisions, skipping those of which no copy is readable. Returns the parts that were copied.
+    /// Copies a run of revisions, skipping those that are disputed or have no readable copy. Returns the parts that were copied.
     fn copy_revisions(&self, run: DeltaId) -> io::Result<Vec<DeltaId>> {
         let (to, epoch) = (&self.target.store, run.end.epoch);
         let (mut after, mut copied) = (run.after, Vec::<DeltaId>::new());
         while after < run.end.revision {
+            let conflict = self.catalog.first_conflict(epoch, after, run.end.revision);
+            let until = conflict.as_ref().map_or(run.end.revision, |it| it.revision - 1);
+            if let Some(conflict) = conflict.filter(|_| until == after) {
+                after = conflict.last_shared();
+                continue;
+            }
             // Whether a delta continues this history is checked whenever a chain is read.
             let from = Position { revision: after, puts: 0 };
             let read =
                 self.catalog.read_next(epoch, from, |store, id| store.read_delta(id).map(Some));
-            let delta = read.ok().and_then(|it| it.since(after)?.until(run.end.revision));
+            let delta = read.ok().and_then(|it| it.since(after)?.until(until));
             let Some(delta) = delta else {
                 after = self.catalog.next_delta_start(epoch, after).unwrap_or(run.end.revision);
                 continue;

@@ -170,6 +170,11 @@ impl Catalog {
         let source = damaged("the backup was taken by a build that did not support deltas");
         let mut position =
             manifest.position().ok_or(ReplayError::Delta { reached: revision, source })?;
+        if let Some(conflict) = self.first_conflict(manifest.id.epoch, revision, until) {
+            let reached = conflict.revision - 1;
+            self.note_dead_end(manifest.id, reached);
+            return Err(ReplayError::Delta { reached, source: conflict.into() });
+        }
         while position.revision < until {
             let next = self.read_next(manifest.id.epoch, position, |store, id| {
                 store.replay_delta(id, position, until, visit)

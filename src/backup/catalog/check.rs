@@ -29,6 +29,8 @@ impl Catalog {
         mut position: Position,
         until: i64,
     ) -> (Position, Option<io::Error>) {
+        let conflict = self.first_conflict(epoch, position.revision, until);
+        let until = conflict.as_ref().map_or(until, |it| it.revision - 1);
         while position.revision < until {
             let next = self.read_next(epoch, position, |store, id| {
                 store.replay_delta::<Infallible>(id, position, until, &mut |_, _| Ok(()))
@@ -38,7 +40,7 @@ impl Catalog {
                 Err(cause) => return (position, Some(cause)),
             }
         }
-        (position, None)
+        (position, conflict.map(io::Error::from))
     }
 
     /// Reads all copies of all files. Afterwards every offered state is known to restore.

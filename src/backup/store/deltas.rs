@@ -234,10 +234,12 @@ impl Store {
                 && id.end.revision > after.revision
         };
         let wrong = self.deltas()?.into_iter().map(|(id, _)| id).filter(is_wrong);
-        wrong.into_iter().try_for_each(|id| {
-            let path = self.path(&id.to_string())?;
-            self.disk.rename(&path, &path.with_extension(WRONG))
-        })
+        wrong.into_iter().try_for_each(|id| self.set_delta_aside(id))
+    }
+
+    pub(crate) fn set_delta_aside(&self, id: DeltaId) -> io::Result<()> {
+        let path = self.path(&id.to_string())?;
+        self.disk.rename(&path, &path.with_extension(WRONG))
     }
 
     pub fn remove_delta(&self, id: DeltaId) -> io::Result<()> {
