@@ -6,6 +6,7 @@
 
 pub(crate) mod catalog;
 mod check;
+mod conflicts;
 mod copy;
 mod delegate;
 pub(crate) mod delta_state;
@@ -55,6 +56,7 @@ use crate::{
 };
 
 pub(crate) use check::{check, earlier_backups};
+pub(crate) use conflicts::resolve_conflicts;
 pub(crate) use copy::chunks;
 pub(crate) use deltas::{auth_state, record_deltas, record_now};
 pub(crate) use inspect::{check_files, inspect};
@@ -361,7 +363,11 @@ pub(crate) async fn create(
             let mut text = taken;
             if let Some((last, _)) = record.filter(|_| verifies) {
                 progress.note(text).await;
-                text = verify::verify(&cluster, last.id.parse()?, Copies::Local, &progress).await?;
+                let id = last.id.parse()?;
+                text = verify::verify(&cluster, id, Copies::Local, &progress).await?;
+                if let Some(conflict) = conflicts::before_backup(&cluster, id).await {
+                    progress.note(format!("warning: {conflict}")).await;
+                }
             }
             await_uploads(&cluster, verifies, &progress).await.map(|()| text)
         };

@@ -152,6 +152,7 @@ fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &Request
     tasks.spawn(never_over(upkeep::run(cluster.clone())));
     tasks.spawn(never_over(backups::run(cluster.clone())));
     tasks.spawn(never_over(backups::keep_intact(cluster.clone())));
+    tasks.spawn(never_over(backups::resolve_conflicts(cluster.clone())));
     tasks.spawn(never_over(backups::upload(cluster.clone())));
     tasks.spawn(never_over(backups::record_deltas(cluster.clone())));
     tasks.spawn(never_over(comparison::run(cluster.clone())));

@@ -8,6 +8,7 @@ mod auth;
 mod directories;
 mod endpoints;
 mod leases;
+mod outvoted;
 mod recorder;
 mod triggers;
 mod watcher;
@@ -49,6 +50,7 @@ pub(crate) async fn record_deltas(cluster: Arc<Cluster>) {
         Box::pin(record_while_wanted(&cluster, &endpoints)),
         Box::pin(endpoints.keep_current()),
         Box::pin(auth::poll(&cluster, &endpoints)),
+        Box::pin(outvoted::mark_suspect(&cluster, || record_now(&cluster))),
     );
 }
 

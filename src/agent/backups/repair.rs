@@ -222,7 +222,7 @@ pub(super) async fn refill(
     Ok((errors, summary))
 }
 
-async fn with_refill<T: Send + 'static>(
+pub(super) async fn with_refill<T: Send + 'static>(
     places: &Places,
     store: &Store,
     catalog: &Arc<Catalog>,
@@ -277,13 +277,13 @@ fn total_bytes(source: &Source) -> u64 {
     backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
 }
 
-fn location(places: &Places, store: &Store) -> String {
+pub(super) fn location(places: &Places, store: &Store) -> String {
     let host = places.cluster.host.name().filter(|_| store.is_local());
     format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.folder().display())
 }
 
 /// Logs the text, and adds it to the events if the agents have a quorum.
-async fn announce(cluster: &Cluster, text: String) {
+pub(super) async fn announce(cluster: &Cluster, text: String) {
     tracing::warn!("{text}");
     let entry = Entry::Happened { node: String::new(), text, restarts: 0, ended_run: None };
     if let Err(error) = cluster.control.commit(entry).await {

@@ -9,8 +9,10 @@ use serde_json::Value;
 
 use super::{SOON, disaster::wipe, etcdctl, flags};
 use crate::harness::{
-    hosts::{Hosts, joined},
-    oracle, wait,
+    flip::{self, FLIPPED, GOOD},
+    hosts::{Hosts, OPERATOR, joined},
+    oracle::{self, Kind, Version},
+    wait,
 };
 
 fn spec(rest: &str) -> String {
@@ -258,4 +260,39 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
     let said = ended(&hosts, &["backup", "create", "--agent", &super::agent(leader)], 0)?;
     ensure!(said.contains("; trying ") && said.contains("is verified"), "{said}");
     Ok(())
+}
+
+#[test]
+fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
+    let mut hosts = Hosts::formed_apart_of(oracle::server(Kind::Real35)?, 3, &spec(""))?;
+    write(&hosts, 1)?;
+    // Now that all members are healthy, a new recorder prefers the one on its own host.
+    hosts.kill_agent(17);
+    hosts.start_agent(17)?;
+    hosts.await_converged(17)?;
+    // Stock etcd keeps a very small key space in memory, which would hide a flip in the file.
+    etcdctl(&hosts, &["put", "padding", &"v".repeat(2000)])?;
+    etcdctl(&hosts, &["put", "k", GOOD])?;
+    hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 3))?;
+    flip::value(&flip::store(Kind::Real35, &hosts.disk_of(17).join("n17")))?;
+    wait::until_blocking(SOON, "n17 serves the flipped value", || {
+        let endpoint = format!("--endpoints=http://{}:2379", hosts.host(17));
+        let get = [&*endpoint, "get", "k"];
+        let said = joined(hosts.run_on(OPERATOR, oracle::tool(Version::V35, "etcdctl")?, &get))?;
+        ensure!(said.out.contains(FLIPPED), "{said:?}");
+        Ok(())
+    })?;
+    // Each member writes its own value again, as revision 4.
+    etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
+    hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 4))?;
+    // The backup has the members compared. It fails if it replays the wrong delta.
+    hosts.run(&["backup", "create"])?;
+    wait::until_blocking(SOON, "n17 is outvoted, and all deltas agree", || {
+        let status = hosts.status_of(15)?;
+        ensure!(status["divergent"][0] == "n17", "{status:#}");
+        ended(&hosts, &["backup", "list", "--read-data"], 0)
+    })?;
+    etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
+    hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 5))?;
+    ended(&hosts, &["backup", "list", "--read-data"], 0).map(drop)
 }

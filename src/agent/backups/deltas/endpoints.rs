@@ -76,9 +76,11 @@ impl Endpoints {
         Self { cluster, known: Mutex::default(), stale: Notify::new() }
     }
 
-    /// All endpoints, those on this host first.
+    /// The endpoints of all members that are not outvoted, those on this host first.
     pub(super) fn all(&self) -> Vec<Endpoint> {
+        let state = self.cluster.control.state();
         let mut all = self.known.lock().clone();
+        all.retain(|endpoint| state.divergence(&endpoint.node).is_none());
         all.sort_by_key(|endpoint| !self.cluster.host.keeps(&endpoint.node));
         all
     }

@@ -1,5 +1,6 @@
-//! Backups outside the schedule: to close a gap in the deltas, to capture a change of access control, or to give deltas a start. The
-//! backup schedule calls this once a round. A need ends only when the files of this host show that it is met.
+//! Backups outside the schedule: to close a gap in the deltas, to capture a change of access control, to give deltas a start, or to
+//! check deltas that may come from an outvoted member. The backup schedule calls this once a round. A need ends only when a backup
+//! shows that it is met.
 
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub(in crate::backups) struct Triggers {
     gap: Trigger,
     auth: Trigger,
     first: Trigger,
+    suspect: Trigger,
     audit: Audit,
     /// The access control that was last found in the latest backup, with the record of that time. Saves listing the directories.
     captured: Option<(AuthState, BackupRecord)>,
@@ -76,6 +78,8 @@ impl Triggers {
         self.gap.set(state.has_open_gap(), now);
         self.auth.set(state.auth_uncaptured_ms.is_some(), now);
         self.first.set(state.lacks_backup, now);
+        let latest = record.taken.as_ref().and_then(|(taken, _)| taken.id.parse().ok());
+        self.suspect.set(state.suspect > latest, now);
     }
 
     /// Whether this agent should take a backup now; if so, it counts as started. A follower agent gives the leader agent a head start,
@@ -91,6 +95,8 @@ impl Triggers {
         let triggers = [
             (&mut self.gap, delay(0, 3)),
             (&mut self.auth, delay(0, 20)),
+            // The delay lets all recorders leave the member, so that one backup serves all hosts.
+            (&mut self.suspect, delay(2, 20)),
             (&mut self.first, delay(10, OTHERS_MAX.as_secs())),
         ];
         let due = triggers.into_iter().find(|(trigger, delay)| trigger.is_due(*delay, now));

@@ -18,6 +18,7 @@ use wire::mvccpb::Event;
 use super::{
     endpoints::{Connection, Endpoints},
     leases::LeaseTable,
+    outvoted::until_outvoted,
 };
 use crate::{backups::PACE, cluster::Cluster};
 
@@ -133,7 +134,14 @@ impl<'a> Watcher<'a> {
             *self.client.lock() = Some(connection.client.clone());
             let (node, started) = (connection.endpoint.node.clone(), Instant::now());
             tracing::info!("recording deltas from {node}, after revision {}", self.revision());
-            connection = match self.watch(&connection).await {
+            let interruption = tokio::select! {
+                biased;
+                () = until_outvoted(self.cluster, &node) => {
+                    Interruption::Lost("its data differs from the majority's".to_owned())
+                }
+                interruption = self.watch(&connection) => interruption,
+            };
+            connection = match interruption {
                 Interruption::Break(cause) => return cause,
                 Interruption::Switch(next) => *next,
                 Interruption::Lost(reason) => {

@@ -52,6 +52,18 @@ impl Hosts {
         Ok(hosts)
     }
 
+    /// As [`Hosts::formed_apart`], with another program for the nodes and no spare host.
+    pub(crate) fn formed_apart_of(binary: PathBuf, count: u8, extra: &str) -> Result<Self> {
+        let mut hosts = Self::apart(count, 0)?;
+        hosts.binary = Some(binary);
+        hosts.write_spec(extra)?;
+        for number in hosts.all.clone() {
+            hosts.start_agent(number)?;
+        }
+        hosts.apply()?;
+        Ok(hosts)
+    }
+
     /// The same with names that lead to IPv6 addresses only, and certificates for all.
     ///
     /// # Errors

@@ -1,0 +1,151 @@
+//! Deals with deltas that were recorded from a member before it was outvoted.
+//!
+//! The recorder marks its deltas as suspect, which triggers a backup. Each host then replaces the
+//! deltas that this backup contradicts. A disagreement that remains is a warning until it is resolved.
+
+use std::{sync::Arc, time::Duration};
+
+use backup::{BackupId, Catalog, Conflict, Manifest, Replaced, Scratch, Store};
+use tokio::time::{Instant, sleep};
+use wire::agentpb::StoreListing;
+
+use super::{
+    PACE, catalog,
+    error::BackupError,
+    places::Places,
+    remote,
+    repair::{announce, location, with_refill},
+};
+use crate::cluster::Cluster;
+
+/// The pause before a comparison or a retry doubles between these limits. The first one gives the
+/// other hosts time to replace their deltas.
+const PAUSE_MIN: Duration = Duration::from_secs(15);
+const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// This host's progress after a member was outvoted.
+#[derive(Debug, Default)]
+struct Conflicts {
+    /// The state after which the deltas of all sources are still to be compared.
+    unsettled: Option<BackupId>,
+    /// When the last step ended, and the pause after it.
+    paused: Option<(Instant, Duration)>,
+    warning: Option<String>,
+}
+
+/// Checks suspect deltas, for the agent's lifetime.
+pub(crate) async fn resolve_conflicts(cluster: Arc<Cluster>) {
+    let mut conflicts = Conflicts::default();
+    loop {
+        sleep(2 * PACE).await;
+        if cluster.control.state().recovery.is_none() && cluster.superseded().is_none() {
+            conflicts.step(&cluster).await;
+        }
+        cluster.backups.deltas.lock().conflict.clone_from(&conflicts.warning);
+    }
+}
+
+impl Conflicts {
+    /// Runs the next step, if there is one and it is due.
+    async fn step(&mut self, cluster: &Arc<Cluster>) {
+        if self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
+            return;
+        }
+        let suspect = cluster.backups.deltas.lock().suspect;
+        if let Some(suspect) = suspect {
+            // Directories that cannot be used are reported by the backup schedule.
+            let Ok(places) = Places::of(cluster).await else { return };
+            let Some(backup) = trusted_backup(&places, suspect).await else { return };
+            self.warning = replace(&places, &backup).await.err().map(|error| {
+                format!("cannot compare the deltas with backup {}: {error}", backup.id)
+            });
+            if self.warning.is_none() {
+                cluster.backups.deltas.lock().suspect.take_if(|now| *now == suspect);
+                (self.unsettled, self.paused) = (Some(BackupId { revision: 0, ..suspect }), None);
+            }
+        } else if let Some(after) = self.unsettled {
+            let conflict = find(cluster, move |catalog| {
+                catalog.first_conflict(after.epoch, after.revision, i64::MAX)
+            });
+            let conflict = conflict.await;
+            self.unsettled =
+                conflict.as_ref().map(|it| BackupId { revision: it.revision - 1, ..after });
+            self.warning = conflict.map(|it| it.to_string());
+        } else {
+            (self.paused, self.warning) = (None, None);
+            return;
+        }
+        let pause = self.paused.map_or(PAUSE_MIN, |(_, pause)| PAUSE_MAX.min(2 * pause));
+        self.paused = Some((Instant::now(), pause));
+    }
+}
+
+/// The first conflict among the deltas of all hosts between a backup and the one before it.
+pub(super) async fn before_backup(cluster: &Cluster, id: BackupId) -> Option<Conflict> {
+    cluster.backups.deltas.lock().recorded()?;
+    let conflict = find(cluster, move |catalog| {
+        let backups = catalog.listed_backups().map(|backup| backup.id);
+        let before =
+            backups.filter(|it| it.epoch == id.epoch && it.revision < id.revision).max()?;
+        catalog.first_conflict(id.epoch, before.revision, id.revision)
+    });
+    conflict.await
+}
+
+async fn find(
+    cluster: &Cluster,
+    search: impl FnOnce(&Catalog) -> Option<Conflict> + Send + 'static,
+) -> Option<Conflict> {
+    let catalog = catalog::gather(cluster, StoreListing::Cached).await.catalog;
+    remote::blocking(move || Ok(search(&catalog))).await.ok().flatten()
+}
+
+/// The latest local backup that covers the suspect deltas, and whose hash a second member confirmed.
+async fn trusted_backup(places: &Places, suspect: BackupId) -> Option<Manifest> {
+    let mut trusted = Vec::new();
+    for store in &places.stores {
+        let listed = store.clone();
+        // An unreadable directory is reported by the repair of that directory.
+        let backups = places.work(store.folder(), move || listed.list()).await.unwrap_or_default();
+        let verified = backups.iter().filter(|it| it.verified.is_some() || !places.spec.verify);
+        trusted.extend(verified.filter_map(|it| it.whole().cloned()));
+    }
+    trusted.retain(|it| {
+        it.id >= suspect && it.confirmed_by.as_ref().is_some_and(|nodes| !nodes.is_empty())
+    });
+    trusted.into_iter().max_by_key(|it| it.id)
+}
+
+async fn replace(places: &Places, backup: &Manifest) -> Result<(), BackupError> {
+    for store in &places.stores {
+        let Replaced { set_aside, refilled } = replace_in(places, store, backup).await?;
+        let Some(first) = set_aside.first() else { continue };
+        let more = match set_aside.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let copied: i64 = refilled.iter().map(|run| run.end.revision - run.after).sum();
+        let text = format!(
+            "{}: backup {} contradicts delta {first}{more}, probably recorded from a corrupt member. Renamed to *.wrong; revisions copied from other sources: {copied}",
+            location(places, store),
+            backup.id
+        );
+        announce(&places.cluster, text).await;
+    }
+    Ok(())
+}
+
+async fn replace_in(
+    places: &Places,
+    store: &Store,
+    backup: &Manifest,
+) -> Result<Replaced, BackupError> {
+    let catalog = Arc::new(catalog::gather(&places.cluster, StoreListing::Cached).await.catalog);
+    let (disk, scratch, backup) = (places.disk(), places.scratch.clone(), backup.clone());
+    let _turn = places.cluster.backups.turn.lock().await;
+    let replaced = with_refill(places, store, &catalog, move |refill| {
+        disk.create_dir_all(&scratch)?;
+        refill.replace_contradicted(&backup, &Scratch::new(disk, scratch)?)
+    });
+    Ok(replaced.await??)
+}

@@ -1,0 +1,42 @@
+//! Notices when a member is outvoted, because this host's deltas may have been recorded from it.
+
+use backup::BackupId;
+use tokio::time::{sleep, timeout};
+
+use crate::{backups::PACE, cluster::Cluster};
+
+/// Returns once the node's member is outvoted.
+pub(super) async fn until_outvoted(cluster: &Cluster, node: &str) {
+    let mut states = cluster.control.watch();
+    while states.wait_for(|state| state.divergence(node).is_some()).await.is_err() {
+        // The agent is shutting down.
+        sleep(PACE).await;
+    }
+}
+
+/// Marks the recorded deltas as suspect for each newly outvoted member, for the agent's lifetime.
+/// `flush` must store the recorder's buffer, which may hold events from that member too.
+pub(super) async fn mark_suspect<F: Future<Output = ()>>(cluster: &Cluster, flush: impl Fn() -> F) {
+    let mut known = Vec::new();
+    loop {
+        let mut states = cluster.control.watch();
+        let is_recording = cluster.backups.deltas.lock().activity.is_some();
+        let state = cluster.control.state();
+        let epoch = state.serving_lineage().map(|lineage| lineage.epoch.get());
+        if let Some(epoch) = epoch.filter(|_| is_recording) {
+            let found: Vec<_> =
+                state.divergences().map(|(_, it)| (it.member, it.revision)).collect();
+            let new = found.iter().filter(|it| !known.contains(*it));
+            if let Some(revision) = new.map(|(_, revision)| *revision).max() {
+                flush().await;
+                let mut deltas = cluster.backups.deltas.lock();
+                let compared = Some(BackupId { epoch, revision, at_s: 0 });
+                deltas.suspect = deltas.suspect.max(deltas.recorded()).max(compared);
+            }
+            known = found;
+        }
+        if timeout(PACE, states.changed()).await.is_ok_and(|changed| changed.is_err()) {
+            sleep(PACE).await;
+        }
+    }
+}
