@@ -120,42 +120,39 @@ impl Address {
         let tls = match scheme {
             "http" => false,
             "https" => true,
-            _ => return refuse("has a scheme that is not served", "use http".to_owned()),
+            _ => return refuse("has an unsupported scheme", "use http or https".to_owned()),
         };
         if rest.contains(['/', '?', '#', '@']) || rest.contains(char::is_whitespace) {
-            let remedy = "write only the scheme, the host and the port: no path, no user";
+            let remedy = "remove everything except the scheme, host and port";
             return refuse("has more than a host and a port", remedy.to_owned());
         }
         let bracketed = rest.starts_with('[');
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => (host, port),
             _ => {
-                return refuse(
-                    "has no port",
-                    format!("write \"{text}:2379\" or whichever port it is"),
-                );
+                return refuse("has no port", format!("add the port, as in \"{text}:2379\""));
             }
         };
         let Some(port) = port.parse::<u16>().ok().filter(|port| *port > 0) else {
-            return refuse("has no legal port", "give a port from 1 to 65535".to_owned());
+            return refuse("has an invalid port", "use a port from 1 to 65535".to_owned());
         };
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let host = match Host::parse(bare) {
             Some(host) if bracketed == matches!(host, Host::Ip(IpAddr::V6(_))) => host,
             _ => {
-                let remedy = "give an IP address (IPv6 in brackets) or a host name";
-                return refuse("has a host that is none", remedy.to_owned());
+                let remedy = "use an IP address (IPv6 in brackets) or a host name";
+                return refuse("has an invalid host", remedy.to_owned());
             }
         };
         match (purpose, &host) {
             (Purpose::Listen, Host::Name(name)) if name != "localhost" => refuse(
-                "listens on a name",
-                "etcd binds to IP addresses: give the machine's address, or 0.0.0.0 for all"
+                "cannot be listened on, because it has a host name",
+                "etcd binds only to IP addresses: use the machine's address, or 0.0.0.0 for all"
                     .to_owned(),
             ),
             (Purpose::Advertise, host) if host.is_wildcard() => refuse(
-                "tells others to connect to a wildcard address",
-                "give the address or name by which others reach this node".to_owned(),
+                "advertises a wildcard address",
+                "use the address or name at which others reach this node".to_owned(),
             ),
             _ => Ok(Self { tls, host, port }),
         }
@@ -200,15 +197,15 @@ mod tests {
             ("10.0.0.1:2380", "no scheme"),
             ("http://10.0.0.1", "no port"),
             ("http://[::1]", "no port"),
-            ("http://10.0.0.1:0", "no legal port"),
-            ("http://10.0.0.1:99999", "no legal port"),
+            ("http://10.0.0.1:0", "invalid port"),
+            ("http://10.0.0.1:99999", "invalid port"),
             ("http://10.0.0.1:2380/", "more than a host and a port"),
             ("http://u@h:1", "more than a host and a port"),
-            ("http://300.1.1.1:2380", "host that is none"),
-            ("http://::1:2380", "host that is none"),
-            ("http://[10.0.0.1]:2380", "host that is none"),
-            ("http://:2380", "host that is none"),
-            ("unix://x:1", "not served"),
+            ("http://300.1.1.1:2380", "invalid host"),
+            ("http://::1:2380", "invalid host"),
+            ("http://[10.0.0.1]:2380", "invalid host"),
+            ("http://:2380", "invalid host"),
+            ("unix://x:1", "unsupported scheme"),
             ("http://0.0.0.0:2380", "wildcard"),
         ] {
             let (found, remedy) = Address::parse(text, Purpose::Advertise).expect_err(text);
@@ -216,7 +213,7 @@ mod tests {
             assert!(!remedy.is_empty());
         }
         let named = Address::parse("http://db1:2380", Purpose::Listen).expect_err("a name");
-        assert!(named.0.contains("listens on a name"));
+        assert!(named.0.contains("has a host name"));
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl AgentFile {
         load(source).err()?;
         let file = source.display();
         Some(format!(
-            "{file} is gone or has mistakes (`etcd-manager agent --config {file} --check`)"
+            "{file} is missing or invalid; run `etcd-manager agent --config {file} --check`"
         ))
     }
 }
@@ -81,7 +81,8 @@ pub struct AgentTls {
 /// # Errors
 /// Everything that is wrong with it. Correct it and try again.
 pub fn load(file: &Path) -> Result<(AgentFile, Vec<Diagnostic>), SpecErrors> {
-    let (source, text) = read_file(file, "name a readable agent.toml; docs/agent-toml.md")?;
+    let (source, text) =
+        read_file(file, "pass the path of a readable agent.toml (docs/agent-toml.md)")?;
     parse(file, &source, &text)
 }
 
@@ -90,7 +91,8 @@ pub fn load(file: &Path) -> Result<(AgentFile, Vec<Diagnostic>), SpecErrors> {
 /// # Errors
 /// If the file cannot be read, or not even so much can be made out.
 pub fn state_dir(file: &Path) -> Result<PathBuf, SpecErrors> {
-    let (source, text) = read_file(file, "name a readable agent.toml; docs/agent-toml.md")?;
+    let (source, text) =
+        read_file(file, "pass the path of a readable agent.toml (docs/agent-toml.md)")?;
     let mut report = Report::new(file, &text);
     let raw = raw::read_tables(&text, &Table::OF_AGENT, &mut report);
     let agent = raw.section(Table::HostAgent);
@@ -173,13 +175,14 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
 fn judge_plain_text(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
     let address = listen.value;
     if insecure {
-        let reason =
-            format!("{address} is served without TLS: whoever reaches it commands the cluster");
-        let remedy = "keep strangers off this network, or serve with TLS";
+        let reason = format!(
+            "{address} is served without TLS: anyone who can reach it can control the cluster"
+        );
+        let remedy = "restrict access to this network, or add a [tls] section";
         report.warning(Code::NoTls, &listen.span, reason, remedy);
     } else {
-        let reason = format!("{address} is not loopback, and there is no TLS");
-        let remedy = "add [tls] (docs/pki.md), or say `insecure = true` if plain text is meant on this network";
+        let reason = format!("{address} is not a loopback address, and TLS is not configured");
+        let remedy = "add a [tls] section (docs/pki.md), or set `insecure = true` to allow plaintext on this network";
         report.error(Code::NoTls, &listen.span, reason, remedy);
     }
 }
@@ -200,7 +203,7 @@ fn tls(
         let found = named.or_else(|| Some(folder.as_ref()?.join(name)));
         if found.is_none() && host.is_some() {
             let reason = format!("`{key}` is missing");
-            let remedy = "give `dir`, or all of `cert-file`, `key-file` and `trusted-ca-file`";
+            let remedy = "set `dir`, or all of `cert-file`, `key-file` and `trusted-ca-file`";
             report.error(Code::MissingKey, &section.span, reason, remedy);
         }
         found
@@ -219,8 +222,8 @@ fn host(raw: &RawSpec, section: &Section, report: &mut Report<'_>) -> Option<Spo
     };
     let host = Host::parse(bare(text.value)).filter(|host| !host.is_wildcard());
     if host.is_none() {
-        let reason = format!("{:?} is not a host", text.value);
-        let remedy = "give the IP address or host name of this machine that the spec has as `host`";
+        let reason = format!("invalid host {:?}", text.value);
+        let remedy = "use this machine's `host` value from the spec: an IP address or host name";
         report.error(Code::IllegalHost, &text.span, reason, remedy);
     }
     host.map(|host| Spot::new(host, text.span))
@@ -243,9 +246,9 @@ fn listen(
         if let Ok(address) = given.value.parse() {
             return Some(Spot::new(address, given.span));
         }
-        let reason = format!("{:?} is no IP address with a port", given.value);
+        let reason = format!("{:?} is not an IP address and port", given.value);
         let remedy = format!(
-            "write it as `10.0.0.1:{AGENT_PORT}` or `[::1]:{AGENT_PORT}`, or as `0.0.0.0:{AGENT_PORT}` for all addresses"
+            "use the form `10.0.0.1:{AGENT_PORT}` or `[::1]:{AGENT_PORT}`, or `0.0.0.0:{AGENT_PORT}` for all addresses"
         );
         report.error(Code::IllegalUrl, &given.span, reason, remedy);
         return None;

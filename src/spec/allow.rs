@@ -131,7 +131,7 @@ impl Allow {
         }
         for file in &asked.written {
             let file = file.as_ref().map_err(|reason| {
-                format!("{reason}, and agent.toml of {host} allows files by their paths")
+                format!("{reason}, so it cannot be checked against the paths that agent.toml on {host} allows")
             })?;
             self.judge_written(file, host)?;
         }
@@ -142,9 +142,11 @@ impl Allow {
     fn judge_dir(&self, dir: &Path, host: &str) -> Result<(), String> {
         let found = self.judge_written(dir, host)?;
         match self.own.iter().filter_map(|own| real(own).ok()).find(|own| own.starts_with(&found)) {
-            Some(own) => {
-                Err(format!("{} holds {}, this agent's own", dir.display(), own.display()))
-            }
+            Some(own) => Err(format!(
+                "{} contains {}, which is reserved for the agent",
+                dir.display(),
+                own.display()
+            )),
             None => Ok(()),
         }
     }
@@ -155,7 +157,7 @@ impl Allow {
         self.judge_own(path, &found)?;
         if self.data_roots.as_ref().is_some_and(|roots| !is_below(&found, roots)) {
             return Err(format!(
-                "{} is below none of the `data-roots` that agent.toml of {host} allows",
+                "{} is outside the `data-roots` that agent.toml on {host} allows",
                 with_target(path, &found)
             ));
         }
@@ -173,10 +175,7 @@ impl Allow {
 
     fn judge_own(&self, path: &Path, found: &Path) -> Result<(), String> {
         if is_below(found, &self.own) {
-            return Err(format!(
-                "{} is this agent's own, and not a node's",
-                with_target(path, found)
-            ));
+            return Err(format!("{} is reserved for the agent", with_target(path, found)));
         }
         Ok(())
     }
@@ -197,14 +196,17 @@ impl Allow {
 
 fn is_no_link(archive: &Path) -> Result<(), String> {
     if fs::symlink_metadata(archive).is_ok_and(|found| found.is_symlink()) {
-        return Err(format!("{} is a link: nothing is put away through it", archive.display()));
+        return Err(format!(
+            "cannot use {} as an archive directory: it is a symbolic link",
+            archive.display()
+        ));
     }
     Ok(())
 }
 
 fn refusal(what: &str, key: &str, host: &str) -> String {
     format!(
-        "{what} is not among the `{key}` that agent.toml of {host} allows, which its agent reads when it starts"
+        "{what} is not among the `{key}` that agent.toml on {host} allows; add it there and restart that agent"
     )
 }
 
@@ -213,7 +215,7 @@ fn with_target(path: &Path, found: &Path) -> String {
     if path == found {
         return path.display().to_string();
     }
-    format!("{} (which is {})", path.display(), found.display())
+    format!("{} (which resolves to {})", path.display(), found.display())
 }
 
 /// The path with every link in it followed; what is not there yet is below the last folder that is.
@@ -223,7 +225,7 @@ fn with_target(path: &Path, found: &Path) -> String {
 pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
     let told = |error: io::Error| format!("{}: {error}", path.display());
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err(format!("{} is no absolute path without `..`", path.display()));
+        return Err(format!("{} must be an absolute path without `..`", path.display()));
     }
     let mut found = path;
     let mut missing = Vec::new();

@@ -32,8 +32,8 @@ pub fn ancestry<'a>(
         let missing = current.iter().find(|line| !before.contains(*line) && !own.contains(*line));
         let gone = before.iter().find(|line| !current.contains(*line) && own.contains(*line));
         if found == Ancestry::Newest {
-            let missing = missing.map(|line| format!("it does not say `{line}`"));
-            let shown = missing.or_else(|| gone.map(|line| format!("it still says `{line}`")));
+            let missing = missing.map(|line| format!("it lacks `{line}`"));
+            let shown = missing.or_else(|| gone.map(|line| format!("it still contains `{line}`")));
             found = shown.map_or(Ancestry::Newest, Ancestry::Outdated);
         }
     }
@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(judge(&SECOND.replace("5000", "6000")), Ancestry::Newest);
         assert_eq!(judge(&format!("{SECOND}[[node]]\nname = \"n3\"\n")), Ancestry::Newest);
         assert_eq!(judge(FIRST), Ancestry::CopyOf(1));
-        let lacks = outdated("it does not say `name = \"n2\"`");
+        let lacks = outdated("it lacks `name = \"n2\"`");
         assert_eq!(judge(&format!("# a note\n{FIRST}")), lacks);
         // However much is edited, also on both.
         let more = "a = 1\nb = 2\nc = 3\nd = 4\n";
@@ -78,7 +78,7 @@ mod tests {
     fn a_file_that_says_what_was_taken_out_was_made_from_an_earlier_revision() {
         let text = format!("# a note\n{SECOND}");
         let judged = ancestry(&text, FIRST, [(1, SECOND)].into_iter());
-        assert_eq!(judged, outdated("it still says `name = \"n2\"`"));
+        assert_eq!(judged, outdated("it still contains `name = \"n2\"`"));
         assert_eq!(ancestry(&text, FIRST, std::iter::empty()), Ancestry::Newest, "nobody knows");
     }
 }

@@ -298,7 +298,7 @@ impl fmt::Display for DataPlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.data_dir.display())?;
         match &self.wal_dir {
-            Some(wal_dir) => write!(f, " (log in {})", wal_dir.display()),
+            Some(wal_dir) => write!(f, " (WAL in {})", wal_dir.display()),
             None => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ pub(crate) fn check(
         check_advertised(side, drafts, report);
     }
     let mut folders = folders(drafts, state_dir, log_dir);
-    folders.extend(backups.iter().map(|path| shared("folder of the backups", path)));
+    folders.extend(backups.iter().map(|path| shared("backup directory", path)));
     check_folders(&folders, report);
 }
 
@@ -47,9 +47,9 @@ fn check_names(drafts: &[Draft], report: &mut Report<'_>) {
                 Mistake {
                     code: Code::DuplicateName,
                     span: name.span.clone(),
-                    reason: format!("two nodes are called {:?}", name.value),
-                    remedy: "give each node a name of its own".to_owned(),
-                    also: Some((first.span.clone(), "the first one".to_owned())),
+                    reason: format!("duplicate node name {:?}", name.value),
+                    remedy: "give each node a unique name".to_owned(),
+                    also: Some((first.span.clone(), "first used here".to_owned())),
                 },
             );
         }
@@ -96,7 +96,7 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
         reported.push(key);
         let owner = |listener: &Listener<'_>| {
             let name = drafts.get(listener.node).map(|draft| draft.spec.name.as_str());
-            format!("{} side of node {}", listener.side.name, name.unwrap_or_default())
+            format!("{} listener of node {}", listener.side.name, name.unwrap_or_default())
         };
         report.push(
             Severity::Error,
@@ -104,14 +104,15 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
                 code: Code::AddressTaken,
                 span: later.url.span.clone(),
                 reason: format!(
-                    "the {} listens on {}, where the {} does already ({})",
+                    "the {} ({}) conflicts with the {} ({})",
                     owner(later),
                     later.url.value,
                     owner(earlier),
                     earlier.url.value
                 ),
-                remedy: "give each a port of its own: `client-port`, `peer-port`".to_owned(),
-                also: Some((earlier.url.span.clone(), "taken here".to_owned())),
+                remedy: "give each listener a unique port with `client-port` and `peer-port`"
+                    .to_owned(),
+                also: Some((earlier.url.span.clone(), "first used here".to_owned())),
             },
         );
     }
@@ -132,7 +133,7 @@ fn check_advertised(side: Side, drafts: &[Draft], report: &mut Report<'_>) {
             });
             let Some((first, shared)) = earlier else { continue };
             let reason = format!(
-                "nodes {} and {} both tell others that their {} URL is {}",
+                "nodes {} and {} both advertise the {} URL {}",
                 first.spec.name, draft.spec.name, side.name, url.value
             );
             report.push(
@@ -141,8 +142,8 @@ fn check_advertised(side: Side, drafts: &[Draft], report: &mut Report<'_>) {
                     code: Code::AddressTaken,
                     span: url.span.clone(),
                     reason,
-                    remedy: "give each node URLs of its own".to_owned(),
-                    also: Some((shared.span, "the same URL".to_owned())),
+                    remedy: "give each node unique URLs".to_owned(),
+                    also: Some((shared.span, "first used here".to_owned())),
                 },
             );
         }
@@ -179,7 +180,7 @@ fn shared(owner: &str, path: &Spot<PathBuf>) -> Folder {
 
 fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>) -> Vec<Folder> {
     let mut folders =
-        vec![shared("state dir of the agent", state_dir), shared("folder of the logs", log_dir)];
+        vec![shared("agent's state directory", state_dir), shared("log directory", log_dir)];
     for (at, draft) in drafts.iter().enumerate() {
         // A node without a legal name or host has been reported; its folders would only repeat that.
         if draft.name.is_none() || draft.machine.is_none() {
@@ -189,7 +190,8 @@ fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>)
             .name
             .as_ref()
             .is_some_and(|name| drafts.iter().take(at).any(|first| first.spec.name == name.value));
-        let own = [("data dir", Some(&draft.data_dir)), ("WAL dir", draft.wal_dir.as_ref())];
+        let own =
+            [("data directory", Some(&draft.data_dir)), ("WAL directory", draft.wal_dir.as_ref())];
         for (what, path) in own {
             let Some(path) = path else { continue };
             let derived = draft.name.as_ref().is_some_and(|name| name.span == path.span);
@@ -215,9 +217,9 @@ fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
             let how = if path.value == earlier.path.value {
                 "is also"
             } else if path.value.starts_with(&earlier.path.value) {
-                "lies inside"
+                "is inside"
             } else {
-                "encloses"
+                "contains"
             };
             report.push(
                 Severity::Error,
@@ -230,7 +232,7 @@ fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
                         earlier.owner,
                         earlier.path.value.display()
                     ),
-                    remedy: "give each a folder of its own, none inside another".to_owned(),
+                    remedy: "use separate directories that are not nested".to_owned(),
                     also: Some((earlier.path.span.clone(), earlier.owner.clone())),
                 },
             );

@@ -93,6 +93,14 @@ pub struct Diagnostic {
     rendered: String,
 }
 
+impl Diagnostic {
+    /// A sentence that points to the page of this diagnostic's code.
+    #[must_use]
+    pub fn explain_hint(&self) -> String {
+        format!("For details, run `etcd-manager explain {}`.", self.code)
+    }
+}
+
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.rendered)
@@ -114,7 +122,8 @@ impl fmt::Display for SpecErrors {
             }
             write!(f, "{diagnostic}")?;
         }
-        Ok(())
+        let first_error = self.diagnostics.iter().find(|it| it.severity == Severity::Error);
+        first_error.map_or(Ok(()), |error| write!(f, "\n\n{}", error.explain_hint()))
     }
 }
 

@@ -61,7 +61,7 @@ pub enum EditError {
     #[error("{0}")]
     Name(String),
     /// Only an editor can do it: edit the file by hand.
-    #[error("{0}; edit the file by hand and apply it")]
+    #[error("cannot edit the spec: {0}. Edit the file by hand and apply it")]
     ByHand(String),
 }
 
@@ -72,9 +72,8 @@ pub enum EditError {
 pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError> {
     let before = parse(source, text)?;
     let bare = text.trim_start_matches('\u{feff}');
-    let mut document: DocumentMut = bare
-        .parse()
-        .map_err(|error| EditError::ByHand(format!("it is not understood: {error}")))?;
+    let mut document: DocumentMut =
+        bare.parse().map_err(|error| EditError::ByHand(format!("invalid TOML: {error}")))?;
     carry_out(&mut document, edit)?;
     let mut after = document.to_string();
     if has_windows_lines(text) {
@@ -127,10 +126,10 @@ fn carry_out(document: &mut DocumentMut, edit: &Edit) -> Result<(), EditError> {
     let place = names.iter().position(|name| name == edit.name());
     match (edit, place) {
         (Edit::Add { name, .. }, Some(_)) => {
-            Err(EditError::Name(format!("there is a node {name:?} already")))
+            Err(EditError::Name(format!("node {name:?} already exists")))
         }
         (Edit::Remove { name } | Edit::Set { name, .. }, None) => Err(EditError::Name(format!(
-            "there is no node {name:?}; there are {}",
+            "node {name:?} not found; the nodes are {}",
             names.join(", ")
         ))),
         (Edit::Add { name, keys }, None) => add(document, name, keys),

@@ -15,43 +15,39 @@ pub(crate) const PRODUCT_DEFAULTS: &[(&str, &str, &str)] = &[
     (
         "auto-compaction-mode",
         "periodic",
-        "Old revisions are dropped by age, whatever the write rate.",
+        "Old revisions are compacted by age, whatever the write rate.",
     ),
     (
         "auto-compaction-retention",
         "1h",
-        "etcd's default keeps every revision for ever, until the space quota stops all writes. An hour is enough for watchers and readers to catch up.",
+        "By default etcd keeps every revision until the space quota stops all writes. An hour is enough for watchers and readers to catch up.",
     ),
     (
         "experimental-initial-corrupt-check",
         "true",
-        "A starting member compares its data with the others' before it serves, so a damaged disk is found before it answers clients.",
+        "A starting member compares its data with the other members' before it serves clients, which detects a damaged disk early.",
     ),
-    (
-        "log-outputs",
-        "stderr",
-        "The manager keeps what a node writes to stderr, also under systemd.",
-    ),
-    ("logger", "zap", "etcd 3.4 and 3.5 then write the same log lines."),
+    ("log-outputs", "stderr", "The manager captures each node's stderr, including under systemd."),
+    ("logger", "zap", "etcd 3.4 and 3.5 then use the same log format."),
     (
         "pre-vote",
         "true",
-        "A member that was cut off does not depose the leader when it comes back. etcd 3.4 has it off.",
+        "A partitioned member does not force an election when it reconnects. etcd 3.4 disables this by default.",
     ),
     (
         "quota-backend-bytes",
         "8589934592",
-        "8 GiB, the most that etcd advises, instead of 2 GiB: a full quota stops all writes.",
+        "8 GiB, the largest size that etcd recommends, instead of 2 GiB. An exhausted quota stops all writes.",
     ),
     (
         "snapshot-count",
         "10000",
-        "Entries between snapshots, as in etcd 3.6, instead of 100000: less memory, and a shorter log to replay at a start.",
+        "Entries between snapshots, as in etcd 3.6, instead of 100000. This uses less memory and shortens the WAL replay at startup.",
     ),
     (
         "strict-reconfig-check",
         "true",
-        "etcd refuses a membership change that would lose the quorum.",
+        "etcd rejects membership changes that would cause a loss of quorum.",
     ),
 ];
 
@@ -64,31 +60,30 @@ const NOT_YOURS: &[(&str, &str)] = &[
     ("listen-peer-urls", "use `peer-port` or `listen-peer-urls` of the [[node]]"),
     ("advertise-client-urls", "use `client-port` or `advertise-client-urls` of the [[node]]"),
     ("initial-advertise-peer-urls", "use `peer-port` or `advertise-peer-urls` of the [[node]]"),
-    ("initial-cluster", "leave it out: it is written from the cluster's record of its members"),
+    ("initial-cluster", "remove it: the manager generates it from the recorded members"),
     (
         "initial-cluster-state",
-        "leave it out: it is written from the cluster's record, and `new` only once",
+        "remove it: the manager sets it, and uses `new` only for the first bootstrap",
     ),
     ("initial-cluster-token", "use `token` under [cluster]"),
-    ("force-new-cluster", "leave it out: it throws the other members away at every start"),
-    ("config-file", "put the flags of that file here: etcd would ignore all others"),
-    ("version", "leave it out: the node would print its version and end"),
-    ("discovery", "leave it out: the members are the [[node]] tables"),
-    ("discovery-proxy", "leave it out: the members are the [[node]] tables"),
-    ("discovery-srv", "leave it out: the members are the [[node]] tables"),
-    ("discovery-srv-name", "leave it out: the members are the [[node]] tables"),
-    ("discovery-fallback", "leave it out: the members are the [[node]] tables"),
-    ("proxy", "leave it out: the manager runs members, no proxies"),
+    ("force-new-cluster", "remove it: it would drop all other members at every start"),
+    (
+        "config-file",
+        "move that file's flags here: with a config file, etcd ignores all other flags",
+    ),
+    ("version", "remove it: the node would print its version and exit"),
+    ("discovery", "remove it: the [[node]] tables define the members"),
+    ("discovery-proxy", "remove it: the [[node]] tables define the members"),
+    ("discovery-srv", "remove it: the [[node]] tables define the members"),
+    ("discovery-srv-name", "remove it: the [[node]] tables define the members"),
+    ("discovery-fallback", "remove it: the [[node]] tables define the members"),
+    ("proxy", "remove it: the manager does not run proxies"),
 ];
 
 /// Flag, value, and what it risks.
 const RISKY: &[(&str, &str, &str)] = &[
-    (
-        "unsafe-no-fsync",
-        "true",
-        "writes that were acknowledged are lost when a machine loses power",
-    ),
-    ("strict-reconfig-check", "false", "a membership change may lose the quorum for good"),
+    ("unsafe-no-fsync", "true", "acknowledged writes can be lost in a power failure"),
+    ("strict-reconfig-check", "false", "a membership change can cause permanent loss of quorum"),
 ];
 
 const HEARTBEAT_MS: u64 = 100;
@@ -144,7 +139,7 @@ fn check_flags(section: &Section, report: &mut Report<'_>) {
     for (name, value) in flags.value {
         let bare = name.value.trim_start_matches('-');
         if let Some((_, instead)) = NOT_YOURS.iter().find(|(flag, _)| *flag == bare) {
-            let reason = format!("the flag `{bare}` is the manager's to give");
+            let reason = format!("the flag `{bare}` cannot be set in the spec");
             report.error(Code::FlagNotYours, &name.span, reason, *instead);
             continue;
         }
@@ -152,15 +147,25 @@ fn check_flags(section: &Section, report: &mut Report<'_>) {
             None => unknown_flag(name, report),
             Some(flag) => {
                 if let Err(wrong) = flag.validate(&value.value) {
-                    let reason = format!("`{}` is {:?}", name.value, value.value);
-                    report.error(Code::FlagValue, &value.span, reason, format!("it {wrong}"));
+                    let reason = format!("invalid value for `{}`: {:?}", name.value, value.value);
+                    report.error(
+                        Code::FlagValue,
+                        &value.span,
+                        reason,
+                        format!("the value {wrong}"),
+                    );
                 }
             }
         }
         let risk = RISKY.iter().find(|(flag, bad, _)| *flag == bare && *bad == value.value);
         if let Some((flag, bad, risk)) = risk {
-            let reason = format!("with `{flag} = {bad}` {risk}");
-            report.warning(Code::RiskyFlag, &name.span, reason, "leave it out, unless you mean it");
+            let reason = format!("with `{flag} = {bad}`, {risk}");
+            report.warning(
+                Code::RiskyFlag,
+                &name.span,
+                reason,
+                "remove it unless you accept this risk",
+            );
         }
     }
 }
@@ -190,9 +195,11 @@ fn check_together(
     let heartbeat = number("heartbeat-interval").unwrap_or(HEARTBEAT_MS);
     let election = number("election-timeout").unwrap_or(ELECTION_MS);
     if heartbeat.saturating_mul(5) > election || election > ELECTION_MS_MAX {
-        let reason = format!("election timeout {election} ms with heartbeats every {heartbeat} ms");
+        let reason = format!(
+            "invalid election timeout of {election} ms for a heartbeat interval of {heartbeat} ms"
+        );
         let remedy = format!(
-            "let `election-timeout` be at least 5 times `heartbeat-interval` and at most {ELECTION_MS_MAX}"
+            "set `election-timeout` to at least 5 times `heartbeat-interval` and at most {ELECTION_MS_MAX}"
         );
         let place = given(node, defaults, &["election-timeout", "heartbeat-interval"]);
         report.error(Code::FlagValue, &place, reason, remedy);
@@ -200,7 +207,7 @@ fn check_together(
     let by_revision = flags.get("auto-compaction-mode").is_some_and(|mode| mode == "revision");
     let kept = flags.get("auto-compaction-retention").map(|kept| table::parse_retention(kept));
     if by_revision && !matches!(kept, Some(Ok(Ok(_)))) {
-        let reason = "`auto-compaction-mode = revision` without a number of revisions to keep";
+        let reason = "`auto-compaction-mode = revision` needs a number of revisions to keep";
         let remedy = "set `auto-compaction-retention` to that number, such as 10000";
         let place = given(node, defaults, &["auto-compaction-retention", "auto-compaction-mode"]);
         report.error(Code::FlagValue, &place, reason, remedy);

@@ -64,7 +64,7 @@ impl Launch {
     pub fn again(&self, wanted: &Self) -> Result<Self, String> {
         let of = |launch: &Self, name: &str| launch.environment.get(name).cloned();
         if let Some(name) = PLACES.into_iter().find(|name| of(self, name) != of(wanted, name)) {
-            return Err(format!("its {} is another one now", spelled(name)));
+            return Err(format!("its {} has changed", spelled(name)));
         }
         let mut launch = self.clone();
         for name in BOOTSTRAP_ONLY {
@@ -137,7 +137,7 @@ impl LaunchChange {
     /// The bundles of authorities hold something else, and the program reads them only when it starts.
     #[must_use]
     pub fn new_authorities() -> Self {
-        let what = "the authorities in its ca.pem changed, which etcd reads only when it starts";
+        let what = "the CA certificates in its ca.pem changed, and etcd reads them only at startup";
         Self { kind: ChangeKind::Configuration, what: what.to_owned(), from: None, to: None }
     }
 }

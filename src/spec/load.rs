@@ -62,7 +62,7 @@ pub fn load_despite_mistakes(path: &Path) -> Result<ClusterSpec, SpecErrors> {
 }
 
 fn read(path: &Path) -> Result<(PathBuf, String), SpecErrors> {
-    read_file(path, "name a readable cluster.toml; config/ holds examples")
+    read_file(path, "pass the path of a readable cluster.toml; see config/ for examples")
 }
 
 /// A file's whole path and its text.
@@ -76,11 +76,11 @@ pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), 
         .and_then(|file| file.take(SPEC_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| refuse(error.to_string()))?;
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > SPEC_BYTES_MAX {
-        return Err(refuse(format!("more than {SPEC_BYTES_MAX} bytes")));
+        return Err(refuse(format!("the file is larger than {SPEC_BYTES_MAX} bytes")));
     }
     let text = String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
-        refuse(format!("not UTF-8 text: byte {at} is none"))
+        refuse(format!("not UTF-8 text: invalid byte at offset {at}"))
     })?;
     Ok((source, text))
 }
@@ -114,7 +114,7 @@ fn parse_as(shown: &Path, source: &Path, text: &str) -> Result<Loaded, SpecError
 /// The file by its folder's real path, so that a relative path means the same from wherever it is named.
 fn with_real_folder(path: &Path) -> std::io::Result<PathBuf> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(std::io::Error::other("it is no file"));
+        return Err(std::io::Error::other("not a file"));
     };
     folder.canonicalize().map(|folder| folder.join(name))
 }

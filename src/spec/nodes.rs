@@ -121,8 +121,8 @@ fn host(section: &Section, report: &mut Report<'_>) -> Option<Spot<Host>> {
     let text = section.text("host")?;
     let host = Host::parse(text.value).filter(|host| !host.is_wildcard());
     if host.is_none() {
-        let reason = format!("{:?} is not a host", text.value);
-        let remedy = "give the IP address or host name of one machine, without scheme or port";
+        let reason = format!("invalid host {:?}", text.value);
+        let remedy = "use the IP address or host name of one machine, without a scheme or port";
         report.error(Code::IllegalHost, &text.span, reason, remedy);
     }
     host.map(|host| Spot::new(host, text.span))
@@ -141,9 +141,8 @@ fn urls(
     let listen = given(side.listen_key, Purpose::Listen, report);
     let advertise = given(side.advertise_key, Purpose::Advertise, report);
     if let (Some(port), true) = (section.given(side.port_key), listen.is_some()) {
-        let reason =
-            format!("`{}` and `{}` both say where to listen", side.port_key, side.listen_key);
-        let remedy = format!("keep one of them; `{}` is enough for most", side.port_key);
+        let reason = format!("`{}` cannot be combined with `{}`", side.port_key, side.listen_key);
+        let remedy = format!("remove one of them; `{}` is usually enough", side.port_key);
         report.error(Code::KeysConflict, port, reason, remedy);
     }
     let listening = listen.as_ref().and_then(|listen| listen.first()).map(|url| url.value.port);
@@ -193,7 +192,7 @@ fn addresses(
 ) -> Vec<Spot<Address>> {
     if urls.value.is_empty() {
         let reason = format!("`{key}` is empty");
-        let remedy = "give at least one URL, or leave the key out for its default";
+        let remedy = "add a URL, or remove the key to use its default";
         report.error(Code::OutOfRange, &urls.span, reason, remedy);
     }
     let mut read = Vec::new();

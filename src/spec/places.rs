@@ -41,9 +41,9 @@ pub(crate) fn check_socket(state_dir: &Spot<PathBuf>, report: &mut Report<'_>) {
     let length = socket.as_os_str().len();
     if length > SOCKET_PATH_MAX {
         let reason =
-            format!("the agent's socket would have a path of {length} bytes: {}", socket.display());
+            format!("the agent's socket path is too long ({length} bytes): {}", socket.display());
         let remedy = format!(
-            "set `state-dir` under [agent] so that its path and `/agent.sock` are at most {SOCKET_PATH_MAX} bytes"
+            "set a shorter `state-dir` under [agent]; the limit is {SOCKET_PATH_MAX} bytes, including `/agent.sock`"
         );
         report.error(Code::PathTooLong, &state_dir.span, reason, remedy);
     }
@@ -58,9 +58,9 @@ pub(crate) fn legal_name(key: &str, name: &Spot<&str>, report: &mut Report<'_>) 
     if legal {
         return Some(text.to_owned());
     }
-    let reason = format!("{text:?} is not a legal {key}");
+    let reason = format!("{text:?} is not a valid {key}");
     let remedy = format!(
-        "use letters, digits, `.`, `_` and `-`, a letter or digit first, {NAME_BYTES_MAX} characters at most"
+        "use at most {NAME_BYTES_MAX} letters, digits, `.`, `_` and `-`, starting with a letter or digit"
     );
     report.error(Code::IllegalName, &name.span, reason, remedy);
     None
@@ -85,12 +85,12 @@ pub(crate) fn metrics(section: &Section, report: &mut Report<'_>) -> Option<Sock
     if let Ok(address) = given.value.parse() {
         return Some(address);
     }
-    let reason = format!("{:?} is no IP address with a port", given.value);
+    let reason = format!("{:?} is not an IP address and port", given.value);
     report.error(
         Code::IllegalUrl,
         &given.span,
         reason,
-        "write it as `127.0.0.1:2377` or `[::1]:2377`",
+        "use the form `127.0.0.1:2377` or `[::1]:2377`",
     );
     None
 }

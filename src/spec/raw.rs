@@ -118,12 +118,12 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
         if is_array_error(message)
             && let Some(array) = array_before(text, span.start)
         {
-            let reason = "this array does not end, or lacks a comma between two values";
+            let reason = "unclosed array, or missing comma between two values";
             report.error(Code::Syntax, &array, reason, "close it with `]`");
             return spec;
         }
-        let reason = format!("not TOML: {}", message.replace('\n', ", "));
-        let remedy = "write it as TOML 1.0 has it: https://toml.io/en/v1.0.0";
+        let reason = format!("invalid TOML: {}", message.replace('\n', ", "));
+        let remedy = "see https://toml.io/en/v1.0.0 for the syntax";
         report.error(Code::Syntax, &span, reason, remedy);
     }
     for (name, value) in document.get_ref() {
@@ -189,7 +189,7 @@ fn read_nodes(value: &Spanned<DeValue<'_>>, spec: &mut RawSpec, report: &mut Rep
         if spec.broken {
             return;
         }
-        let found = format!("`node` is {}", describe(value.get_ref()));
+        let found = format!("`node` cannot be {}", describe(value.get_ref()));
         let remedy = "give each node a `[[node]]` header, with double brackets";
         report.error(Code::WrongType, &value.span(), found, remedy);
         spec.broken = true;
@@ -204,7 +204,7 @@ fn read_section(
     report: &mut Report<'_>,
 ) -> Option<Section> {
     let DeValue::Table(entries) = value.get_ref() else {
-        let found = format!("`{}` is {}", table.name(), describe(value.get_ref()));
+        let found = format!("`{}` cannot be {}", table.name(), describe(value.get_ref()));
         let remedy = format!("make it a table: {}", table.header());
         report.error(Code::WrongType, &value.span(), found, remedy);
         return None;
@@ -238,7 +238,7 @@ fn unknown_key(table: Table, name: &Spanned<std::borrow::Cow<'_, str>>, report: 
         (Some(key), _) => format!("`{dashed}` belongs under {}", key.table.header()),
         (None, _) if flag => {
             let name = table.name();
-            format!("`{given}` is a flag of etcd: put it under [{name}.flags]")
+            format!("`{given}` is an etcd flag: put it under [{name}.flags]")
         }
         (None, Some(near)) => format!("did you mean `{near}`?"),
         (None, None) => {
@@ -292,8 +292,8 @@ fn wrong_type(
     span: &Range<usize>,
     report: &mut Report<'_>,
 ) {
-    let reason = format!("`{name}` is {}", describe(found));
-    report.error(Code::WrongType, span, reason, format!("give {wanted}"));
+    let reason = format!("`{name}` cannot be {}", describe(found));
+    report.error(Code::WrongType, span, reason, format!("use {wanted}"));
 }
 
 fn whole(
@@ -310,8 +310,8 @@ fn whole(
     if let Some(number) = number.filter(|number| (min..=max).contains(number)) {
         return Some(Value::Whole(number));
     }
-    let reason = format!("`{}` is out of its range", key.name);
-    let remedy = format!("give {}", key.kind.wanted());
+    let reason = format!("`{}` is out of range", key.name);
+    let remedy = format!("use {}", key.kind.wanted());
     report.error(Code::OutOfRange, &value.span(), reason, remedy);
     None
 }
@@ -326,12 +326,12 @@ fn read_duration(
         Ok(duration) if !duration.is_zero() => Some(Value::Duration(duration)),
         Ok(_) => {
             let reason = format!("`{}` is zero", key.name);
-            report.error(Code::OutOfRange, span, reason, "give a duration of more than zero");
+            report.error(Code::OutOfRange, span, reason, "use a duration greater than zero");
             None
         }
         Err(_) => {
-            let reason = format!("`{}` is {text:?}, which is no duration", key.name);
-            let remedy = "give a number with its unit, such as \"500ms\", \"30s\" or \"1h30m\"";
+            let reason = format!("invalid duration for `{}`: {text:?}", key.name);
+            let remedy = "use a number with a unit, such as \"500ms\", \"30s\" or \"1h30m\"";
             report.error(Code::WrongType, span, reason, remedy);
             None
         }
@@ -377,7 +377,7 @@ fn flag_text(value: &DeValue<'_>) -> Result<String, &'static str> {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
             .map(|number| number.to_string())
-            .map_err(|_too_large| "an integer of 64 bits"),
+            .map_err(|_too_large| "a 64-bit integer"),
         DeValue::Boolean(on) => Ok(on.to_string()),
         DeValue::Array(items) => {
             let texts: Option<Vec<&str>> =
@@ -402,8 +402,8 @@ fn printable(
     if !text.contains(char::is_control) {
         return Some(text.to_owned());
     }
-    let reason = format!("`{name}` has a control character (a line break, tab, NUL or the like)");
-    report.error(Code::OutOfRange, span, reason, "give a text of one line without such characters");
+    let reason = format!("`{name}` contains a control character, such as a line break, tab or NUL");
+    report.error(Code::OutOfRange, span, reason, "remove the control character");
     None
 }
 

@@ -7,7 +7,7 @@ use crate::{flags::PRODUCT_DEFAULTS, keys::Table};
 pub(crate) fn reference() -> String {
     let mut page = String::new();
     page += &tables(&Table::ALL);
-    page += "### Flags that are set unless you set them\n\n| flag | value | why |\n|---|---|---|\n";
+    page += "### Default flags\n\n| flag | value | why |\n|---|---|---|\n";
     for (flag, value, why) in PRODUCT_DEFAULTS {
         page += &format!("| `{flag}` | `{value}` | {why} |\n");
     }

@@ -30,23 +30,23 @@ pub(crate) enum ScheduleError {
     Interval,
     #[error("`{0}` is not one of @hourly, @daily, @weekly, @monthly and @yearly")]
     Word(String),
-    #[error("systemd's calendar events are not read")]
+    #[error("systemd calendar events are not supported")]
     Systemd,
     #[error(
-        "it has {0} fields, and five are read: minute, hour, day, month, weekday (0 is Sunday). Remove the seconds (Quartz, Spring) and the year (Quartz, EventBridge)"
+        "it has {0} fields, but five are expected: minute, hour, day, month, weekday (0 is Sunday). Remove the seconds (Quartz, Spring) and the year (Quartz, EventBridge)"
     )]
     ExtraFields(usize),
     #[error("`?` is Quartz syntax: write `*`, and count weekdays from 0 for Sunday")]
     QuestionMark,
     #[error("only a time zone may follow the five fields, and no user or command")]
     Command,
-    #[error("there is no time zone {0:?}")]
+    #[error("unknown time zone {0:?}")]
     Zone(String),
     #[error("it has {0} of five fields: minute, hour, day, month, weekday")]
     MissingFields(usize),
     #[error(transparent)]
     Field(cronexpr::Error),
-    #[error("it names no time that ever comes")]
+    #[error("it never matches a date")]
     Never,
 }
 
@@ -205,9 +205,9 @@ mod tests {
             ("@reboot", "`@reboot` is not"),
             ("*-*-* 02:30:00", "systemd"),
             ("30 2 * * * root /bin/backup", "command"),
-            ("30 2 * * * Europe/Bonn", "no time zone"),
+            ("30 2 * * * Europe/Bonn", "unknown time zone"),
             ("", "0 of five"),
-            ("30 2 31 2 *", "no time that ever comes"),
+            ("30 2 31 2 *", "never matches"),
         ] {
             let error = next_time(expression, 0, UNIX_EPOCH).unwrap_err().to_string();
             assert!(error.contains(advice), "{expression}: {error}");

@@ -146,8 +146,8 @@ fn user(defaults: &Section, report: &mut Report<'_>) -> Option<String> {
         && user.value.chars().all(|c| c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c))
         && user.value.len() <= 32;
     if !legal {
-        let reason = format!("{:?} is not a user name", user.value);
-        let remedy = "give the name, not the number, of a user of the nodes' machines";
+        let reason = format!("invalid user name {:?}", user.value);
+        let remedy = "use the name, not the numeric ID, of a user on the nodes' machines";
         report.error(Code::IllegalUser, &user.span, reason, remedy);
     }
     legal.then(|| user.value.to_owned())
@@ -167,10 +167,10 @@ fn supervise(section: &Section, report: &mut Report<'_>) -> Supervise {
     if supervise.backoff_min > supervise.backoff_max {
         let place = section.given("backoff-min").or_else(|| section.given("backoff-max"));
         let reason = format!(
-            "`backoff-min` ({:?}) is more than `backoff-max` ({:?})",
+            "`backoff-min` ({:?}) is greater than `backoff-max` ({:?})",
             supervise.backoff_min, supervise.backoff_max
         );
-        let remedy = "make `backoff-max` the greater of the two";
+        let remedy = "lower `backoff-min` or raise `backoff-max`";
         report.error(Code::OutOfRange, place.unwrap_or(&section.span), reason, remedy);
     }
     supervise
@@ -197,18 +197,20 @@ fn check_count(raw: &RawSpec, cluster: &Section, report: &mut Report<'_>) {
     };
     let survives = (count - 1) / 2;
     if count > NODES_MAX {
-        let reason =
-            format!("{count} nodes are more than the {NODES_MAX} that one cluster may have");
+        let reason = format!("{count} nodes exceed the limit of {NODES_MAX}");
         report.error(Code::MemberCount, &last.span, reason, "use three, five or seven nodes");
     } else if count.is_multiple_of(2) {
         let reason = format!(
-            "an even number of nodes: {count} survive the loss of {survives}, as {} do",
+            "even number of nodes: a cluster of {count} tolerates {survives} failure(s), the same as a cluster of {}",
             count - 1
         );
         let remedy = format!("use {} or {} nodes", count - 1, count + 1);
         report.warning(Code::MemberCount, &last.span, reason, remedy);
     } else if count > NODES_ADVISED {
-        let reason = format!("{count} nodes: each write waits for {} of them", count / 2 + 1);
+        let reason = format!(
+            "{count} nodes slow down writes, because each write waits for {} of them",
+            count / 2 + 1
+        );
         report.warning(Code::MemberCount, &last.span, reason, "use three, five or seven nodes");
     }
 }
@@ -221,9 +223,9 @@ fn read_running(raw: &RawSpec, base: &Path, report: &mut Report<'_>) -> Running 
         match window.value.parse() {
             Ok(window) => windows.push(window),
             Err(reason) => {
-                let reason = format!("{:?} is no maintenance window: {reason}", window.value);
-                let remedy = "write it as \"Sat 02:00-04:00 UTC\", \"Mon-Fri 01:00-02:30 UTC\", \
-                    \"Sat,Sun 22:00-02:00 UTC\" or \"daily 03:00-04:00 UTC\"";
+                let reason = format!("invalid maintenance window {:?}: {reason}", window.value);
+                let remedy = "use the form \"Sat 02:00-04:00 UTC\", \"Mon-Fri 01:00-02:30 UTC\", \"Sat,Sun \
+                    22:00-02:00 UTC\" or \"daily 03:00-04:00 UTC\"";
                 report.error(Code::OutOfRange, &window.span, reason, remedy);
             }
         }
@@ -256,10 +258,10 @@ fn check_update(section: &Section, raw: &RawSpec, nodes: &[&NodeSpec], report: &
     if raw.broken || nodes.iter().any(|node| node.name == canary.value) {
         return;
     }
-    let reason = format!("the spec names no node {:?}", canary.value);
+    let reason = format!("the spec has no node {:?}", canary.value);
     let remedy = match nearest(canary.value, nodes.iter().map(|node| node.name.as_str())) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => "name one of the nodes, or leave `canary` out".to_owned(),
+        None => "set `canary` to the name of a node, or remove it".to_owned(),
     };
     report.error(Code::IllegalName, &canary.span, reason, remedy);
 }
@@ -289,7 +291,7 @@ fn recovery_mode(section: &Section, report: &mut Report<'_>) -> RecoveryMode {
     if let Some((_, mode)) = RECOVERY_MODES.iter().find(|(word, _)| *word == given.value) {
         return *mode;
     }
-    let reason = format!("{:?} is no mode", given.value);
+    let reason = format!("unknown recovery mode {:?}", given.value);
     let remedy = match nearest(given.value, RECOVERY_MODES.iter().map(|(word, _)| *word)) {
         Some(near) => format!("did you mean `{near}`?"),
         None => "use `off`, `ask` or `auto`".to_owned(),
@@ -322,8 +324,8 @@ fn read_auth(section: &Section, base: &Path, report: &mut Report<'_>) -> Option<
     }
     let user = section.text("user")?;
     if user.value.is_empty() {
-        let reason = "the user has no name".to_owned();
-        report.error(Code::IllegalName, &user.span, reason, "give a user of the cluster");
+        let reason = "`user` is empty".to_owned();
+        report.error(Code::IllegalName, &user.span, reason, "set it to an etcd user");
     }
     let password_file = path(section, "password-file", base)?.value;
     Some(AuthSpec { user: user.value.to_owned(), password_file })

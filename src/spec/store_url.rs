@@ -54,7 +54,7 @@ impl FromStr for StoreUrl {
             "s3" => StoreService::S3,
             "gs" | "gcs" => StoreService::Google,
             "az" | "azure" => StoreService::Azure,
-            _ => return Err("the URL of an object store begins with s3://, gs:// or az://"),
+            _ => return Err("an object store URL must start with s3://, gs:// or az://"),
         };
         if rest.contains(['@', ':', '?', '#']) {
             return Err(
@@ -64,12 +64,12 @@ impl FromStr for StoreUrl {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
         if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_legal) {
-            return Err("the URL names no bucket");
+            return Err("the URL has no valid bucket name");
         }
         let root = Self { service, bucket: bucket.to_owned(), prefix: String::new() };
         prefix.split('/').filter(|name| !name.is_empty()).try_fold(root, |url, name| {
             if [".", ".."].contains(&name) || name.contains(char::is_control) {
-                return Err("a prefix has no `.`, `..` or control character");
+                return Err("the prefix must not contain `.`, `..` or control characters");
             }
             Ok(url.join(name))
         })

@@ -80,7 +80,8 @@ fn an_unreadable_file_is_named_with_the_reason() {
     let folder = tempfile::tempdir().expect("a folder");
     let missing = folder.path().join("cluster.toml");
     let said = load(&missing).expect_err("missing").to_string();
-    assert!(said.contains("E-SPEC-01") && said.contains("No such file"), "{said}");
+    assert!(said.contains("No such file"), "{said}");
+    assert!(said.ends_with("`etcd-manager explain E-SPEC-01`."), "{said}");
     assert!(load(folder.path()).is_err(), "a folder is no spec");
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&missing, [b'[', 0xff]).expect("write");
@@ -89,7 +90,7 @@ fn an_unreadable_file_is_named_with_the_reason() {
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&missing, vec![b'#'; 2 << 20]).expect("write");
     let said = load(&missing).expect_err("huge").to_string();
-    assert!(said.contains("more than"), "{said}");
+    assert!(said.contains("larger than"), "{said}");
 }
 
 #[test]

@@ -111,8 +111,8 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
         "files" => {}
         "managed" => return managed(section, base, report),
         other => {
-            let reason = format!("{other:?} is no mode of TLS");
-            let remedy = "give \"managed\", \"files\" or \"off\"";
+            let reason = format!("unknown TLS mode {other:?}");
+            let remedy = "use \"managed\", \"files\" or \"off\"";
             report.error(Code::NoTls, &mode.span, reason, remedy);
             return Tls::default();
         }
@@ -124,7 +124,7 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
             Some(path) => drop(flags.insert(*flag, path.display().to_string())),
             None if otherwise.is_none() && section.given(key).is_none() => {
                 let remedy = format!("add `{key} = \"...\"` under [tls]");
-                let reason = format!("TLS with files needs `{key}`");
+                let reason = format!("mode \"files\" requires `{key}`");
                 report.error(Code::MissingKey, &mode.span, reason, remedy);
             }
             None => {}
@@ -135,8 +135,8 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
         else {
             continue;
         };
-        let reason = format!("`{one}` and `{other}` are a pair");
-        report.error(Code::MissingKey, span, reason, "give both or neither");
+        let reason = format!("`{one}` and `{other}` must be set together");
+        report.error(Code::MissingKey, span, reason, "set both or neither");
     }
     for flag in ["client-cert-file", "client-key-file"] {
         flags.extend(file(flag).map(|path| (flag, path.display().to_string())));
@@ -151,8 +151,8 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
     }
     flags.insert("peer-client-cert-auth", "true".to_owned());
     if let Some(span) = section.given("dir") {
-        let remedy = "leave `dir` out, or give mode = \"managed\"";
-        report.error(Code::KeysConflict, span, "`dir` is for mode \"managed\"", remedy);
+        let remedy = "remove `dir`, or set mode = \"managed\"";
+        report.error(Code::KeysConflict, span, "`dir` requires mode \"managed\"", remedy);
     }
     Tls { flags: Some(flags), manager_trusts, ..Tls::default() }
 }
@@ -162,8 +162,8 @@ fn managed(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
     let named = FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"]);
     for key in named {
         if let Some(span) = section.given(key) {
-            let reason = format!("`{key}` is for mode \"files\"");
-            let remedy = "leave it out: with mode \"managed\" all files are those below `dir`";
+            let reason = format!("`{key}` requires mode \"files\"");
+            let remedy = "remove it: mode \"managed\" uses the files under `dir`";
             report.error(Code::KeysConflict, span, reason, remedy);
         }
     }
@@ -234,15 +234,12 @@ fn check_urls(tls: &Tls, side: &str, urls: &Urls, report: &mut Report<'_>) {
         }
         let (reason, remedy) = if tls.is_on() {
             (
-                format!("{side} URL {} is plain text, and [tls] is on", url.value),
-                "write https; plain text is for client URLs to listen on loopback only",
+                format!("{side} URL {} is plaintext, but [tls] is enabled", url.value),
+                "use https; plaintext is allowed only for client listen URLs on loopback",
             )
         } else {
             (
-                format!(
-                    "{side} URL {} asks for TLS, and [tls] does not say with which files",
-                    url.value
-                ),
+                format!("{side} URL {} uses TLS, but [tls] is not enabled", url.value),
                 "add a [tls] table with mode = \"managed\" or \"files\", or use http on a network that you trust",
             )
         };
@@ -257,10 +254,10 @@ fn is_local(url: &Address) -> bool {
 fn report_flag(tls: &Tls, name: &Spot<String>, report: &mut Report<'_>) {
     let flag = &name.value;
     let (reason, remedy) = if tls.is_on() {
-        (format!("`{flag}` is for [tls] to set"), "leave it out, and use the keys of [tls]")
+        (format!("`{flag}` is set by [tls]"), "remove it, and use the keys of [tls]")
     } else {
         (
-            format!("`{flag}` asks for TLS, and [tls] is off"),
+            format!("`{flag}` requires TLS, but [tls] is not enabled"),
             "add a [tls] table with mode = \"files\" and its keys",
         )
     };

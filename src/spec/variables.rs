@@ -106,24 +106,24 @@ pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
         if text == base::flags::CLIENT_MEMORY
             && let Err(remedy) = base::flags::parse_client_memory(&value.value)
         {
-            let reason = format!("`{text}` is {:?}", value.value);
+            let reason = format!("invalid value for `{text}`: {:?}", value.value);
             report.error(Code::IllegalVariable, &value.span, reason, remedy);
         }
         let (reason, remedy) = if let Some(flag) = text.strip_prefix("ETCD_") {
             let flag = flag.to_lowercase().replace('_', "-");
-            let remedy = format!("put `{flag}` under `flags`, where it is checked");
-            (format!("`{text}` is etcd's own"), remedy)
+            let remedy = format!("set `{flag}` under `flags` instead, where it is validated");
+            (format!("`{text}` is an etcd flag"), remedy)
         } else if is_managers(text) {
-            let remedy = "leave it out, and use the keys of [tls]".to_owned();
-            (format!("`{text}` is the manager's own"), remedy)
+            let remedy = "remove it, and use the keys of [tls]".to_owned();
+            (format!("`{text}` is reserved for the manager"), remedy)
         } else if !text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             || !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         {
-            let remedy = "use letters, digits and `_`, no digit first".to_owned();
-            (format!("{text:?} is not the name of an environment variable"), remedy)
+            let remedy = "use letters, digits and `_`, and do not start with a digit".to_owned();
+            (format!("invalid environment variable name {text:?}"), remedy)
         } else if let Some(by) = obeyed_by(text) {
-            let reason = format!("`{text}` is obeyed by {by}, and may run other code in the node");
-            let remedy = "leave it out if you did not mean that";
+            let reason = format!("`{text}` is read by {by}, and can run other code in the node");
+            let remedy = "remove it unless you intend this";
             report.warning(Code::IllegalVariable, &name.span, reason, remedy);
             continue;
         } else {
@@ -171,13 +171,9 @@ mod tests {
         let found: Vec<(usize, usize, Code)> =
             warnings.iter().map(|found| (found.line, found.column, found.code)).collect();
         assert_eq!(found, [4, 10].map(|line| (line, 1, Code::IllegalVariable)));
-        assert!(
-            warnings[0].to_string().contains("obeyed by the dynamic loader"),
-            "{}",
-            warnings[0]
-        );
+        assert!(warnings[0].to_string().contains("read by the dynamic loader"), "{}", warnings[0]);
         let refused = parse(&spec_with("EM_CLIENT_KEY_FILE")).unwrap_err();
-        assert!(refused.to_string().contains("is the manager's own"), "{refused}");
+        assert!(refused.to_string().contains("is reserved for the manager"), "{refused}");
         let memory = |value| {
             parse(&spec.replace("GOGC = \"50\"", &format!("EM_CLIENT_MEMORY_MIB = {value:?}")))
         };

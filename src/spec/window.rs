@@ -54,16 +54,16 @@ impl FromStr for Window {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (days, hours) = match words[..] {
             [days, hours, "UTC"] => (days, hours),
-            [_, _, zone] => return Err(format!("the time zone {zone:?} is not `UTC`")),
-            _ => return Err("it is not of the form `DAYS HH:MM-HH:MM UTC`".to_owned()),
+            [_, _, zone] => return Err(format!("the time zone must be `UTC`, not {zone:?}")),
+            _ => return Err("expected `DAYS HH:MM-HH:MM UTC`".to_owned()),
         };
         let days = read_days(days)?;
         let (from, to) = hours
             .split_once('-')
-            .ok_or_else(|| format!("{hours:?} is not from when to when, as `02:00-04:00`"))?;
+            .ok_or_else(|| format!("{hours:?} is not a time range such as `02:00-04:00`"))?;
         let (from, to) = (read_time(from)?, read_time(to)?);
         if from == DAY_MINUTES {
-            return Err("a window does not begin at 24:00 but at 00:00".to_owned());
+            return Err("use 00:00 instead of 24:00 as the start time".to_owned());
         }
         if from == to {
             return Err("it opens and closes at the same minute".to_owned());
@@ -81,7 +81,7 @@ fn read_days(text: &str) -> Result<[bool; 7], String> {
     }
     let day = |name: &str| {
         let found = DAYS.iter().position(|day| day.eq_ignore_ascii_case(name));
-        found.ok_or_else(|| format!("{name:?} is no day: use `daily` or {}", DAYS.join(", ")))
+        found.ok_or_else(|| format!("unknown day {name:?}: use `daily` or {}", DAYS.join(", ")))
     };
     let mut days = [false; 7];
     for part in text.split(',') {
@@ -99,7 +99,7 @@ fn read_days(text: &str) -> Result<[bool; 7], String> {
 
 /// Minutes after midnight.
 fn read_time(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no time of day, as `02:00`");
+    let wrong = || format!("{text:?} is not a time of day such as `02:00`");
     let (hours, minutes) = text.split_once(':').ok_or_else(wrong)?;
     let two = |part: &str| {
         let is_two = part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -214,7 +214,7 @@ mod tests {
             ("Sat 2:00-04:00 UTC", "2:00"),
             ("Sat 02:00-25:00 UTC", "25:00"),
             ("Sat 02:60-04:00 UTC", "02:60"),
-            ("Sat 02:00 UTC", "from when to when"),
+            ("Sat 02:00 UTC", "time range"),
             ("Sat 02:00-02:00 UTC", "same minute"),
             ("Sat 24:00-02:00 UTC", "00:00"),
         ] {

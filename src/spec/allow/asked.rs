@@ -124,7 +124,7 @@ impl Asked {
 
     fn add_url(&mut self, url: &str) {
         if flags::parse_url(url).is_ok_and(|(scheme, _)| scheme.starts_with("unix")) {
-            let reason = format!("{url} is a socket in a folder that is not named");
+            let reason = format!("{url} is a Unix socket in an unspecified directory");
             self.written.push(Err(reason));
         }
     }
@@ -136,6 +136,6 @@ fn output(output: &str) -> Result<PathBuf, String> {
     if is_plain {
         Ok(output.into())
     } else {
-        Err(format!("`{OUTPUTS}` has {output:?}, no plain path"))
+        Err(format!("`{OUTPUTS}` contains {output:?}, which is not a plain absolute path"))
     }
 }

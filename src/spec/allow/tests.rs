@@ -137,7 +137,7 @@ fn a_link_counts_as_what_it_leads_to() {
         assert!(host.says(|_, node| node.wal_dir = Some(host.at(dir))).is_err());
     }
     let refused = host.says(|_, node| node.data_dir = host.at("srv/out/n1")).unwrap_err();
-    assert!(refused.contains(&format!("which is {}", host.text("else/n1"))), "{refused}");
+    assert!(refused.contains(&format!("which resolves to {}", host.text("else/n1"))), "{refused}");
     assert_eq!(host.says(|_, node| node.data_dir = host.at("in/n1")), Ok(()));
 }
 
@@ -152,7 +152,7 @@ fn what_was_swapped_for_a_link_is_not_put_away() {
     assert!(host.allow.permits_archive(&dir, "h").unwrap_err().contains("data-roots"));
     symlink(host.at("else"), host.at("srv/archive")).unwrap();
     let refused = host.allow.permits_archive(&host.at("srv/n2"), "h").unwrap_err();
-    assert!(refused.contains("archive is a link"), "{refused}");
+    assert!(refused.contains("it is a symbolic link"), "{refused}");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn files_to_read_are_named_and_the_agents_own_are_nobodys() {
     assert_eq!(host.says_to_flag("auth-token", &jwt(host.text("pki/jwt.pem"))), Ok(()));
     assert!(host.says_to_flag("auth-token", &jwt("/root/key".to_owned())).is_err());
     let refused = host.says_to_flag("cert-file", &host.text("pki/agent-key.pem")).unwrap_err();
-    assert!(refused.contains("this agent's own"), "{refused}");
+    assert!(refused.contains("reserved for the agent"), "{refused}");
     let mut open = Host::new();
     open.allow.data_roots = None;
     open.allow.files = None;
@@ -175,7 +175,7 @@ fn files_to_read_are_named_and_the_agents_own_are_nobodys() {
     }
     let whole = open.root.path().to_owned();
     let refused = open.says(|_, node| node.data_dir = whole.clone()).unwrap_err();
-    assert!(refused.contains("holds"), "{refused}");
+    assert!(refused.contains("contains"), "{refused}");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn archive_folders_are_those_of_data_roots() {
         ("srv/archive/..", "is not named"),
         ("else/archive", "data-roots"),
         ("srv/../else/archive", "without `..`"),
-        ("agent/archive", "this agent's own"),
+        ("agent/archive", "reserved for the agent"),
     ] {
         let said = says(folder).unwrap_err();
         assert!(said.contains(why), "{folder}: {said}");
@@ -252,5 +252,5 @@ fn archive_folders_are_those_of_data_roots() {
     symlink(host.at("srv"), host.at("srv/x")).unwrap();
     fs::create_dir_all(host.at("srv/l")).unwrap();
     symlink(host.at("srv/x"), host.at("srv/l/archive")).unwrap();
-    assert!(says("srv/l/archive").unwrap_err().contains("is a link"));
+    assert!(says("srv/l/archive").unwrap_err().contains("is a symbolic link"));
 }

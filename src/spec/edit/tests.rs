@@ -108,5 +108,5 @@ fn a_result_that_is_no_spec_is_refused_with_the_loaders_words() {
 fn a_name_that_is_there_or_is_not_is_told() {
     assert!(matches!(changed(COMMENTED, &add("n1")), Err(EditError::Name(_))));
     let Err(EditError::Name(said)) = changed(COMMENTED, &remove("n7")) else { panic!("refused") };
-    assert_eq!(said, "there is no node \"n7\"; there are n1, n2, n3");
+    assert_eq!(said, "node \"n7\" not found; the nodes are n1, n2, n3");
 }

@@ -103,7 +103,7 @@ fn certificates_lie_at_one_path_or_at_one_with_the_nodes_name() {
     assert_eq!(changes(&nodes, &spec), [""; 0]);
     let refused = describe(&[secured(1, "a"), secured(2, "b")], &around()).unwrap_err();
     assert!(
-        refused.contains("`cert-file` lies elsewhere for each node (/pki/a/server.crt, /pki/b"),
+        refused.contains("`cert-file` differs between the nodes (/pki/a/server.crt, /pki/b"),
         "{refused}"
     );
     let mut silent = secured(1, "a");

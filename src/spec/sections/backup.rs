@@ -39,8 +39,8 @@ pub(crate) fn read(
     if to.is_empty() {
         let span = section.given("to").unwrap_or(&section.span);
         if !span.is_empty() {
-            let reason = "it is not said where backups go";
-            let remedy = "write `to = \"/var/backups/etcd\"` under [backup], a folder on each host";
+            let reason = "[backup] has no destination";
+            let remedy = "add a directory, such as `to = \"/var/backups/etcd\"`, under [backup]";
             report.error(Code::MissingKey, span, reason, remedy);
         }
         return None;
@@ -111,11 +111,16 @@ fn destinations(
         }
         match value.parse() {
             Ok(url) if stores.contains(&url) => {
-                report.error(Code::OutOfRange, span, format!("{url} is named twice"), "keep one");
+                report.error(
+                    Code::OutOfRange,
+                    span,
+                    format!("{url} is listed twice"),
+                    "remove the duplicate",
+                );
             }
             Ok(url) => stores.push(url),
             Err(reason) => {
-                let remedy = "write a folder, or \"s3://BUCKET/PREFIX\" (docs/object-stores.md)";
+                let remedy = "use a directory or \"s3://BUCKET/PREFIX\" (docs/object-stores.md)";
                 report.error(Code::OutOfRange, span, reason, remedy);
             }
         }
@@ -127,25 +132,26 @@ fn destinations(
 fn recipients(section: &Section, report: &mut Report<'_>) -> Vec<String> {
     let given = section.urls("recipients").map_or(&[][..], |given| given.value);
     for wrong in given.iter().filter(|it| !it.value.starts_with("age1")) {
-        let remedy = "write what begins with `age1`; a private key never belongs in a spec";
-        report.error(Code::OutOfRange, &wrong.span, "this is no public key of age", remedy);
+        let remedy =
+            "use a public key, which starts with `age1`; never put a private key in a spec";
+        report.error(Code::OutOfRange, &wrong.span, "not an age public key", remedy);
     }
     if let Some(key) = section.text("key-file").filter(|it| it.value.contains(AGE_KEY)) {
-        let remedy = "put it into a file on each host, and name that file here";
-        report.error(Code::OutOfRange, &key.span, "a private key never belongs in a spec", remedy);
+        let remedy = "store the key in a file on each host, and set `key-file` to its path";
+        report.error(Code::OutOfRange, &key.span, "a spec must not contain a private key", remedy);
     }
     match (section.given("key-file"), given.first()) {
         (Some(span), None) => report.warning(
             Code::KeyOnHostsOnly,
             span,
-            "if this file is lost with the hosts, no backup can ever be read again",
-            "keep a copy of it, or a second key, away from the hosts, and name its public key in `recipients`",
+            "if this key file is lost with the hosts, the backups cannot be decrypted",
+            "store a copy or a second key outside the cluster's hosts, and add its public key to `recipients`",
         ),
         (None, Some(first)) => report.error(
             Code::MissingKey,
             &first.span,
-            "the hosts need a key of their own, to verify what they encrypt",
-            "make one with `etcd-manager backup keygen FILE`, and name it in `key-file`",
+            "`recipients` requires `key-file`: the hosts need their own key to verify backups",
+            "create one with `etcd-manager backup keygen FILE`, and set `key-file` to it",
         ),
         _ => {}
     }
@@ -163,14 +169,13 @@ fn times(section: &Section, hash: u64, report: &mut Report<'_>) -> BackupTimes {
     let every = section.duration("every").map_or(EVERY, |given| *given.value);
     let Some(given) = section.text("schedule") else { return BackupTimes::Every(every) };
     if let Some(span) = section.given("every") {
-        let reason = "`every` and `schedule` both say when a backup is taken";
-        report.error(Code::OutOfRange, span, reason, "keep one of them");
+        let reason = "`every` cannot be combined with `schedule`";
+        report.error(Code::OutOfRange, span, reason, "remove one of them");
     }
     let expression = spelled_out(given.value);
     if let Err(reason) = next_time(&expression, hash, UNIX_EPOCH) {
-        let reason = format!("{:?} is no schedule: {reason}", given.value);
-        let remedy =
-            "write it as cron does, with a time zone, such as \"30 2 * * * Europe/Berlin\"";
+        let reason = format!("invalid schedule {:?}: {reason}", given.value);
+        let remedy = "use a cron expression with a time zone, such as \"30 2 * * * Europe/Berlin\"";
         report.error(Code::OutOfRange, &given.span, reason, remedy);
     }
     BackupTimes::Cron { expression, hash }

@@ -110,7 +110,7 @@ fn changed_authorities_roll_a_real_etcd_one_node_at_a_time() -> Result<()> {
         hosts.certify(phase)?;
         let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
         ensure!(said.code == 0, "{phase:?}: {said:?}");
-        let restarts = said.out.lines().filter(|line| line.contains("authorities")).count();
+        let restarts = said.out.lines().filter(|line| line.contains("CA certificates")).count();
         let now = pids(&hosts.await_converged(15)?);
         let changed = now.iter().zip(&last).filter(|(now, last)| now != last).count();
         let expected = if rolls { 3 } else { 0 };
