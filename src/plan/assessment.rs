@@ -120,16 +120,19 @@ impl<'a> Assessment<'a> {
     pub(crate) fn start_reason(&self, node: &NodeSpec) -> String {
         let ended = ended(self.seen(&node.name));
         if self.is_newly_adopted(node) {
-            return "its cluster is adopted: the process that runs goes on, supervised".to_owned();
+            return "the cluster is being adopted; the running process is kept and supervised"
+                .to_owned();
         }
         match self.decision(&node.name) {
             Some(NodeDecision::StartNew) => {
-                format!("it belongs to the prepared bootstrap and has no data yet ({ended})")
+                format!("it is an initial member and has no data yet ({ended})")
             }
             Some(NodeDecision::StartJoin) => {
-                format!("the cluster waits for its first start ({ended})")
+                format!(
+                    "it has been added to the cluster and must start for the first time ({ended})"
+                )
             }
-            _ => format!("it does not run: {ended}"),
+            _ => format!("it is not running: {ended}"),
         }
     }
 
@@ -215,54 +218,54 @@ pub(crate) fn lost_host_note(node: &NodeSpec) -> Note {
         kind: NoteKind::Drift,
         rule: None,
         node: Some(name.clone()),
-        text: format!("{host} was confirmed to be off for good"),
+        text: format!("{host} was confirmed to be permanently lost"),
         remedy: format!(
-            "`etcd-manager member move {name} --host HOST` begins it anew elsewhere, `member remove {name}` takes it out"
+            "run `etcd-manager member move {name} --host HOST` to replace it on another host, or `etcd-manager member remove {name}`"
         ),
     }
 }
 
 /// The note of a node that has to wait.
 pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObservation>) -> Note {
-    let reason = |fact: Option<&str>| fact.unwrap_or("it was not looked at").to_owned();
+    let reason = |fact: Option<&str>| fact.unwrap_or("it has not been checked yet").to_owned();
     let (text, remedy) = match why {
         WaitReason::ProcessUnknown => {
             let why = reason(seen.and_then(|seen| unknown(&seen.process)));
             (
-                format!("whether its process runs is unknown: {why}"),
-                "see that its host and agent answer",
+                format!("cannot determine whether it is running: {why}"),
+                "check that its host and agent are reachable",
             )
         }
         WaitReason::RecordUnknown => (
-            "the record of the cluster cannot be read".to_owned(),
-            "see that the agent's state dir is readable",
+            "the cluster record cannot be read".to_owned(),
+            "check that the agent's state directory is readable",
         ),
         WaitReason::DirUnknown => {
             let why = reason(seen.and_then(|seen| unknown(&seen.data_dir)));
             (
-                format!("what its data dir holds is unknown: {why}"),
-                "see that its disk is mounted, and that the agent may read the data dir",
+                format!("cannot inspect its data directory: {why}"),
+                "check that its disk is mounted and that the agent can read the data directory",
             )
         }
         WaitReason::MembersUnknown => (
-            "its data dir is empty, and no quorum answers to say whether it ever had data"
+            "its data directory is empty, and its membership cannot be checked without a quorum"
                 .to_owned(),
-            "bring the other nodes up first",
+            "start the other nodes first",
         ),
         WaitReason::HealthUnknown => {
             let why = reason(seen.and_then(|seen| unknown(&seen.health)));
-            (format!("whether it is healthy is unknown: {why}"), "")
+            (format!("its health is unknown: {why}"), "")
         }
-        WaitReason::Starting => ("it was started and is not ready yet".to_owned(), ""),
-        WaitReason::NotHealthy => (format!("it runs and is not healthy: {}", ill(seen)), ""),
-        WaitReason::Pausing => (format!("it ended and will be started again: {}", ended(seen)), ""),
+        WaitReason::Starting => ("it is starting and is not ready yet".to_owned(), ""),
+        WaitReason::NotHealthy => (format!("it is running but unhealthy: {}", ill(seen)), ""),
+        WaitReason::Pausing => (format!("it exited and will be restarted: {}", ended(seen)), ""),
         WaitReason::Fenced => (
-            "a recovery was promised for it, and is neither opened nor given up".to_owned(),
-            "leave it down: the recovery decides what becomes of it",
+            "it is fenced by an unfinished recovery".to_owned(),
+            "leave it stopped until the recovery finishes",
         ),
         WaitReason::Unforeseen => (
-            "this combination of facts has no rule, so nothing is done".to_owned(),
-            "report it with the output of status",
+            "the planner does not handle this state, so it takes no action".to_owned(),
+            "report this as a bug, with the output of `etcd-manager status`",
         ),
     };
     let rule = match why {
@@ -285,69 +288,69 @@ pub(crate) fn block_note(
     let (rule, text, remedy) = match why {
         BlockReason::HeldByOther => (
             None,
-            format!("its data dir or a port of it is held by {}", owner(seen)),
-            "stop that process, or give the node another place".to_owned(),
+            format!("its data directory or one of its ports is in use by {}", owner(seen)),
+            "stop that process, or change the node's data directory or ports".to_owned(),
         ),
         BlockReason::Removed => (
             Some(5),
-            "the cluster removed this member, and the spec still lists it".to_owned(),
-            "take its [[node]] out of the spec, or bring the others up and apply again: it then joins anew".to_owned(),
+            "this member was removed from the cluster, but is still in the spec".to_owned(),
+            "remove its [[node]] from the spec, or start the other nodes and apply again to re-add it".to_owned(),
         ),
         BlockReason::NotAMember => (
             Some(5),
-            "the cluster does not list it as a member".to_owned(),
-            "take its [[node]] out of the spec, or stop it and apply again: it then joins anew".to_owned(),
+            "it is not in the cluster's member list".to_owned(),
+            "remove its [[node]] from the spec, or stop it and apply again to re-add it".to_owned(),
         ),
         BlockReason::NoRecord => (
             Some(2),
-            format!("there is no record of its cluster, and it has a process or data in {dir}"),
-            "bring back the agent's state dir, or name an empty data dir; to keep the data, take the cluster over with `etcd-manager adopt` (add `--stopped` if a member is down)".to_owned(),
+            format!("it has a process or data in {dir}, but the manager has no record of its cluster"),
+            "restore the agent's state directory, or use an empty data directory. To keep the data, run `etcd-manager adopt` (add `--stopped` if a member is down)".to_owned(),
         ),
         BlockReason::OtherDir => (
             Some(3),
-            format!("{dir} holds {}, which is not this node of this cluster", member(seen)),
-            "name the right data dir in the spec, or move that one away".to_owned(),
+            format!("{dir} contains {}, which is not this node's member", member(seen)),
+            "correct `data-dir` in the spec, or move that directory away".to_owned(),
         ),
         BlockReason::ForeignDir => (
             Some(4),
-            format!("{dir} holds files that are not etcd's"),
-            "name a data dir of its own, or move those files away".to_owned(),
+            format!("{dir} contains files that are not etcd's"),
+            "use a dedicated data directory, or move those files away".to_owned(),
         ),
         BlockReason::DirGone => (
             Some(17),
-            format!("it runs, but {dir} was taken away from under it"),
-            format!("put the data dir back; if it is lost, `etcd-manager member replace {}`", node.name),
+            format!("it is running, but {dir} has been removed or emptied"),
+            format!("restore the data directory or, if it is lost, run `etcd-manager member replace {}`", node.name),
         ),
         BlockReason::Damaged => (
             Some(4),
             damaged_data(node),
             format!(
-                "{}leave the data dir as it is; with a quorum of the others, an apply archives it and joins the member anew",
-                if node.wal_dir.is_some() { "see that the disk of the log is mounted; otherwise " } else { "" }
+                "{}leave the data directory in place; once the other members have a quorum, `apply` archives it and re-adds the member",
+                if node.wal_dir.is_some() { "check that the WAL disk is mounted; otherwise " } else { "" }
             ),
         ),
         BlockReason::Stale => (
             Some(17),
-            format!("the log in {dir} is older than what this member acknowledged: the disk was put back or exchanged"),
-            "attach the right disk; with a quorum of the others, an apply archives this dir and joins the member anew".to_owned(),
+            format!("the WAL in {dir} lacks entries that this member acknowledged; the disk was rolled back or swapped"),
+            "attach the correct disk; otherwise, once the other members have a quorum, `apply` archives this directory and re-adds the member".to_owned(),
         ),
         BlockReason::LostDisk => (
             Some(17),
             lost_disk(node, history),
-            "mount its disk or put its data back, or bring the other nodes up: an apply then takes the member out and joins it anew. Where most have lost theirs: etcd-manager recover".to_owned(),
+            "mount its disk or restore its data; otherwise start the other nodes, and `apply` replaces the member. If most members have lost their data, run `etcd-manager recover`".to_owned(),
         ),
         BlockReason::CrashLoop => (
             None,
-            format!("it ended too often: {}", ended(seen)),
+            format!("it is in a crash loop: {}", ended(seen)),
             format!(
-                "mend the cause: it is then started again by itself, and at once by `etcd-manager restart {}`",
+                "fix the cause. The node is then restarted automatically, or immediately with `etcd-manager restart {}`",
                 node.name
             ),
         ),
         BlockReason::ClusterElsewhere => (
             Some(1),
-            "a cluster that this manager has no record of answers there".to_owned(),
-            "use other addresses, or stop that cluster; `etcd-manager adopt` takes over one that is to be kept".to_owned(),
+            "an unmanaged cluster answers at its address".to_owned(),
+            "use other addresses, stop that cluster, or take it over with `etcd-manager adopt`".to_owned(),
         ),
     };
     note(NoteKind::Blocked, rule.map(Rule), node, text, &remedy)
@@ -398,9 +401,9 @@ fn member(seen: Option<&NodeObservation>) -> String {
 
 fn damaged_data(node: &NodeSpec) -> String {
     match &node.wal_dir {
-        None => format!("the log or the key space in {} is damaged", node.data_dir.display()),
+        None => format!("the WAL or the database in {} is damaged", node.data_dir.display()),
         Some(log) => format!(
-            "its log in {} is damaged or gone, or its key space in {} is",
+            "its WAL in {} or its database in {} is damaged or missing",
             log.display(),
             node.data_dir.display()
         ),
@@ -410,8 +413,10 @@ fn damaged_data(node: &NodeSpec) -> String {
 fn lost_disk(node: &NodeSpec, history: &History) -> String {
     let dir = node.data_dir.display();
     match &node.wal_dir {
-        None => format!("it was a member, and {dir} is empty{}", elsewhere(node, history)),
-        Some(log) => format!("it was a member, and {dir} or its log in {} is empty", log.display()),
+        None => format!("it was a member, but {dir} is empty{}", elsewhere(node, history)),
+        Some(log) => {
+            format!("it was a member, but {dir} or its WAL directory {} is empty", log.display())
+        }
     }
 }
 
@@ -419,7 +424,7 @@ fn lost_disk(node: &NodeSpec, history: &History) -> String {
 fn elsewhere(node: &NodeSpec, history: &History) -> String {
     match history.nodes.get(&node.name) {
         Some(record) if record.data_dir != node.data_dir => {
-            format!("; it was last started on {}", record.data_dir.display())
+            format!("; its previous data directory was {}", record.data_dir.display())
         }
         _ => String::new(),
     }

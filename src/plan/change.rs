@@ -15,11 +15,11 @@ use crate::{
     table::{NodeDecision, WaitReason},
 };
 
-const AWAITED: &str = "a learner counts once it follows its leader";
+const AWAITED: &str = "the learner must be following the leader before it is promoted";
 
-const LOST: &str = "its data is lost or broken, and the others are healthy";
+const LOST: &str = "its data is lost or damaged, and the other members are healthy";
 const DIVERGENT: &str = "its data differs from that of the majority";
-const RENEWED: &str = "the spec counts its incarnation up: the member is given up for a new one";
+const RENEWED: &str = "the spec increments its incarnation, so the member is replaced";
 
 /// Plans them. Stops at the first that has to wait.
 pub(crate) fn changes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
@@ -50,8 +50,9 @@ pub(crate) fn refuse_mass_replacement(assessment: &Assessment<'_>) -> Option<Not
         rule: Some(Rule(6)),
         node: None,
         text: format!("the spec replaces {leaving} of {voters} voters at once"),
-        remedy: "see that it is this cluster's spec; replace members in several applies, fewer than half at a time"
-            .to_owned(),
+        remedy:
+            "check that this is the right spec; replace fewer than half of the voters in each apply"
+                .to_owned(),
     })
 }
 
@@ -64,12 +65,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     in_flight(assessment, forecast, &dropped)?;
     let finished = peer_urls::finish(assessment, forecast);
     for gone in dropped.iter().filter(|it| it.listed.is_none()) {
-        put_away(
-            assessment,
-            forecast,
-            gone.node,
-            "the cluster no longer lists it, and the spec does not name it",
-        );
+        put_away(assessment, forecast, gone.node, "it is no longer in the member list or the spec");
     }
     let healthy = |forecast: &Forecast, it: &DroppedMember<'_>| forecast.is_healthy(it.node);
     // Learners have left already.
@@ -98,11 +94,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     replace(assessment, forecast, &lost)?;
     for node in assessment.with(|decision| decision == NodeDecision::Rejoin) {
         preconditions::can_return(assessment, forecast, &node.name)?;
-        archive(
-            forecast,
-            &node.name,
-            "what it holds is of a member that the cluster no longer lists",
-        );
+        archive(forecast, &node.name, "its data belongs to a member that has been removed");
         join(assessment, forecast, node)?;
     }
     // A node that takes the place of one that leaves has to wait for its URLs.
@@ -141,7 +133,7 @@ fn not_below_the_spec(
         return Some(());
     }
     let text = format!(
-        "it leaves once all {wanted} nodes of the spec have a vote: {} have, itself included",
+        "it will be removed once all {wanted} nodes of the spec are voters; there are {} voters, including this one",
         forecast.voters()
     );
     forecast.notes.push(change_waits(Some(it.node), text));
@@ -159,13 +151,13 @@ fn unknown(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
     }
     let dropped = membership::dropped(assessment);
     if let Some(named) = dropped.first() {
-        let text = "the spec no longer names it, and no quorum answers to take it out".to_owned();
+        let text = "it is no longer in the spec, but cannot be removed without a quorum".to_owned();
         forecast.notes.push(change_waits(Some(named.node), text));
     }
     // Whether that was begun is not known either: it is not as the spec says.
     let mut renewed = assessment.spec.nodes.iter().filter(|node| assessment.is_renewed(&node.name));
     if let Some(node) = renewed.next() {
-        let text = "it is to be given up for a new member, and no quorum answers".to_owned();
+        let text = "it must be replaced, which is not possible without a quorum".to_owned();
         forecast.notes.push(change_waits(Some(&node.name), text));
     }
     None
@@ -180,7 +172,7 @@ fn in_flight(
     for stranger in membership::unknown_members(assessment) {
         if stranger.learner || stranger.client_urls.is_empty() {
             let text = format!(
-                "member {} at {} is being added by somebody else",
+                "member {} at {} is being added outside the manager",
                 stranger.id,
                 stranger.peer_urls.join(",")
             );
@@ -221,7 +213,7 @@ fn promote(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec
     permitted(assessment, forecast, &node.name)?;
     forecast.step(
         Action::Promote { node: node.name.clone() },
-        "once it keeps up, its vote makes the cluster survive more",
+        "a learner becomes a voter once it has caught up",
     );
     Some(())
 }
@@ -233,9 +225,11 @@ fn join(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) -
     let name = node.name.clone();
     let peer_urls = node.advertise_peer_urls.clone();
     let action = Action::AddLearner { node: name.clone(), peer_urls };
-    forecast.step(action, "the spec names it, and the cluster does not list it");
-    forecast
-        .step(Action::StartNode { node: name.clone() }, "the cluster waits for its first start");
+    forecast.step(action, "it is in the spec but is not a member yet");
+    forecast.step(
+        Action::StartNode { node: name.clone() },
+        "it has been added to the cluster and must start for the first time",
+    );
     forecast.step(Action::AwaitHealthy { nodes: vec![name] }, AWAITED);
     promote(assessment, forecast, node)
 }
@@ -253,11 +247,11 @@ fn replace(
     }
     for it in &leaving {
         let (why, then) = if assessment.is_renewed(it.node) {
-            (RENEWED, "its data is kept there, and it begins anew")
+            (RENEWED, "its old data is kept, and it rejoins empty")
         } else if assessment.history.divergent.contains(it.node) {
             (DIVERGENT, "its data is kept for examination, and it rejoins empty")
         } else {
-            (LOST, "what is left of its data is kept, and it begins anew")
+            (LOST, "any remaining data is kept, and it rejoins empty")
         };
         leave(assessment, forecast, it, why)?;
         archive(forecast, it.node, then);
@@ -273,7 +267,8 @@ fn replaceable<'a>(
 ) -> Option<DroppedMember<'a>> {
     let Some(member) = membership::listed(assessment, &node.name) else {
         let text = "another member has its name or its peer URLs".to_owned();
-        let remedy = "give it a name and URLs of its own, or remove that member with `etcdctl member remove`";
+        let remedy =
+            "give it a unique name and URLs, or remove that member with `etcdctl member remove`";
         let note = change_waits(Some(&node.name), text);
         forecast.notes.push(Note { kind: NoteKind::Blocked, remedy: remedy.to_owned(), ..note });
         return None;
@@ -298,10 +293,10 @@ fn leave_behind(
             assessment,
             forecast,
             &dropped,
-            "the spec has it on another host, and its own is silent",
+            "the spec moves it to another host, and its old host is unreachable",
         )?;
     }
-    put_away(assessment, forecast, &node.name, "it is no member any more");
+    put_away(assessment, forecast, &node.name, "it is no longer a member");
     None
 }
 
@@ -314,8 +309,8 @@ fn remove(
     if forecast.is_healthy(it.node) {
         preconditions::can_leave(assessment, forecast, it.node)?;
     }
-    leave(assessment, forecast, it, "the spec no longer names it")?;
-    put_away(assessment, forecast, it.node, "it is no member any more");
+    leave(assessment, forecast, it, "it is no longer in the spec")?;
+    put_away(assessment, forecast, it.node, "it is no longer a member");
     Some(())
 }
 
@@ -330,7 +325,7 @@ fn leave(
     let others = forecast.healthy().iter().filter(|name| name.as_str() != it.node).count();
     let left = forecast.voters() - i64::from(voter);
     if voter && i64::try_from(others).unwrap_or(0) < left / 2 + 1 {
-        let text = format!("taking it out would leave {left} voters, {others} of them healthy");
+        let text = format!("removing it would leave {left} voters, only {others} of them healthy");
         forecast.notes.push(Note { rule: Some(Rule(6)), ..change_waits(Some(it.node), text) });
         return None;
     }
@@ -354,7 +349,7 @@ fn put_away(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str, wh
         Some(Fact::Unknown(reason)) => reason.as_str(),
         None => "its agent does not answer",
     };
-    let text = format!("{why}: its data is put away once its host answers ({unknown})");
+    let text = format!("{why}; its data will be archived once its host answers ({unknown})");
     forecast.notes.push(change_waits(Some(node), text));
 }
 

@@ -78,7 +78,7 @@ impl<'a> Case<'a> {
             rule: Some(Rule(rule)),
             node: node.map(ToOwned::to_owned),
             text: text.into(),
-            remedy: "the manager has planned against its own rules: report it with this output"
+            remedy: "the plan violates a safety rule; report this as a bug, with this output"
                 .to_owned(),
         }
     }
@@ -193,7 +193,9 @@ fn r1_no_new_cluster_beside_one_that_answers(case: &Case<'_>) -> Vec<Note> {
     let answers = case.observation.members.known().is_some() || !case.healthy().is_empty();
     bootstraps(case)
         .filter(|_| answers)
-        .map(|_| Case::refuse(1, None, "a new cluster would be formed while one answers"))
+        .map(|_| {
+            Case::refuse(1, None, "a new cluster would be created while an existing one answers")
+        })
         .collect()
 }
 
@@ -207,7 +209,7 @@ fn r2_new_only_before_the_cluster_was_formed(case: &Case<'_>) -> Vec<Note> {
     bootstraps(case)
         .filter(|_| !open)
         .map(|_| {
-            Case::refuse(2, None, "a new cluster would be formed where one was, or may have been")
+            Case::refuse(2, None, "a new cluster would be created although one may already exist")
         })
         .collect()
 }
@@ -222,7 +224,7 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
             notes.push(Case::refuse(
                 2,
                 None,
-                "the bootstrap is not of exactly the nodes of the spec",
+                "the initial members differ from the nodes of the spec",
             ));
         }
         for node in nodes {
@@ -248,19 +250,25 @@ fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     };
     let others = case.actions().filter(|action| !is_end(action));
     let mut notes: Vec<Note> = others
-        .map(|action| {
-            Case::refuse(2, None, format!("a cluster that is put away would also: {action}"))
-        })
+        .map(|action| Case::refuse(2, None, format!("destroying the cluster would also: {action}")))
         .collect();
     if !ends {
         return notes;
     }
     if case.actions().last() != Some(&Action::EndLineage) {
-        notes.push(Case::refuse(2, None, "a lineage would end before the last step"));
+        notes.push(Case::refuse(
+            2,
+            None,
+            "the cluster would be recorded as destroyed before the last step",
+        ));
     }
     let left = case.history.nodes.keys().filter(|node| !nodes.contains(node.as_str()));
     notes.extend(left.map(|node| {
-        Case::refuse(2, Some(node), "the lineage would end while this is not put away")
+        Case::refuse(
+            2,
+            Some(node),
+            "the cluster would be recorded as destroyed before this node is archived",
+        )
     }));
     notes
 }
@@ -285,7 +293,7 @@ fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
             Case::refuse(
                 3,
                 Some(node),
-                "it would start on a data dir that is not known to be its own",
+                "it would start on a data directory that is not known to be its own",
             )
         })
         .collect()
@@ -297,7 +305,7 @@ fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
     let mut notes = Vec::new();
     for node in &case.observation.nodes {
         if !matches!(node.process, Fact::Known(Process::Stopped { .. } | Process::Removed)) {
-            let text = "the cluster would be put away while this may run";
+            let text = "the cluster would be archived while this node may be running";
             notes.push(Case::refuse(4, Some(&node.name), text));
         }
         let is_own = case.dir(&node.name).is_none_or(|dir| {
@@ -307,12 +315,12 @@ fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
             )
         });
         if nodes.contains(node.name.as_str()) && !is_own {
-            let text = "what would be put away is not certainly its own";
+            let text = "the directory to archive is not known to be its own";
             notes.push(Case::refuse(4, Some(&node.name), text));
         }
     }
     if case.observation.members.known().is_some() || !case.healthy().is_empty() {
-        notes.push(Case::refuse(4, None, "a cluster that answers would be put away"));
+        notes.push(Case::refuse(4, None, "the cluster would be archived while it still answers"));
     }
     notes
 }
@@ -327,19 +335,19 @@ fn r4_data_moves_from_where_it_is_onto_nothing(case: &Case<'_>) -> Vec<Note> {
             return if begun == Some(relocation) {
                 None
             } else {
-                refuse("another move of its data was begun, and is not at its end")
+                refuse("an earlier move of its data is unfinished")
             };
         }
         let wanted = case.spec.node(node).map(DataPlace::of);
         if wanted.as_ref() != Some(&relocation.to) {
-            return refuse("its data would go where the spec does not want it");
+            return refuse("its data would be moved to a path that is not in the spec");
         }
         if elsewhere(case, node).as_ref() != Some(&relocation.from) {
-            return refuse("its data would be taken from where it is not");
+            return refuse("its data is not at the source path of the move");
         }
         let target = case.observation.node(node).and_then(|seen| seen.target.as_ref());
         if target != Some(&Fact::Known(MoveTarget::Free)) {
-            return refuse("its data would go where something may be already");
+            return refuse("the destination of its data is not known to be empty");
         }
         None
     };
@@ -387,7 +395,7 @@ fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
                 Some(Case::refuse(
                     14,
                     Some(node),
-                    "it would be stopped though nothing is known of its process",
+                    "it would be stopped although the state of its process is unknown",
                 ))
             }
             _ => None,
@@ -400,7 +408,7 @@ fn r17_a_lost_disk_is_not_started(case: &Case<'_>) -> Vec<Note> {
     let lost = |node: &&str| matches!(case.dir(node), Some(DirState::Lost | DirState::Stale));
     let lost = case.started().into_iter().filter(lost);
     lost.map(|node| {
-        let text = "it would start without what it acknowledged under its id";
+        let text = "it would start without log entries that it has acknowledged";
         Case::refuse(17, Some(node), text)
     })
     .collect()
@@ -418,7 +426,7 @@ fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
             Action::StartNode { node } | Action::RestartNode { node, .. }
                 if !archived.contains(node.as_str()) && elsewhere(case, node).is_some() =>
             {
-                let text = "it would be started in one place while its data is in another";
+                let text = "it would start in one directory while its data is in another";
                 notes.push(Case::refuse(17, Some(node), text));
             }
             _ => {}

@@ -17,7 +17,7 @@ use crate::{
     table::{BlockReason, NodeDecision, WaitReason},
 };
 
-const AWAITED: &str = "a started node counts once it answers a linearizable read and has caught up";
+const AWAITED: &str = "each node must answer a linearizable read and catch up";
 
 /// The cluster becomes what the spec says.
 pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
@@ -26,7 +26,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
         bootstrap(
             assessment,
             &mut forecast,
-            "the prepared bootstrap has other members, and none of it has any data yet",
+            "the initial members have changed, and no node has data yet",
         );
         return forecast;
     }
@@ -41,7 +41,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
         bootstrap(
             assessment,
             &mut forecast,
-            "no cluster was ever formed, and every data dir is empty",
+            "no cluster exists yet, and every data directory is empty",
         );
         return forecast;
     }
@@ -89,13 +89,10 @@ fn bootstrap(assessment: &Assessment<'_>, forecast: &mut Forecast, reason: &str)
     }
     let nodes: Vec<String> = assessment.spec.nodes.iter().map(|node| node.name.clone()).collect();
     forecast.step(Action::Bootstrap { nodes: nodes.clone() }, reason);
-    forecast.step(
-        Action::AwaitHealthy { nodes },
-        "a started node counts once it answers a linearizable read",
-    );
+    forecast.step(Action::AwaitHealthy { nodes }, "each node must answer a linearizable read");
     forecast.step(
         Action::SealBootstrap,
-        "the cluster is formed: nothing is ever started as new again (R2)",
+        "this prevents the cluster from being bootstrapped a second time",
     );
 }
 
@@ -105,8 +102,8 @@ fn not_alone(node: &NodeSpec) -> Note {
         kind: NoteKind::Wait,
         rule: Some(Rule(2)),
         node: Some(node.name.clone()),
-        text: "it is ready for the first bootstrap, but not all nodes of the spec are".to_owned(),
-        remedy: "see what is said of the others".to_owned(),
+        text: "it is ready for the initial bootstrap, but other nodes are not".to_owned(),
+        remedy: "resolve the problems listed for the other nodes".to_owned(),
     }
 }
 
@@ -122,7 +119,7 @@ fn seal(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     if assessment.spec.nodes.iter().any(answers) {
         forecast.step(
             Action::SealBootstrap,
-            "the cluster answers: nothing is ever started as new again (R2)",
+            "the cluster answers, and must not be bootstrapped a second time",
         );
     }
 }
@@ -159,7 +156,7 @@ fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: 
                     && !restart::cannot_start(assessment, forecast, node) =>
             {
                 let action = Action::StartNode { node: node.name.clone() };
-                forecast.step(action, "it runs, and its record has the old name of its host");
+                forecast.step(action, "it is running, but is recorded under its host's old name");
             }
             // Its process has a shim already, from when this manager kept it before.
             Some(NodeDecision::Keep | NodeDecision::Restart)
@@ -178,7 +175,7 @@ fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: 
         }
     }
     if !awaited.is_empty() {
-        let reason = "a started node counts once it answers a linearizable read and has caught up";
+        let reason = "each node must answer a linearizable read and catch up";
         forecast.step(Action::AwaitHealthy { nodes: awaited }, reason);
     }
 }
@@ -188,8 +185,8 @@ fn stopped(node: &NodeSpec) -> Note {
         kind: NoteKind::Blocked,
         rule: None,
         node: Some(node.name.clone()),
-        text: "the operator stopped it".to_owned(),
-        remedy: format!("`etcd-manager start {}` starts it", node.name),
+        text: "it was stopped by an operator".to_owned(),
+        remedy: format!("run `etcd-manager start {}`", node.name),
     }
 }
 
@@ -226,11 +223,11 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
                 if assessment.history.stopped.contains(name)
                     || !assessment.history.nodes.contains_key(name) => {}
             Some(Fact::Known(Process::Foreign { owner })) => {
-                let text = format!("what runs there is not ours to stop: {owner}");
-                forecast.notes.push(about(name, NoteKind::Blocked, text, "stop it yourself"));
+                let text = format!("cannot stop an unmanaged process: {owner}");
+                forecast.notes.push(about(name, NoteKind::Blocked, text, "stop it manually"));
             }
             Some(Fact::Unknown(reason)) => {
-                let text = format!("whether its process runs is unknown: {reason}");
+                let text = format!("cannot determine whether it is running: {reason}");
                 forecast.notes.push(about(name, NoteKind::Wait, text, ""));
             }
             Some(Fact::Known(_)) => {
@@ -238,7 +235,7 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
                     !nodes.contains(other)
                 });
                 let action = Action::StopNode { node: name.to_owned() };
-                forecast.step(action, "the operator asked for it");
+                forecast.step(action, "requested by an operator");
             }
             None => {}
         }
@@ -255,8 +252,8 @@ pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Fo
         match assessment.decision(&node.name) {
             Some(NodeDecision::Fresh) => forecast.notes.push(unborn(node)),
             Some(NodeDecision::Restart) => {
-                let text = "it runs with something else than the spec wants".to_owned();
-                let remedy = "`etcd-manager plan` shows what differs";
+                let text = "its running settings differ from the spec".to_owned();
+                let remedy = "run `etcd-manager plan` to see the differences";
                 forecast.notes.push(about(&node.name, NoteKind::Drift, text, remedy));
             }
             Some(NodeDecision::Wait(WaitReason::Starting)) => {}
@@ -276,8 +273,8 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
     let running = assessment.pid(name);
     let Some(node) = assessment.spec.node(name) else {
         let mut forecast = assessment.forecast();
-        let text = "the spec names no such node".to_owned();
-        forecast.notes.push(about(name, NoteKind::Refused, text, "name a node of the spec"));
+        let text = "this node is not in the spec".to_owned();
+        forecast.notes.push(about(name, NoteKind::Refused, text, "check the node name"));
         return forecast;
     };
     let looping =
@@ -289,7 +286,7 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
     {
         let mut forecast = assessment.forecast();
         let action = Action::StartNode { node: name.to_owned() };
-        forecast.step(action, "the operator asked for another try");
+        forecast.step(action, "an operator requested another attempt");
         forecast.step(Action::AwaitHealthy { nodes: vec![name.to_owned()] }, AWAITED);
         return forecast;
     }
@@ -301,7 +298,7 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
         forecast.notes.push(note);
     } else {
         let changes = assessment.changes(name);
-        let reason = "the operator asked for it".to_owned();
+        let reason = "requested by an operator".to_owned();
         restart::one(
             assessment,
             &mut forecast,
@@ -343,8 +340,8 @@ fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note
 /// A change of membership is no start.
 fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
     if assessment.is_renewed(&node.name) {
-        let text = "the spec counts its incarnation up: its member is to be replaced".to_owned();
-        let remedy = "`etcd-manager apply` replaces it";
+        let text = "the spec increments its incarnation, so the member must be replaced".to_owned();
+        let remedy = "run `etcd-manager apply` to replace it";
         return about(&node.name, NoteKind::Blocked, text, remedy);
     }
     let dir = assessment.condition(&node.name).map(|condition| condition.dir);
@@ -355,7 +352,7 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
         (Some(NodeDecision::Replace), _) => BlockReason::LostDisk,
         _ => BlockReason::NotAMember,
     };
-    let remedy = "`etcd-manager apply` takes it into the cluster anew".to_owned();
+    let remedy = "run `etcd-manager apply` to add it as a new member".to_owned();
     Note {
         remedy,
         ..assessment::block_note(obstacle, node, assessment.seen(&node.name), assessment.history)
@@ -363,10 +360,10 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
 }
 
 fn unborn(node: &NodeSpec) -> Note {
-    let text = "no cluster was formed yet".to_owned();
+    let text = "the cluster has not been created yet".to_owned();
     Note {
         rule: Some(Rule(2)),
-        ..about(&node.name, NoteKind::Blocked, text, "`etcd-manager apply` forms it")
+        ..about(&node.name, NoteKind::Blocked, text, "run `etcd-manager apply` to create it")
     }
 }
 
@@ -381,7 +378,7 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
         Fact::Known(Some(_)) => {}
         Fact::Known(None) => return forecast,
         Fact::Unknown(reason) => {
-            let text = format!("whether a cluster was formed is unknown: {reason}");
+            let text = format!("cannot determine whether a cluster exists: {reason}");
             forecast.notes.push(not_ended(None, NoteKind::Wait, text, ""));
             return forecast;
         }
@@ -411,36 +408,38 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
 
 fn put_away(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
     if assessment.observation.members.known().is_some() {
-        let text = "the cluster still answers, though none of its nodes here runs".to_owned();
-        let remedy = "a member that is not this manager's: stop it, or remove it by etcdctl first";
+        let text = "the cluster still answers, although all managed nodes are stopped".to_owned();
+        let remedy = "stop the unmanaged member, or remove it with `etcdctl member remove`";
         forecast.notes.push(not_ended(None, NoteKind::Blocked, text, remedy));
         return forecast;
     }
     for name in assessment.history.nodes.keys() {
         let action = Action::PutAway { node: name.clone() };
-        forecast.step(action, "its cluster is destroyed; its data is kept in the archive");
+        forecast.step(action, "the cluster is being destroyed; its data is kept in the archive");
     }
-    forecast.step(Action::EndLineage, "nothing of the cluster is left where it could be started");
+    forecast.step(Action::EndLineage, "no data directory of the cluster remains in use");
     forecast
 }
 
 /// What is not certainly the node's own is not put away.
 fn in_the_way(assessment: &Assessment<'_>, name: &str) -> Option<Note> {
     let (kind, text, remedy) = match assessment.condition(name)?.dir {
-        DirState::Foreign => {
-            (NoteKind::Blocked, "its data dir holds files that are not etcd's", "move them")
-        }
+        DirState::Foreign => (
+            NoteKind::Blocked,
+            "its data directory contains files that are not etcd's",
+            "move them away",
+        ),
         DirState::Other => (
             NoteKind::Blocked,
-            "its data dir holds a member of another cluster",
-            "put back the dir that belongs there, or move this one away",
+            "its data directory contains a member of another cluster",
+            "restore the correct directory, or move this one away",
         ),
         DirState::Fenced => (
             NoteKind::Blocked,
-            "a recovery was promised for it (R3)",
-            "see what `etcd-manager status` says of the recovery",
+            "it is fenced by an unfinished recovery",
+            "run `etcd-manager status` to see the state of the recovery",
         ),
-        DirState::Unknown => (NoteKind::Wait, "what its data dir holds is unknown", ""),
+        DirState::Unknown => (NoteKind::Wait, "cannot inspect its data directory", ""),
         DirState::Empty | DirState::Own | DirState::Lost | DirState::Stale | DirState::Damaged => {
             return None;
         }
@@ -469,7 +468,7 @@ fn waiting_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
             Some(assessment::lost_host_note(node))
         }
         NodeDecision::Wait(why @ WaitReason::MembersUnknown) => Some(
-            preconditions::unseen(assessment, &node.name, "whether it is a member is not known")
+            preconditions::unseen(assessment, &node.name, "its membership is unknown")
                 .unwrap_or_else(|| assessment::wait_note(why, node, seen)),
         ),
         NodeDecision::Wait(why) => Some(assessment::wait_note(why, node, seen)),

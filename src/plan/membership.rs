@@ -62,7 +62,7 @@ pub(crate) fn drift(assessment: &Assessment<'_>) -> Vec<Note> {
         rule: None,
         node: None,
         text: format!(
-            "the cluster has a member that the spec does not name: {} {:?} at {}",
+            "the cluster has a member that is not in the spec: {} {:?} at {}",
             member.id,
             member.name,
             member.peer_urls.join(",")
@@ -87,23 +87,23 @@ pub(crate) fn outgrown(assessment: &Assessment<'_>) -> Vec<Note> {
         rule: Some(Rule(2)),
         node: Some(node.to_owned()),
         text,
-        remedy: format!("{remedy} until the cluster is formed"),
+        remedy: format!("{remedy} until the bootstrap completes"),
     };
     let changed = assessment.spec.nodes.iter().filter_map(|node| match recorded(&node.name) {
         None => {
-            let text = "the cluster is being formed without it".to_owned();
-            Some(refused(&node.name, text, "leave its [[node]] out"))
+            let text = "the bootstrap in progress does not include it".to_owned();
+            Some(refused(&node.name, text, "remove its [[node]]"))
         }
         Some((_, urls)) if !same_set(urls, &node.advertise_peer_urls) => {
-            let text = format!("the cluster is being formed with its peer URLs {}", urls.join(","));
-            Some(refused(&node.name, text, "put them back"))
+            let text = format!("the bootstrap in progress uses the peer URLs {}", urls.join(","));
+            Some(refused(&node.name, text, "restore those URLs"))
         }
         Some(_) => None,
     });
     let dropped =
         record.initial_cluster.iter().filter(|(name, _)| assessment.spec.node(name).is_none());
     let dropped = dropped.map(|(name, _)| {
-        refused(name, "the cluster is being formed with it".to_owned(), "put its [[node]] back")
+        refused(name, "the bootstrap in progress includes it".to_owned(), "restore its [[node]]")
     });
     changed.chain(dropped).collect()
 }
@@ -125,19 +125,18 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
         let votes = || listed(assessment, &node.name).is_some_and(|member| !member.learner);
         if node.incarnation < recorded {
             let text = format!(
-                "the spec says incarnation {}, and the member is at {recorded} already",
+                "the spec has incarnation {}, but the member is already at {recorded}",
                 node.incarnation
             );
             let remedy =
-                format!("see that the spec is not an old one; write `incarnation = {recorded}`");
+                format!("check that the spec is not outdated, and set `incarnation = {recorded}`");
             return Some(refused(17, text, remedy));
         }
         let others = assessment.spec.nodes.len() > 1;
         let alone = node.incarnation > recorded && voters == 1 && votes() && !others;
         alone.then(|| {
-            let text = "it is the only voter: without its data there is no cluster".to_owned();
-            let remedy =
-                "add a node first; to give the cluster up, `etcd-manager stop` it".to_owned();
+            let text = "cannot replace the only voter: the cluster's data would be lost".to_owned();
+            let remedy = "add another node first".to_owned();
             refused(6, text, remedy)
         })
     };
@@ -161,9 +160,9 @@ pub(crate) fn permitted(
     }
     let text = match ill_beside(assessment, forecast, target) {
         ..=0 => return Some(()),
-        1 => "its change of membership waits until the voter that is not healthy is".to_owned(),
+        1 => "its membership change is waiting for an unhealthy voter to recover".to_owned(),
         ill => {
-            format!("its change of membership waits until {ill} voters that are not healthy are")
+            format!("its membership change is waiting for {ill} unhealthy voters to recover")
         }
     };
     forecast.notes.push(change_waits(Some(target), text));

@@ -13,7 +13,7 @@ use crate::{
     table::NodeDecision,
 };
 
-const SERVES: &str = "it serves its new peer URLs from then on";
+const SERVES: &str = "it must restart to listen on its new peer URLs";
 /// Flag of the peer URLs that a node tells others.
 const FLAG: &str = "initial-advertise-peer-urls";
 
@@ -82,7 +82,8 @@ pub(crate) fn before_start(assessment: &Assessment<'_>, forecast: &mut Forecast,
 
 fn tell(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
     let Some(member) = listed(assessment, &node.name) else { return };
-    let reason = format!("the spec moves it from {}", member.peer_urls.join(","));
+    let reason =
+        format!("its peer URLs in the spec have changed from {}", member.peer_urls.join(","));
     let (name, member) = (node.name.clone(), member.id.to_string());
     let peer_urls = node.advertise_peer_urls.clone();
     forecast.step(Action::UpdateMember { node: name, member, peer_urls }, reason);

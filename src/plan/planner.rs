@@ -63,15 +63,16 @@ fn add_agent(plan: &mut Plan, observation: &Observation, assessment: &Assessment
         Fact::Known(AgentState::Running) => {}
         Fact::Known(AgentState::Absent) => {
             let mut forecast = assessment.forecast();
-            forecast.step(Action::StartAgent, "no agent answers for this cluster on this machine");
+            forecast
+                .step(Action::StartAgent, "no agent is running for this cluster on this machine");
             plan.steps.splice(0..0, forecast.steps);
         }
         Fact::Unknown(reason) => plan.notes.push(Note {
             kind: NoteKind::Wait,
             rule: None,
             node: None,
-            text: format!("whether an agent runs is unknown: {reason}"),
-            remedy: "see that its socket answers".to_owned(),
+            text: format!("cannot determine whether an agent is running: {reason}"),
+            remedy: "check that its socket answers".to_owned(),
         }),
     }
 }

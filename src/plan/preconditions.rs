@@ -14,9 +14,9 @@ use crate::{
 
 /// What a member writes besides the others' data, at least: one segment of its log.
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
-const OUTSIDE: &str = "stop the node, mount that outside of the data dir, name the place as `wal-dir`, then apply again";
+const OUTSIDE: &str = "stop the node, mount that file system outside the data directory, set `wal-dir` to it, then apply again";
 const MAKE_ROOM: &str =
-    "make room (`etcd-manager archives list` shows what was put away), then apply again";
+    "free disk space (`etcd-manager archives list` shows archived data), then apply again";
 const MIB: u64 = 1024 * 1024;
 
 /// Notes that authentication is on and the manager lacks rights, unless a node's note says it already. It is a fault only where the spec names a user, who is
@@ -93,7 +93,7 @@ pub(crate) fn cannot_hand_over(assessment: &Assessment<'_>, node: &str) -> Optio
         return None;
     }
     let missing = assessment.seen(node)?.missing_rights.as_ref()?;
-    Some(note_of(missing, node, "it leads, and cannot be asked to hand over"))
+    Some(note_of(missing, node, "it is the leader, and leadership cannot be transferred"))
 }
 
 fn note(assessment: &Assessment<'_>, node: &str, what: &str) -> Option<Note> {
@@ -117,8 +117,8 @@ pub(crate) fn can_leave(
     let Some(why) = storage(assessment, node).and_then(|it| it.hindrance.as_ref()) else {
         return Some(());
     };
-    let text = format!("its data cannot be put away: {why}");
-    forecast.notes.push(blocked(node, text, "mend that, then apply again"));
+    let text = format!("its data cannot be archived: {why}");
+    forecast.notes.push(blocked(node, text, "fix the cause, then apply again"));
     None
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn can_return(
     can_leave(assessment, forecast, node)?;
     if let Some(inside) = storage(assessment, node).and_then(|it| it.mounted_inside.as_ref()) {
         let text = format!(
-            "its data cannot be put away: the file system mounted at {} would go along",
+            "its data cannot be archived: a file system is mounted inside it, at {}",
             inside.display()
         );
         forecast.notes.push(blocked(node, text, OUTSIDE));
@@ -143,18 +143,18 @@ pub(crate) fn can_return(
 /// Why no member could begin where the spec wants one.
 pub(crate) fn unfit(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
     if let Some(why) = assessment.seen(node)?.cannot_start() {
-        let text = format!("no new member could begin there: {why}");
+        let text = format!("cannot create the member: {why}");
         return Some(Note { rule: None, ..blocked(node, text, "") });
     }
     // Its agent could not log in, and so not tell when the member has caught up.
     let has_auth = assessment.observation.nodes.iter().any(|seen| seen.has_auth);
     if let Some(why) = assessment.seen(node)?.bad_password.as_ref().filter(|_| has_auth) {
-        let text = format!("no new member could begin on {}: {why}", host(assessment, node));
-        return Some(Note { rule: None, ..blocked(node, text, "mend that, then apply again") });
+        let text = format!("cannot create the member on {}: {why}", host(assessment, node));
+        return Some(Note { rule: None, ..blocked(node, text, "fix the cause, then apply again") });
     }
     let why = storage(assessment, node)?.unfit.as_ref()?;
-    let text = format!("no new member could begin there: {why}");
-    Some(blocked(node, text, "mend that or name another place, then apply again"))
+    let text = format!("cannot create the member in its data directory: {why}");
+    Some(blocked(node, text, "fix the directory or change `data-dir`, then apply again"))
 }
 
 /// Whether a new member could begin there, and would find room for what the others have.
@@ -173,7 +173,7 @@ pub(crate) fn can_join(
     let needed = most.saturating_add(LOG_BYTES);
     let Some(free) = storage.free_bytes.filter(|free| *free < needed) else { return Some(()) };
     let text = format!(
-        "a new member needs {} MiB on its disk, and {} are free",
+        "a new member needs {} MiB of disk space, but only {} MiB are free",
         needed.div_ceil(MIB),
         free / MIB
     );

@@ -20,7 +20,7 @@ pub(crate) fn resting(
 ) {
     let begun = assessment.history.nodes.get(&node.name).is_some_and(|it| it.moving.is_some());
     let reason = if begun {
-        "its data was being moved: that is brought to its end".to_owned()
+        "an interrupted move of its data must be completed".to_owned()
     } else {
         format!("the spec moves its data; {}", assessment.start_reason(node))
     };
@@ -41,17 +41,17 @@ fn hindrance(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let (kind, why, remedy) = match seen.and_then(|seen| seen.target.as_ref()) {
         Some(Fact::Known(MoveTarget::Free)) => return None,
         Some(Fact::Known(MoveTarget::Taken(why))) => {
-            let remedy = "name a folder that is not there yet, with room for the data; or put the old one back";
+            let remedy = "choose a new directory with enough free space, or restore the old path in the spec";
             (NoteKind::Blocked, why.as_str(), remedy)
         }
         Some(Fact::Unknown(why)) => (NoteKind::Wait, why.as_str(), ""),
-        None => (NoteKind::Wait, "its host has not said whether that can be", ""),
+        None => (NoteKind::Wait, "its host has not checked the destination yet", ""),
     };
     Some(Note {
         kind,
         rule: None,
         node: Some(node.name.clone()),
-        text: format!("its data is to move from {from} to {to}: {why}"),
+        text: format!("cannot move its data from {from} to {to}: {why}"),
         remedy: remedy.to_owned(),
     })
 }

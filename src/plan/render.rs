@@ -9,13 +9,21 @@ use crate::action::{Action, Note, NoteKind, Plan};
 pub fn text(plan: &Plan) -> String {
     let mut page = String::new();
     if plan.is_converged() {
-        page += "Nothing to do: the cluster is what the spec says.\n";
+        page += "Nothing to do: the cluster matches the spec.\n";
     }
-    let verdict = if plan.is_refused() { " (refused: none of them is carried out)" } else { "" };
+    let verdict = if plan.is_refused() { " (refused: none will run)" } else { "" };
     match plan.steps.len() {
         0 => {}
-        1 => page += &format!("1 step{verdict}; tolerance = members that may fail\n\n"),
-        count => page += &format!("{count} steps{verdict}; tolerance = members that may fail\n\n"),
+        1 => {
+            page += &format!(
+                "1 step{verdict}; tolerance = member failures survived before -> during -> after, of the maximum\n\n"
+            )
+        }
+        count => {
+            page += &format!(
+                "{count} steps{verdict}; tolerance = member failures survived before -> during -> after, of the maximum\n\n"
+            )
+        }
     }
     let width = plan.steps.iter().map(|step| step.action.to_string().len()).max().unwrap_or(0);
     for (at, step) in plan.steps.iter().enumerate() {
@@ -26,9 +34,9 @@ pub fn text(plan: &Plan) -> String {
     }
     for (kind, title) in [
         (NoteKind::Refused, "Refused"),
-        (NoteKind::Blocked, "In the way"),
-        (NoteKind::Wait, "Waits"),
-        (NoteKind::Drift, "Differs and is left alone"),
+        (NoteKind::Blocked, "Blocked"),
+        (NoteKind::Wait, "Waiting"),
+        (NoteKind::Drift, "Differences that will not be changed"),
     ] {
         let notes: Vec<&Note> = plan.notes.iter().filter(|note| note.kind == kind).collect();
         if !notes.is_empty() {
@@ -86,7 +94,7 @@ impl fmt::Display for Action {
                 let (from, to) = (&relocation.from, &relocation.to);
                 if from.data_dir == to.data_dir {
                     let (from, to) = (from.log(), to.log());
-                    write!(f, "move the log of {node} from {} to {}", from.display(), to.display())
+                    write!(f, "move the WAL of {node} from {} to {}", from.display(), to.display())
                 } else {
                     write!(f, "move the data of {node} from {from} to {to}")
                 }
@@ -98,8 +106,8 @@ impl fmt::Display for Action {
             Self::UpdateMember { node, peer_urls, .. } => {
                 write!(f, "move the peer URLs of {node} to {}", peer_urls.join(","))
             }
-            Self::PutAway { node } => write!(f, "archive the data of {node} for good"),
-            Self::EndLineage => f.write_str("record that the cluster is no more"),
+            Self::PutAway { node } => write!(f, "archive the data of {node} permanently"),
+            Self::EndLineage => f.write_str("record that the cluster is destroyed"),
             Self::Archive { node } => write!(f, "archive the data of {node}"),
         }
     }
@@ -111,11 +119,8 @@ impl fmt::Display for Note {
             write!(f, "{node}: ")?;
         }
         f.write_str(&self.text)?;
-        if let Some(rule) = self.rule {
-            write!(f, " ({rule})")?;
-        }
         if !self.remedy.is_empty() {
-            write!(f, "; to do: {}", self.remedy)?;
+            write!(f, "; next step: {}", self.remedy)?;
         }
         Ok(())
     }

@@ -91,7 +91,7 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
             kind: NoteKind::Refused,
             rule: None,
             node: Some(node.name.clone()),
-            text: format!("it could not start again: {why}"),
+            text: format!("it would fail to restart: {why}"),
             remedy: String::new(),
         })
     };
@@ -109,7 +109,7 @@ pub(crate) fn cannot_start(
         kind: NoteKind::Blocked,
         rule: None,
         node: Some(node.name.clone()),
-        text: format!("it stays as it is: {why}"),
+        text: format!("cannot apply its settings: {why}"),
         remedy: String::new(),
     }));
     why.is_some()
@@ -146,8 +146,9 @@ pub(crate) fn hand_over(
     let staying = staying.filter(is_fit);
     if let Some(to) = assessment.best_successor(staying) {
         let action = Action::MoveLeader { from: node.to_owned(), to: to.to_owned() };
-        let reason =
-            format!("{node} leads, and {to} is the most caught-up of those that stay up (R11)");
+        let reason = format!(
+            "{node} is the leader, and {to} is the most up-to-date voter that keeps running"
+        );
         forecast.step(action, reason);
     }
 }
@@ -158,7 +159,7 @@ fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) 
     let many = assessment.spec.nodes.len() > 1;
     let is_leader_wanted = many && forecast.is_healthy(&node.name);
     let is_leader_unknown = is_leader_wanted && assessment.leader().is_none();
-    let unknown = "it is not restarted, as it is not known who leads";
+    let unknown = "cannot restart it while the leader is unknown";
     let unseen =
         || preconditions::unseen(assessment, &node.name, unknown).filter(|_| is_leader_unknown);
     let unasked =
@@ -187,7 +188,7 @@ fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) 
         let why = why.map_or_else(String::new, |why| format!(": {why}"));
         format!("its restart waits until {} healthy{why}", whose(&ill))
     } else if is_leader_unknown {
-        "its restart waits until it is known who leads".to_owned()
+        "its restart waits until the leader is known".to_owned()
     } else {
         return None;
     };

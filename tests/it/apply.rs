@@ -230,7 +230,7 @@ fn an_address_that_no_interface_has_is_named_before_anything_is_begun() -> Resul
     let pid = managed.status()?["members"][0]["pid"].clone();
     std::fs::write(managed.spec(), &bad)?;
     let said = managed.ended(&["apply", "cluster.toml"], 1)?;
-    ensure!(said.contains("it stays as it is") && said.contains(&remedy), "{said}");
+    ensure!(said.contains("cannot apply its settings") && said.contains(&remedy), "{said}");
     ensure!(managed.status()?["members"][0]["pid"] == pid, "its node runs on");
     Ok(())
 }

@@ -102,7 +102,7 @@ fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
         |event: &&Value| event["what"] == "remove member n4" && event["outcome"] == "done";
     let removal = all.iter().find(removal).context("the removal")?;
     assert_eq!(removal["kind"], "step");
-    assert_eq!(removal["why"], "the spec no longer names it", "{removal}");
+    assert_eq!(removal["why"], "it is no longer in the spec", "{removal}");
     ensure!(all.iter().any(|it| it["kind"] == "settled" && it["outcome"] == "reached"), "{all:?}");
     ensure!(events(&["--since", "2100-01-01T00:00:00Z"])?.is_empty());
     assert_eq!(events(&["--since", "1h"])?, all);

@@ -64,7 +64,7 @@ async fn all_move(kind: Kind) -> Result<()> {
     edit(&managed, kind, &places)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0, "{said:?}");
-    ensure!(said.out.contains("move the log of n2"), "{said:?}");
+    ensure!(said.out.contains("move the WAL of n2"), "{said:?}");
     writers.acknowledged_more(50).await?;
     let before = root.join("data");
     ensure!(first.join("member/wal").exists() && !before.join("n1").exists());

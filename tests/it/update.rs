@@ -201,8 +201,8 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
     let mute = program(&managed, "etcd-mute", "echo hello")?;
     let none = managed.root().join("etcd-none");
     for (binary, why) in [
-        (&old, "below its cluster's version"),
-        (&far, "go over 3.6"),
+        (&old, "below the cluster version"),
+        (&far, "upgrade to 3.6 first"),
         (&mute, "did not print an etcd version"),
         (&none, "binary not found"),
     ] {
@@ -228,7 +228,7 @@ fn an_upgrade_that_harms_is_refused() -> Result<()> {
         let said = managed.run(&["apply", "cluster.toml"])?;
         let text = format!("{said:?}");
         let is_named =
-            text.contains("beside n1 (3.5.21)") && text.contains("name a binary of 3.5.32");
+            text.contains("alongside n1 (3.5.21)") && text.contains("first apply version 3.5.32");
         ensure!(said.code == 5 && is_named, "{text}");
         Ok(())
     };

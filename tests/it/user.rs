@@ -72,7 +72,7 @@ fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &flags(7000))?)?;
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     if kind != Kind::Real34 {
-        ensure!(said.code == 1 && said.err.contains("not known who leads"), "{said:?}");
+        ensure!(said.code == 1 && said.err.contains("while the leader is unknown"), "{said:?}");
         managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
         done(managed, &["apply", "cluster.toml"])?;
     } else {

@@ -32,13 +32,13 @@ const PATCHES: [Patch; 2] = [
     Patch {
         to: V3_6,
         least: Version { release: V3_5, patch: 32 },
-        harm: "an upgrade from an earlier patch than 3.5.32 may fail, cost members their votes, or bring removed ones back",
+        harm: "upgrading from a version before 3.5.32 may fail, demote voters or bring back removed members",
         source: TO_3_6,
     },
     Patch {
         to: V3_7,
         least: Version { release: V3_6, patch: 11 },
-        harm: "an earlier patch than 3.6.11 may not work beside 3.7",
+        harm: "versions before 3.6.11 may not work with 3.7",
         source: TO_3_7,
     },
 ];
@@ -59,12 +59,12 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
     let named: Vec<String> =
         lacking.iter().map(|(name, version)| format!("{name} ({version})")).collect();
     let text =
-        format!("etcd {wanted} is not started beside {}: {harm} ({source})", named.join(", "));
+        format!("cannot start etcd {wanted} alongside {}: {harm} ({source})", named.join(", "));
     let remedy = if lacking.iter().any(|(name, _)| is_in_tree(case, name)) {
-        format!("keep a binary of {}: `etcd-node` was never tried beside {to}", least.release)
+        format!("stay on {}: `etcd-node` has not been tested with {to}", least.release)
     } else {
         format!(
-            "name a binary of {least} or a later {} for all nodes, apply, and then the one of {to}",
+            "first apply version {least} or a later {} to all nodes, then upgrade to {to}",
             least.release
         )
     };
@@ -96,10 +96,11 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note>
     };
     let Some((_, wanted)) = upgraded(case).find(is_beside_old) else { return Vec::new() };
     let text = format!(
-        "etcd {wanted} is not started beside members of 3.4 while authentication is on: a user who is added or changed meanwhile gets an \
-         empty password on those ({TO_3_5})"
+        "cannot start etcd {wanted} alongside 3.4 members while authentication is enabled: a \
+         user added or changed during the upgrade would get an empty password on those members \
+         ({TO_3_5})"
     );
-    let remedy = "`etcdctl auth disable`, apply, and `etcdctl auth enable` once all members run it; meanwhile keep strangers off its ports, and change no users";
+    let remedy = "restrict access to the cluster's ports, run `etcdctl auth disable`, apply, and run `etcdctl auth enable` once all members are upgraded. Change no users in the meantime";
     if has_auth && !is_begun { vec![refused(None, text, remedy)] } else { Vec::new() }
 }
 
@@ -107,10 +108,8 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note>
 pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let logger = case.spec.node(&node.name)?.flags.get("logger")?;
-        let text = format!(
-            "it would run etcd {wanted}, which does not start with `logger = {logger}` ({TO_3_5})"
-        );
-        let remedy = "write `logger = \"zap\"` in the flags of the spec, or leave it out";
+        let text = format!("etcd {wanted} does not start with `logger = {logger}` ({TO_3_5})");
+        let remedy = "set `logger = \"zap\"` in the spec's flags, or remove the flag";
         (wanted.release >= V3_5 && logger == "capnslog")
             .then(|| refused(Some(&node.name), text, remedy))
     };
@@ -121,10 +120,11 @@ pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
 pub(crate) fn no_keys_of_version_2_are_left_behind(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let text = format!(
-            "it serves API v2, which etcd {wanted} does not have; with keys of v2 left it does not even start ({TO_3_6})"
+            "it serves API v2, which etcd {wanted} does not support; that version does not start if v2 keys remain ({TO_3_6})"
         );
-        let remedy = "see by `etcdutl check v2store` of 3.5.32 or later that none are left, take `enable-v2` out of the spec, apply with \
-                      the binary that runs, and then this one";
+        let remedy = "confirm with `etcdutl check v2store` (3.5.32 or later) that no v2 keys \
+                      remain, remove `enable-v2` from the spec and apply it with the current \
+                      binary, then upgrade";
         (wanted.release >= V3_6 && serves_v2(case, node))
             .then(|| refused(Some(&node.name), text, remedy))
     };
@@ -182,12 +182,12 @@ mod tests {
         assert_eq!(refusals(&scene("3.6.11", "3.7.1")), "");
         assert_eq!(refusals(&scene("3.6.0", "3.6.14")), "", "within a release");
         let said = refusals(&scene("3.5.31", "3.6.14"));
-        assert!(said.contains("n1 (3.5.31), n2 (3.5.31)") && said.contains("binary of 3.5.32"));
-        assert!(refusals(&scene("3.6.10", "3.7.0")).contains("binary of 3.6.11"));
+        assert!(said.contains("n1 (3.5.31), n2 (3.5.31)") && said.contains("version 3.5.32"));
+        assert!(refusals(&scene("3.6.10", "3.7.0")).contains("version 3.6.11"));
         let mut one = scene("3.5.33", "3.6.14");
         one.status("n2").version = "3.5.1".to_owned();
         let said = refusals(&one);
-        assert!(said.contains("beside n2 (3.5.1): "), "{said}");
+        assert!(said.contains("alongside n2 (3.5.1): "), "{said}");
     }
 
     #[test]

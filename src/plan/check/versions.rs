@@ -70,11 +70,11 @@ pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Ve
         .filter(|node| changed(node) == Some(true))
         .filter_map(|node| {
             let Fact::Unknown(reason) = &node.program else { return None };
-            let text = format!("what it would be restarted with does not run: {reason}");
+            let text = format!("its new binary cannot be run: {reason}");
             Some(refused(
                 Some(&node.name),
                 text,
-                "name an etcd that answers `--version` and a user that may run it, and apply again",
+                "set `binary` to an etcd that supports `--version` and `user` to a user who can run it, then apply again",
             ))
         })
         .collect()
@@ -87,9 +87,9 @@ pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let wanted = wanted.release;
         let text = format!(
-            "it would run etcd {wanted} in a cluster of {oldest}: etcd goes one minor version at a time"
+            "cannot run etcd {wanted} in a {oldest} cluster: etcd upgrades one minor version at a time"
         );
-        let remedy = format!("go over {next}: name a binary of {next}, apply, and then this one");
+        let remedy = format!("upgrade to {next} first, then to this version");
         (wanted > next).then(|| refused(Some(&node.name), text, &remedy))
     };
     started(case).into_iter().filter_map(judge).collect()
@@ -104,10 +104,10 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let wanted = wanted.release;
         let text = format!(
-            "it would run etcd {wanted}, and every member is of {oldest} at least: etcd does not start below its cluster's version"
+            "cannot downgrade to etcd {wanted}: every member runs {oldest} or later, and etcd does not start below the cluster version"
         );
         let remedy = format!(
-            "keep a binary of {oldest}; the way back is a snapshot restored into a new cluster of {wanted}, or etcd's own downgrade by hand"
+            "stay on {oldest}. To downgrade, restore a snapshot into a new {wanted} cluster, or follow etcd's manual downgrade procedure"
         );
         (wanted < oldest).then(|| refused(Some(&node.name), text, &remedy))
     };
@@ -187,7 +187,7 @@ mod tests {
     fn two_minor_versions_at_once_are_refused_and_the_way_is_named() {
         for running in [["3.4.23"; 3], ["3.5.33", "3.4.23", "3.5.33"]] {
             let said = refusals(&scene(running, "3.6.0"));
-            assert!(said.iter().all(|text| text.contains("go over 3.5")), "{said:?}");
+            assert!(said.iter().all(|text| text.contains("upgrade to 3.5 first")), "{said:?}");
             assert!(!said.is_empty());
         }
         assert!(!refusals(&scene(["3.3.10"; 3], "3.6.0")).is_empty());
@@ -197,7 +197,7 @@ mod tests {
     fn a_program_below_the_clusters_version_is_refused() {
         let said = refusals(&scene(["3.5.1"; 3], "3.4.23"));
         assert!(
-            said.first().is_some_and(|text| text.contains("below its cluster's version")),
+            said.first().is_some_and(|text| text.contains("below the cluster version")),
             "{said:?}"
         );
         let half_way = scene(["3.5.1", "3.4.23", "3.4.23"], "3.4.23");

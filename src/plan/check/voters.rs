@@ -117,12 +117,16 @@ pub(crate) fn r4_only_what_is_no_member_is_archived(case: &Case<'_>) -> Vec<Note
     walk(case, |_, action, voters| {
         let Action::Archive { node } = action else { return None };
         let Some(members) = case.observation.members.known() else {
-            return Some(Case::refuse(4, Some(node), "its data would be put away unasked"));
+            return Some(Case::refuse(
+                4,
+                Some(node),
+                "its data would be archived without checking the member list",
+            ));
         };
         let own = case.member_of(node)?;
         let listed = members.iter().any(|member| member.id == own);
         (listed && !voters.removed.contains(&own))
-            .then(|| Case::refuse(4, Some(node), "a member's data would be put away"))
+            .then(|| Case::refuse(4, Some(node), "a current member's data would be archived"))
     })
 }
 
@@ -139,7 +143,7 @@ pub(crate) fn r4_what_leaves_can_be_put_away(case: &Case<'_>) -> Vec<Note> {
         }
         let storage = case.observation.node(node)?.storage.as_ref()?;
         let why = storage.hindrance.as_ref()?;
-        Some(Case::refuse(4, Some(node), format!("its data could not be put away: {why}")))
+        Some(Case::refuse(4, Some(node), format!("its data cannot be archived: {why}")))
     };
     case.actions().filter_map(judge).collect()
 }
@@ -162,9 +166,9 @@ pub(crate) fn r5_one_change_at_a_time_beside_healthy_voters(case: &Case<'_>) -> 
         }
         let pending = voters.learners.iter().any(|learner| learner != node);
         let text = if voters.count > voters.healthy.len() + excused {
-            "the membership would change while another voter is ill"
+            "the membership would change while another voter is unhealthy"
         } else if pending && matches!(action, Action::AddLearner { .. }) {
-            "a second learner would be added before the first has its vote"
+            "a second learner would be added before the first is promoted"
         } else {
             return None;
         };
@@ -198,7 +202,7 @@ pub(crate) fn r5_no_healthy_member_is_restarted_beside_an_unhealthy_one(
         let ill = members.find(|other| !healthy.contains(other));
         let beside = match ill {
             Some(ill) => ill,
-            None if voters.count > healthy.len() => "a member that the spec does not name",
+            None if voters.count > healthy.len() => "a member that is not in the spec",
             None => return None,
         };
         let text = format!("it would be restarted while {beside} is not healthy");
@@ -237,7 +241,7 @@ pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<N
             Case::refuse(
                 11,
                 Some(node),
-                format!("the leader would be stopped without asking it to hand over to {other}"),
+                format!("the leader would be stopped without transferring leadership to {other}"),
             )
         })
     })
@@ -250,6 +254,6 @@ pub(crate) fn r11_a_restart_keeps_the_quorum(case: &Case<'_>) -> Vec<Note> {
         let quorum = voters.count / 2 + 1;
         let after = voters.healthy.iter().filter(|other| **other != node).count();
         (voters.count > 2 && voters.healthy.len() >= quorum && after < quorum)
-            .then(|| Case::refuse(11, Some(node), "its restart would take the quorum away"))
+            .then(|| Case::refuse(11, Some(node), "its restart would cause a loss of quorum"))
     })
 }

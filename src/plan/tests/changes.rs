@@ -430,7 +430,7 @@ fn no_member_is_given_up_whose_disk_would_not_take_the_next_one() {
     let unfit = Storage { unfit: Some("a mount point".to_owned()), ..Storage::default() };
     for (storage, why) in [
         (read_only, "Read-only"),
-        (full, "and 0 are free"),
+        (full, "only 0 MiB are free"),
         (mounted, "/srv/n2/member/wal"),
         (unfit, "a mount point"),
     ] {

@@ -38,9 +38,9 @@ fn everything_is_stopped_before_anything_is_put_away() {
 fn the_lineage_ends_when_all_is_put_away() {
     let mut scene = down(3);
     let plan = scene.plan(&destroy());
-    let put_away = |name: &str| format!("archive the data of {name} for good");
+    let put_away = |name: &str| format!("archive the data of {name} permanently");
     let mut wanted: Vec<String> = scene.names().iter().map(|name| put_away(name)).collect();
-    wanted.push("record that the cluster is no more".to_owned());
+    wanted.push("record that the cluster is destroyed".to_owned());
     assert_eq!(steps(&plan), wanted);
     assert!(!plan.is_refused(), "{plan:?}");
     scene.history.nodes.remove("n1");

@@ -51,7 +51,7 @@ fn without_rights_nodes_are_restarted_and_no_member_is_changed() {
     }
     let plan = scene.converge();
     assert!(plan.steps.is_empty(), "{plan:?}");
-    assert!(says(&plan, NoteKind::Blocked, "not known who leads: there is no user"), "{plan:?}");
+    assert!(says(&plan, NoteKind::Blocked, "the leader is unknown: there is no user"), "{plan:?}");
     resize(&mut scene, 4);
     let plan = scene.plan(&Goal::Restart { node: "n2".to_owned(), pid: Some(101) });
     assert!(!plan.has(NoteKind::Wait) && plan.has(NoteKind::Blocked), "not for ever: {plan:?}");
@@ -87,7 +87,7 @@ fn a_password_that_is_missing_on_one_host_holds_up_no_change_elsewhere() {
     scene.spec = named(5000);
     let plan = scene.converge();
     assert_eq!(steps(&plan), ["restart n2", "restart n3"], "its own agent would have to ask it");
-    assert!(says(&plan, NoteKind::Blocked, "it leads, and cannot be asked"), "{plan:?}");
+    assert!(says(&plan, NoteKind::Blocked, "leadership cannot be transferred"), "{plan:?}");
     scene.spec.nodes.remove(0);
     let moved = "move leadership from n1 to n2";
     assert!(steps(&scene.converge()).iter().any(|it| it == moved), "{:?}", scene.converge());
@@ -117,5 +117,5 @@ fn a_leader_is_not_restarted_by_a_user_that_may_not_ask_it_to_hand_over() {
     lacking(&mut scene, &Fact::Known("ann has no role `root`".to_owned()));
     let plan = scene.converge();
     assert_eq!(steps(&plan), ["restart n2", "restart n3"]);
-    assert!(says(&plan, NoteKind::Blocked, "it leads, and cannot be asked"), "{plan:?}");
+    assert!(says(&plan, NoteKind::Blocked, "leadership cannot be transferred"), "{plan:?}");
 }

@@ -152,7 +152,7 @@ fn changed_authorities_roll_like_a_changed_flag_where_they_are_read_at_the_start
         .steps
         .iter()
         .filter(|step| matches!(step.action, Action::RestartNode { .. }))
-        .inspect(|step| assert!(step.reason.contains("authorities"), "{}", step.reason))
+        .inspect(|step| assert!(step.reason.contains("CA certificates"), "{}", step.reason))
         .map(|step| step.action.to_string())
         .collect();
     assert_eq!(restarts, ["restart n2", "restart n3", "restart n1"], "the leader goes last");

@@ -47,7 +47,7 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     let acknowledged = writers.stop().await?;
     ok(&managed, &["stop", "n3"])?;
     let waits = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(waits.out.contains("older than what this member acknowledged"), "R1: {waits:?}");
+    ensure!(waits.out.contains("lacks entries that this member acknowledged"), "R1: {waits:?}");
     ensure!(waits.out.starts_with("2 steps"), "R1: only n3 is to be started: {waits:?}");
     ok(&managed, &["start", "n3"])?;
 

@@ -180,7 +180,7 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     are_healthy(&hosts.await_converged(15)?, 3)?;
     hosts.start_agent(17)?;
     let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.17", "--timeout", "60s"])?;
-    ensure!(said.code == 5 && said.err.contains("no new member could begin"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("cannot create the member"), "{said:?}");
     hosts.kill_agent(17);
     hosts.start_agent(19)?;
     let said =

@@ -84,11 +84,17 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
         }
         let fenced = member(&status, "n15")?;
         ensure!(fenced["pid"].is_null() && fenced["state"] == "held", "{fenced}");
-        ensure!(status["notes"].to_string().contains("a recovery was promised"), "{status:#}");
+        ensure!(
+            status["notes"].to_string().contains("fenced by an unfinished recovery"),
+            "{status:#}"
+        );
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&["start", "n15", "--timeout", "3s"])?;
-    ensure!(said.code == 1 && said.err.contains("a recovery was promised"), "R3: {said:?}");
+    ensure!(
+        said.code == 1 && said.err.contains("fenced by an unfinished recovery"),
+        "R3: {said:?}"
+    );
     record.write(&fence)?;
     let said = hosts.run(&["start", "n15"])?;
     ensure!(said.code == 0, "once it is given up: {said:?}");

@@ -88,7 +88,7 @@ fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     fs::create_dir_all(&kept)?;
     edit(&managed, Kind::Real34, &[("n1", format!("wal-dir = \"{}\"", log.display()))])?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
-    ensure!(said.contains("is a mount point") && said.contains("name another place"), "{said}");
+    ensure!(said.contains("is a mount point") && said.contains("change `data-dir`"), "{said}");
     ensure!(kept.is_dir() && log.join("lost+found").is_dir());
     let below = log.join("n1");
     edit(&managed, Kind::Real34, &[("n1", format!("wal-dir = \"{}\"", below.display()))])?;
@@ -107,7 +107,7 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
     let disk = SmallDisk::mount(&inside, "1g")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let said = managed.ended(&["member", "replace", "n2", "--timeout", "20s"], 5)?;
-    ensure!(said.contains("would go along") && said.contains("`wal-dir`"), "{said}");
+    ensure!(said.contains("is mounted inside it") && said.contains("`wal-dir`"), "{said}");
     all_vote(&managed, 3)?;
     managed.ended(&["stop", "n2"], 0)?;
     // It is mounted elsewhere, with what is on it.
@@ -184,7 +184,7 @@ fn a_member_whose_data_cannot_be_put_away_stays() -> Result<()> {
     for change in ["replace", "remove"] {
         let said = managed.ended(&["member", change, "n2", "--timeout", "20s"], 5)?;
         ensure!(
-            said.contains("cannot be put away") && said.contains("nothing was written"),
+            said.contains("cannot be archived") && said.contains("nothing was written"),
             "{said}"
         );
         ensure!(fs::read_to_string(&file)? == spec, "the next command must not carry it out");
@@ -216,7 +216,7 @@ fn a_disk_exchanged_under_a_running_node_is_told() -> Result<()> {
     let pids = manager::pids(&managed.status()?)?;
     let disk = fresh_disk(&managed.root().join("data/n2"))?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 1)?;
-    ensure!(said.contains("was taken away from under it"), "{said}");
+    ensure!(said.contains("has been removed or emptied"), "{said}");
     drop(disk);
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     ensure!(manager::pids(&managed.status()?)? == pids, "it ran on");

@@ -86,7 +86,7 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
     std::fs::rename(&lost, lost.with_extension("aside"))?;
     managed.write_spec(&format!("{tls}[defaults.flags]\nsnapshot-count = 4321\n"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("it stays as it is") && said.contains("n2.pem"), "{said}");
+    ensure!(said.contains("cannot apply its settings") && said.contains("n2.pem"), "{said}");
     let after = pids(&managed.status()?)?;
     let is_same = |at: usize| before[at] == after[at];
     ensure!([0, 1, 2].map(is_same) == [false, true, false], "{before:?} {after:?}");
