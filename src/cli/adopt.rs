@@ -35,7 +35,7 @@ const PUT_BACK_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) struct Adopt {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Where clients reach the cluster; an agent runs on each of its hosts
+    /// Client URLs of the cluster. A cluster on several hosts needs an agent on each
     #[arg(
         long,
         value_name = "URL",
@@ -43,25 +43,26 @@ pub(crate) struct Adopt {
         default_value = "http://127.0.0.1:2379"
     )]
     endpoints: Vec<String>,
-    /// Print the spec, tell on standard error what would be done, and change nothing
+    /// Print the spec, describe the adoption on standard error, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Restart the processes afterwards, one at a time and the leader last, so that they are the manager's own
+    /// Then restart the members under the manager, one at a time and the leader last
     #[arg(long, conflicts_with = "dry_run")]
     restart: bool,
-    /// Give the cluster back: its processes run on, and what started etcd at boot before does so again
+    /// Stop managing the cluster. Members keep running, and the original init files are restored
     #[arg(long, conflicts_with_all = ["restart", "dry_run"])]
     undo: bool,
-    /// Take back a cluster whose members do not all run: they are identified by the spec file and their data directories, and started
+    /// Re-adopt a cluster that has stopped members: identify them from the spec file and their data
+    /// directories, then start them
     #[arg(long, conflicts_with_all = ["restart", "undo", "endpoints"])]
     stopped: bool,
-    /// Authorities of nodes that serve with TLS and name none themselves: a file on each host
+    /// CA file, on each host, for members that serve TLS without a trusted CA of their own
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Give up after this long, with --restart for each node
+    /// Time limit; with --restart, for each node
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -154,10 +155,9 @@ async fn go_on(
     members: Vec<Adoptee>,
     screen: &mut Screen,
 ) -> Result<(AgentClient<Channel>, Outcome), Failure> {
-    let silent = || Failure::new(NO_AGENT, "no agent keeps the cluster");
+    let silent = || Failure::new(NO_AGENT, "no agent manages this cluster");
     let mut agent = members.into_iter().find_map(|member| member.agent).ok_or_else(silent)?;
-    let told =
-        "this manager keeps the cluster already, by the spec that `etcd-manager spec` prints";
+    let told = "the cluster is already managed; `etcd-manager spec` prints its spec";
     if arguments.dry_run {
         screen.error(told);
         let in_force = connect::in_force(&mut agent, "").await?;
@@ -182,7 +182,7 @@ async fn look(arguments: &Adopt, draft: &Draft, screen: &mut Screen) -> Result<O
             let told = may_adopt(&mut agent, draft.request(arguments)).await?;
             screen.error(&told);
         }
-        None => screen.error("no agent runs yet: without --dry-run one is started"),
+        None => screen.error("no agent is running; without --dry-run, one is started"),
     }
     Ok(Outcome::Done)
 }
@@ -260,7 +260,10 @@ async fn undo(
         return Err(Failure::new(REFUSED, refusals.join("\n")));
     }
     let Some(mut agent) = members.iter().find_map(|member| member.agent.clone()) else {
-        return Err(Failure::new(NO_AGENT, "no agent keeps the cluster"));
+        return Err(Failure::new(
+            NO_AGENT,
+            "cannot undo the adoption: no agent manages this cluster",
+        ));
     };
     let timeout_ms = base::millis(arguments.timeout);
     let request = AdoptRequest { release: true, timeout_ms, ..AdoptRequest::default() };
@@ -272,21 +275,21 @@ async fn undo(
     for Adoptee { host, found, agent, .. } in members {
         let starters = found.kept_starters.unwrap_or_default();
         let Some(mut agent) = agent.filter(|_| !starters.is_empty()) else {
-            screen.line(&format!("{host}: nothing is kept there that started etcd at boot"));
+            screen.line(&format!("{host}: no init files to restore"));
             continue;
         };
         let deadline = tokio::time::Instant::now() + PUT_BACK_MAX;
         while !is_put_back(&mut agent, found.pid).await {
             if tokio::time::Instant::now() >= deadline {
                 let text = format!(
-                    "{host} has not put back what started etcd at boot: `etcd-manager events` tells why"
+                    "{host} has not restored its original init files. Run `etcd-manager events` for the cause"
                 );
                 return Err(Failure::failed(text));
             }
             tokio::time::sleep(PUT_BACK_PAUSE).await;
         }
         for file in starters {
-            screen.line(&format!("{host}: {} is as it was before", file.display()));
+            screen.line(&format!("{host}: restored {}", file.display()));
         }
     }
     Ok(Outcome::Done)

@@ -24,24 +24,25 @@ pub(crate) struct Archives {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ArchivesVerb {
-    /// List them with their time, member, cluster, size and reason
+    /// List archives with their age, member, cluster, size and reason
     ///
-    /// Those of this machine, where no agent is needed; with `--all-hosts` or `--agent` those of all hosts, asked of their
-    /// agents.
+    /// Lists the archives on this machine, which needs no agent. With `--all-hosts` or `--agent`,
+    /// asks the agents for the archives on all hosts.
     List(ArchivesList),
-    /// Delete some of them for good, after asking
+    /// Delete archives permanently, after confirmation
     ///
-    /// Finds them as `list` does. Of several conditions all must hold. What a process has locked, what the spec uses and what
-    /// is a link is never deleted.
+    /// Finds archives in the same way as `list`. An archive must match all the given conditions.
+    /// Symbolic links, and directories that are locked by a process or used by the spec, are never
+    /// deleted.
     Purge(ArchivesPurge),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// A further archive folder: of a node that left and had a data dir of its own
+    /// Also search this archive directory, for example that of a removed node with its own data-dir
     #[arg(long = "folder", value_name = "DIR")]
     pub(crate) folders: Vec<PathBuf>,
-    /// Ask the agents of all hosts
+    /// Ask the agents on all hosts
     #[arg(long)]
     pub(crate) all_hosts: bool,
     #[command(flatten)]
@@ -52,7 +53,7 @@ pub(crate) struct Where {
 
 #[derive(Debug, Args)]
 pub(crate) struct ArchivesList {
-    /// Form of the list
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -61,19 +62,19 @@ pub(crate) struct ArchivesList {
 
 #[derive(Debug, Args)]
 pub(crate) struct ArchivesPurge {
-    /// These archives, as the list names them
+    /// Archive names, as shown by `archives list`
     #[arg(required_unless_present_any = ["older_than", "keep"])]
     pub(crate) names: Vec<String>,
-    /// Those that were put away longer ago
+    /// Delete archives older than this
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) older_than: Option<Duration>,
-    /// All but the newest so many of each node
+    /// Keep the newest N archives of each node
     #[arg(long, value_name = "N")]
     pub(crate) keep: Option<usize>,
-    /// Show what would be deleted only
+    /// Show what would be deleted, and delete nothing
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -110,7 +111,10 @@ impl Found {
         if self.silent.is_empty() {
             return Ok(Outcome::Done);
         }
-        let text = format!("what {} has put away is not known", self.silent.join(", "));
+        let text = format!(
+            "the list is incomplete: cannot get the archives on {}",
+            self.silent.join(", ")
+        );
         Err(Failure::new(NO_AGENT, text))
     }
 }
@@ -152,20 +156,16 @@ async fn by_agents(
     };
     let answer = agent.archives(request.clone()).await.map_err(|status| {
         if status.code() == tonic::Code::Unimplemented {
-            let text = "the agent is of an earlier build, which lists no archives: run this on each host, without --agent and --all-hosts";
+            let text = "the agent is too old to list archives; run this command on each host, without --agent and --all-hosts";
             return Failure::new(NO_AGENT, text);
         }
         status.into()
     })?;
     let answer = answer.into_inner();
-    let archives = serde_json::from_str(&answer.json).map_err(|error| {
-        Failure::failed(format!("the agent's answer is not understood: {error}"))
-    })?;
+    let archives = serde_json::from_str(&answer.json)
+        .map_err(|error| Failure::failed(format!("cannot parse the agent's response: {error}")))?;
     for host in &answer.silent {
-        screen.error(&format!(
-            "the agent of {} does not list its archives: {}",
-            host.host, host.reason
-        ));
+        screen.error(&format!("cannot list the archives on {}: {}", host.host, host.reason));
     }
     let silent = answer.silent.into_iter().map(|host| host.host).collect();
     Ok(Found { archives, agent: Some((agent, request)), silent })
@@ -217,8 +217,9 @@ async fn remove(
     let mut found = found(&purge.place, screen).await?;
     let known = |name: &&String| found.archives.iter().any(|archive| archive.name == **name);
     if let Some(missing) = purge.names.iter().find(|name| !known(name)) {
-        let text =
-            format!("there is no archive {missing:?}; `etcd-manager archives list` shows them");
+        let text = format!(
+            "archive {missing:?} not found; run `etcd-manager archives list` to see the names"
+        );
         return Err(Failure::new(USAGE, text));
     }
     let selection = Selection {
@@ -234,8 +235,11 @@ async fn remove(
     if chosen.is_empty() || purge.dry_run {
         return found.outcome();
     }
-    if !purge.yes && !screen.confirm(&format!("Delete these {} for good?", chosen.len()))? {
-        return Err(Failure::new(REFUSED, "nothing was deleted; `--yes` deletes without asking"));
+    if !purge.yes && !screen.confirm(&format!("Permanently delete {} archive(s)?", chosen.len()))? {
+        return Err(Failure::new(
+            REFUSED,
+            "nothing was deleted; pass `--yes` to delete without confirmation",
+        ));
     }
     for archive in &chosen {
         match &mut found.agent {
@@ -249,9 +253,10 @@ async fn remove(
 
 fn delete_here(archive: &Archive) -> Result<(), Failure> {
     archives::purge(archive).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::CrossesDevices => {
-            Failure::new(REFUSED, format!("{error}; it stays, and so do those after it"))
-        }
+        io::ErrorKind::WouldBlock | io::ErrorKind::CrossesDevices => Failure::new(
+            REFUSED,
+            format!("{error}; this archive and the remaining ones were not deleted"),
+        ),
         _ => Failure::failed(error.to_string()),
     })
 }
@@ -270,6 +275,9 @@ async fn delete_there(
     let deleted = agent.purge_archive(request).await;
     deleted.map(drop).map_err(|status| {
         let failure = Failure::from(status);
-        Failure::new(failure.code, format!("{}; it stays, and so do those after it", failure.text))
+        Failure::new(
+            failure.code,
+            format!("{}; this archive and the remaining ones were not deleted", failure.text),
+        )
     })
 }

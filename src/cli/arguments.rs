@@ -1,5 +1,7 @@
 //! The list of commands; each has its options where it is carried out. docs/cli.md is made of this help: `UPDATE_EXPECT=1` rewrites it.
 
+mod examples;
+
 #[cfg(test)]
 mod tests;
 
@@ -7,6 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::{
     adopt, archives, backups, control, defrag, destroy, events,
+    explain::Explain,
     logs::Logs,
     member,
     pki::Pki,
@@ -17,103 +20,117 @@ use crate::{
     variables::{self, Env, Flags},
 };
 
-/// Runs etcd clusters on plain hosts from one TOML spec.
+/// Run and manage etcd clusters on plain hosts from one TOML file, the spec
 #[derive(Debug, Parser)]
 #[command(name = "etcd-manager", version = ::control::BUILD, max_term_width = 100)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Show internal details, such as the safety rules behind a plan's notes
+    #[arg(short, long, global = true, display_order = 900)]
+    pub(crate) verbose: bool,
 }
 
 /// The command line as clap sees it, for help pages and completions.
 #[must_use]
 pub fn command() -> clap::Command {
-    Arguments::command()
+    examples::add_to(Arguments::command(), "")
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make the cluster what the spec says; starts the agent if none runs
-    Apply(Apply),
-    /// Take over a cluster that runs already: write its spec, and supervise its processes as they run
+    /// Create or update the cluster to match the spec
     ///
-    /// Data, members and processes stay as they are. A script that starts etcd at boot starts the agent instead, and a copy of it is
-    /// kept. docs/operations/adopt.md
+    /// If all nodes are on this machine and no agent is running, starts one.
+    Apply(Apply),
+    /// Take over a running cluster: generate its spec and supervise its processes
+    ///
+    /// Data, membership and processes are not changed. An init script or unit that starts etcd at
+    /// boot is changed to start the agent instead, and a copy of the original is kept. See
+    /// docs/operations/adopt.md.
     Adopt(adopt::Adopt),
-    /// Show what apply would do, and change nothing
+    /// Show the steps that `apply` would take, without changing anything
     Plan(Plan),
-    /// Check a spec file, and do nothing else
+    /// Validate a spec file
     Check(Check),
-    /// Print the spec that is in force, as it was applied
+    /// Explain an error code, or list all codes
+    Explain(Explain),
+    /// Print the currently applied spec
     Spec(Spec),
     /// Show members, roles and health
     Status(Status),
-    /// Print the environment a node is started with
+    /// Print a node's environment variables
     Env(Env),
-    /// Print the command line that says the same as the environment
+    /// Print a node's settings as an etcd command line
     Flags(Flags),
-    /// Print what a node says
+    /// Print a node's log
     Logs(Logs),
-    /// Restart one node, handing leadership over first
+    /// Restart one node, transferring leadership first if it is the leader
     Restart(Restart),
-    /// Stop nodes gracefully, the leader last; membership and data stay
+    /// Stop nodes gracefully, the leader last; membership and data are kept
     Stop(Stop),
     /// Start stopped nodes
     Start(Start),
-    /// Have nothing changed until `resume`; nodes are supervised on
+    /// Pause cluster changes; crashed nodes are still restarted
     ///
-    /// The step under way is finished first. Plans and drift are shown on, and a node that crashes is restarted as it
-    /// was. An apply is put on record and goes on after `resume`; stop, start and restart are refused.
+    /// The current step finishes first. `plan` and `status` keep working, and a crashed node is
+    /// restarted with its previous settings. An `apply` is recorded and runs after `resume`.
+    /// `stop`, `start` and `restart` are refused.
     Pause(Pause),
-    /// End a pause, and carry out what was put on record meanwhile
+    /// Resume cluster changes, including any applied during the pause
     Resume(Resume),
-    /// Show what was decided, why, and what came of it
+    /// Show the agents' decisions, with their reasons and results
     Events(events::Events),
-    /// Print how clients reach the cluster: the variables that etcdctl reads
+    /// Print the environment variables that connect etcdctl to the cluster
     Endpoints(variables::Endpoints),
-    /// Add, remove, replace or move a node: edits the spec, comments kept, and applies it
+    /// Add, remove, replace or move a node
+    ///
+    /// Edits the spec file, preserving its comments, and applies it.
     Member(member::Member),
-    /// End a cluster: stop all nodes and put their data into the archives
+    /// Stop all nodes permanently and archive their data
     ///
-    /// Asks for the cluster's name. No data is deleted (`archives purge` does that), and nothing of the cluster is ever
-    /// started again by the manager: the next apply forms another one.
+    /// Asks you to type the cluster's name. No data is deleted; use `archives purge` for that. The
+    /// manager never starts this cluster again, and the next `apply` creates a new one.
     Destroy(destroy::Destroy),
-    /// Bring a cluster back whose voters have lost so much that no quorum can come back
+    /// Recover from permanent loss of quorum
     ///
-    /// Shows what each host would tell, which voters may still run, whose log the new lineage would begin with and what
-    /// may be lost; then asks for the cluster's name. docs/recovery.md
+    /// Shows the state of each voter, which log the recovered cluster would start from, and how
+    /// much data may be lost. Then asks you to type the cluster's name. See docs/recovery.md.
     Recover(recover::Recover),
-    /// Look after the group of agents itself
+    /// Manage the control group, which the agents form among themselves
     Control(control::Control),
-    /// Print the report of a recovery: timeline, evidence, decision, loss, archives
+    /// Print the report of a recovery or restore: timeline, decision, data loss and archives
     Report(recover::Report),
-    /// Take, list, verify and export backups
+    /// Create, list, verify and export backups
     ///
-    /// With `[backup]` in the spec the agents take them by themselves. docs/backups.md
+    /// If the spec has a `[backup]` section, the agents create backups automatically. See
+    /// docs/backups.md.
     Backup(backups::Backup),
-    /// Put the cluster back to a backup
+    /// Restore the cluster from a backup or to a point in time
     ///
-    /// It may serve, or have lost all of its data. Shows what it is put back to, and asks for the cluster's name. The data dirs
-    /// of now go into archives. docs/backups.md
+    /// Works on a running cluster and on one that has lost all its data. Shows the state that will
+    /// be restored and asks you to type the cluster's name. The current data directories are
+    /// archived. See docs/backups.md.
     ///
-    /// With --prefix, only those keys are written back and the cluster keeps running. docs/operations/undo.md
+    /// With --prefix, only those keys are written back and the cluster keeps running. See
+    /// docs/operations/undo.md.
     Restore(restore::Restore),
-    /// Give the room back that databases do not use: followers first, then the leader
+    /// Defragment the members to reclaim disk space
     ///
-    /// One member after the other. Where the space quota was full, its alarm is lowered afterwards and a write is tried on each.
-    /// docs/operations/full-quota.md
+    /// Handles one member at a time, the leader last. If the space quota was exhausted, then clears
+    /// the NOSPACE alarm and tests a write on each member. See docs/operations/full-quota.md.
     Defrag(defrag::Defrag),
-    /// List or delete data dirs that were put away
+    /// List or delete archived data directories
     Archives(archives::Archives),
     /// Run the agent in the foreground
     ///
-    /// SIGTERM and SIGINT end it and leave the nodes running; SIGUSR1 stops the nodes of this host
-    /// gracefully first. Where systemd started it, it says when it is ready, how its nodes are, and
-    /// that it is alive.
+    /// SIGTERM and SIGINT stop the agent and leave the nodes running. SIGUSR1 first stops this
+    /// host's nodes gracefully. Under systemd, the agent reports readiness and node status, and
+    /// notifies the watchdog.
     Agent(Agent),
-    /// Make and look after certificates
+    /// Create and manage TLS certificates
     ///
-    /// The folder holds the authority, a folder for each host to be carried there, and one for each
-    /// person. docs/pki.md says where it lies and who signs.
+    /// The PKI directory holds the CA, one directory to copy to each host, and one for each user.
+    /// See docs/pki.md.
     Pki(Pki),
 }

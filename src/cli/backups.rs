@@ -33,7 +33,7 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
-    /// Take one now, into the folders and object stores that the spec names
+    /// Create a backup now, in the directories and object stores that the spec names
     Create(Ask),
     /// List the backups on all hosts and in the object stores, and the states that can be restored
     List(List),
@@ -42,17 +42,24 @@ pub(crate) enum BackupVerb {
     /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
     /// never printed. docs/operations/undo.md
     Diff(Diff),
-    /// Read all copies of a backup and of the later deltas, refill damaged ones, and compare a test restore with what the cluster had
-    Verify(Verify),
-    /// Write the snapshot of a backup, or of any moment since, to a file, as `etcdctl snapshot save` makes it
+    /// Verify a backup and its later deltas
     ///
-    /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and upstream's `etcdutl snapshot restore` take it.
+    /// Reads every copy, repairs damaged copies from intact ones, and compares a test restore with
+    /// the state that the cluster had.
+    Verify(Verify),
+    /// Export a backup or a point in time as an `etcdctl snapshot save` file
+    ///
+    /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and `etcdutl snapshot restore`
+    /// accept the file.
     Export(Export),
-    /// Delete the backups of this machine and of the object stores that no rule of the spec keeps; agents do so after each backup
+    /// Delete backups that the retention rules do not keep
+    ///
+    /// Prunes this machine's directories and the object stores. The agents do this automatically
+    /// after each backup.
     Prune(Prune),
-    /// Make a key that encrypts backups, and print its public key
+    /// Generate a backup encryption key and print its public key
     Keygen {
-        /// The file to write; it must not exist
+        /// Output file; must not exist
         #[arg(value_name = "FILE")]
         out: PathBuf,
     },
@@ -61,7 +68,7 @@ pub(crate) enum BackupVerb {
 /// Of an agent.
 #[derive(Debug, Args)]
 pub(crate) struct Ask {
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -72,7 +79,7 @@ pub(crate) struct Ask {
 
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
-    /// The backup, or how its name begins [default: the last one]
+    /// Backup name or a prefix of it [default: the latest backup]
     #[arg(default_value = "", hide_default_value = true)]
     backup: String,
     #[command(flatten)]
@@ -81,7 +88,7 @@ pub(crate) struct Verify {
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// The file to write; it must not exist
+    /// Output file; must not exist
     #[arg(value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -92,7 +99,7 @@ pub(crate) struct Export {
 
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Show what would become of each, and why, and delete nothing
+    /// Show which backups would be kept or deleted and why, and delete nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -108,15 +115,14 @@ pub(crate) async fn backup(
         BackupVerb::Create(ask) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
             let lines = agent.create_backup(CreateBackupRequest {}).await.map_err(refused)?;
-            let goes_on = "interrupted: the agent goes on with the backup";
+            let goes_on = "interrupted; the agent continues the backup";
             screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
         }
         BackupVerb::Verify(Verify { backup, ask }) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
             let request = VerifyBackupRequest { id: backup.clone() };
             let lines = agent.verify_backup(request).await.map_err(refused)?;
-            let goes_on =
-                "interrupted: the agent goes on, and `backup list` shows what comes of it";
+            let goes_on = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
             screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
         }
         BackupVerb::List(arguments) => list::list(arguments, environment, screen).await,
@@ -131,7 +137,7 @@ fn keygen(out: &Path, disk: &dyn Disk, screen: &mut Screen) -> Result<Outcome, F
     let ((text, public), name) = (backup::generate_key(), out.display());
     let told = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::failed(format!(
-            "{name} is there already, and backups may need it: name a new file"
+            "{name} already exists, and existing backups may need that key; choose a new file name"
         )),
         _ => Failure::failed(format!("{name}: {error}")),
     };
@@ -140,14 +146,14 @@ fn keygen(out: &Path, disk: &dyn Disk, screen: &mut Screen) -> Result<Outcome, F
         disk.remove_file(out)?;
         return Err(told(error));
     }
-    screen.error(&format!("Keep a copy of {name} away from the hosts: without it nobody can read what it encrypts. Its public key, for `recipients`:"));
+    screen.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key, for `recipients`:"));
     screen.line(&public);
     Ok(Outcome::Done)
 }
 
 fn refused(status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
-        return Failure::new(REFUSED, "the agent is of an earlier build, which takes no backups");
+        return Failure::new(REFUSED, "the agent is too old to support backups; upgrade it first");
     }
     status.into()
 }
@@ -166,7 +172,7 @@ async fn write(
         let written = known.catalog.unpack_at(disk, chosen.manifest, revision, History::Kept, out);
         written.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
-                Failure::failed(format!("{} is there already: name a new file", out.display()))
+                Failure::failed(format!("{} already exists; choose a new file name", out.display()))
             }
             _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
         })
@@ -179,9 +185,9 @@ async fn write(
     report_unknown_ttls(&*environment.disk, &export.out, screen);
     let out = export.out.display();
     screen.line(&if revision == id.revision {
-        format!("{out} has the snapshot of backup {id}")
+        format!("exported backup {id} to {out}")
     } else {
-        format!("{out} has the snapshot of revision {revision}, by backup {id} and what was written since")
+        format!("exported revision {revision} to {out}, from backup {id} and its deltas")
     });
     Ok(Outcome::Done)
 }

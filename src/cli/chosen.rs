@@ -18,14 +18,15 @@ use crate::{
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Which {
-    /// This backup alone, or how its name begins [default: the latest state that is known]
+    /// Use this backup, without later deltas; a prefix of the name is enough [default: the latest
+    /// known state]
     #[arg(long, value_name = "BACKUP")]
     pub(crate) id: Option<String>,
-    /// The state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00; where no deltas are kept, that of the
-    /// last backup before
+    /// Use the state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00.
+    /// If no deltas cover it, use the last earlier backup
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
     pub(crate) at: Option<SystemTime>,
-    /// The state at this revision
+    /// Use the state at this revision
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["id", "at"])]
     pub(crate) revision: Option<i64>,
     /// Without an option: accept the latest restorable state even if later ones were recorded.
@@ -50,7 +51,7 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
     let time = text.parse::<Timestamp>().ok().or_else(plain);
     time.map(SystemTime::from).ok_or_else(|| {
-        "write it as \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
+        "expected a time such as \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
     })
 }
 
@@ -142,7 +143,9 @@ pub(crate) fn choose<'a>(known: &'a Known, request: Request<'_>) -> Result<Chose
     {
         return Err(Failure::new(
             USAGE,
-            format!("backup {id} is encrypted: {why}; name the file that has it with --key-file"),
+            format!(
+                "backup {id} is encrypted: {why}. Pass the file with its private key to --key-file"
+            ),
         ));
     }
     Ok(chosen)
@@ -151,7 +154,7 @@ pub(crate) fn choose<'a>(known: &'a Known, request: Request<'_>) -> Result<Chose
 /// The error for files that could not be decrypted, if there are any. They are not damaged, so no other state is offered instead.
 pub(crate) fn missing_key(catalog: &Catalog) -> Option<Failure> {
     let fault = catalog.faults().into_iter().find(|fault| fault.needs_key)?;
-    Some(Failure::new(USAGE, format!("{fault}; name the file that has it with --key-file")))
+    Some(Failure::new(USAGE, format!("{fault}. Pass the file with its private key to --key-file")))
 }
 
 fn by_name<'a>(known: &'a Known, name: &str) -> Result<Chosen<'a>, Failure> {
@@ -167,7 +170,7 @@ fn by_name<'a>(known: &'a Known, name: &str) -> Result<Chosen<'a>, Failure> {
         let directory = other.store.directory_name();
         Failure::new(
             USAGE,
-            format!("backup {name} is of an earlier cluster: add `--from {directory}`"),
+            format!("backup {name} belongs to an earlier cluster; add `--from {directory}`"),
         )
     })?;
     let Some(route) = catalog.route_of(id) else {
@@ -193,7 +196,7 @@ fn exactly(
     let before = before.rfind(|last| last.epoch == epoch && last.revision < revision);
     let cause = match (recorded.max(), before) {
         (Some(last), _) if last < revision => {
-            format!("the last revision of epoch {epoch} that is recorded is {last}")
+            format!("the last recorded revision of epoch {epoch} is {last}")
         }
         (_, Some(last)) => format!("the changes after revision {} are missing", last.revision),
         (_, None) => {
@@ -210,7 +213,8 @@ fn by_time<'a>(
 ) -> Result<Chosen<'a>, Failure> {
     let (catalog, time) = (&known.catalog, humantime::format_rfc3339_seconds);
     if at > request.now {
-        let text = format!("{} is yet to come: it is {}", time(at), time(request.now));
+        let text =
+            format!("{} is in the future; the current time is {}", time(at), time(request.now));
         return Err(Failure::new(USAGE, text));
     }
     let moment = catalog.state_at(base::unix_ms(at));
@@ -245,7 +249,7 @@ fn by_time<'a>(
             "Revision {revision} is the last one recorded in its epoch. Any later writes are not included."
         )),
         Certainty::LastBackup => Some(format!(
-            "No deltas are kept for that time. This is the last earlier backup, of {}.",
+            "No deltas are kept for that time. Using the last earlier backup, taken at {}.",
             time(state.taken())
         )),
     };
@@ -272,11 +276,11 @@ fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<Chosen<'a>, 
     }
     let usable = routes.into_iter().filter(|route| route.is_verified || !request.needs_verified);
     let route = usable.max_by_key(rank);
-    let route = route.ok_or_else(|| with_hint("there is no backup that is whole and verified"))?;
+    let route = route.ok_or_else(|| with_hint("no intact, verified backup was found"))?;
     if position(furthest.state) > position(route.state) {
         let (newer, revision) = (furthest.manifest.id, furthest.state.revision);
         let later = format!(
-            "a later one, {newer}, is not verified: `--revision {revision}` takes it all the same"
+            "a later backup, {newer}, is not verified; pass `--revision {revision}` to use it anyway"
         );
         note = Some(note.map_or_else(|| later.clone(), |note| format!("{note}\n{later}")));
     }
@@ -285,10 +289,10 @@ fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<Chosen<'a>, 
 
 fn nothing(catalog: &Catalog) -> Failure {
     if catalog.listed_backups().next().is_none() {
-        return Failure::new(USAGE, "there is no backup; `--from` looks in another place");
+        return Failure::new(USAGE, "no backups found; use `--from` to search another location");
     }
     let reason = if catalog.faults().is_empty() {
-        "all backups are damaged; `etcd-manager backup list` shows how"
+        "all backups are damaged; run `etcd-manager backup list` for details"
     } else {
         "no backup could be read"
     };
@@ -314,6 +318,6 @@ mod tests {
         ] {
             assert_eq!(at(text).as_deref(), Ok("2026-12-23T03:15:00Z"), "{text}");
         }
-        assert!(at("yesterday").unwrap_err().contains("write it as"));
+        assert!(at("yesterday").unwrap_err().contains("expected a time"));
     }
 }

@@ -172,7 +172,7 @@ pub(crate) async fn answering(
         matches!(answer, Ok(Ok(_))).then_some(host)
     });
     let host = join_all(looks).await.into_iter().flatten().next()?;
-    Some(format!("the agent of {host} answers from here, so that host is not off"))
+    Some(format!("{host} is not lost: its agent answers from this machine"))
 }
 
 /// The agent at an address.
@@ -184,16 +184,16 @@ async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Cha
     match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {
         Ok(Ok(_)) => Ok(agent),
         Ok(Err(status)) if tls.is_none() && is_cut_off(&status) => Err(format!(
-            "{}; if it serves with TLS give --cert, --key and --cacert (docs/pki.md)",
+            "{}; if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md)",
             connection::reason(&status)
         )),
         // A listener that does not let somebody in need not say why.
         Ok(Err(status)) if tls.is_some() && is_cut_off(&status) => {
             let reason = connection::reason(&status);
             let unknown = if is_expired_certificate(&reason) {
-                "that is the agent's own, or one of your clocks is wrong (docs/operations/certificates.md)"
+                "the agent's certificate has expired, or a clock is wrong (docs/operations/certificates.md)"
             } else {
-                "it may not know the authority of your certificate, or have it revoked"
+                "the agent may not trust your certificate's CA, or your certificate may be revoked"
             };
             let fault = reach.means.fault().unwrap_or_else(|| unknown.to_owned());
             Err(format!("{reason}; {fault}"))
@@ -233,7 +233,7 @@ impl TlsOption {
         let (pair, trusted) = self.files()?;
         let judged = tls::check(&pair, trusted, Usage::Client, &[], SystemClock.wall());
         let fault = judged.err()?;
-        Some(format!("your certificate may not be taken: {}", ErrorChain(&fault)))
+        Some(format!("the agent may have rejected your certificate: {}", ErrorChain(&fault)))
     }
 }
 
@@ -256,13 +256,13 @@ fn nobody(spec: &ClusterSpec, silent: &[String]) -> String {
     let socket = spec.agent.state_dir.join(SOCKET);
     if silent.is_empty() {
         return format!(
-            "no agent answers on {}; `etcd-manager start` starts one",
+            "no agent answers on {}; run `etcd-manager start` to start one",
             socket.display()
         );
     }
     format!(
-        "no agent answers on {}, nor on {}; start one on each host: \
-         etcd-manager agent --config agent.toml (docs/agent-toml.md)",
+        "no agent answers on {} or on {}; start one on each host with `etcd-manager agent \
+         --config agent.toml` (docs/agent-toml.md)",
         socket.display(),
         silent.join(", ")
     )
@@ -323,9 +323,9 @@ pub(crate) async fn running_agent_here(
         }
     }
     let text = if remote_hosts(spec).is_empty() {
-        "no agent runs on this machine: etcd-manager apply starts one"
+        "no agent is running on this machine; run `etcd-manager apply` to start one"
     } else {
-        "no agent answers on this machine: run this on a voter's host"
+        "no agent answers on this machine; run this command on a voter's host"
     };
     Err(Failure::new(NO_AGENT, text))
 }
@@ -337,7 +337,7 @@ async fn start(
 ) -> Result<AgentClient<Channel>, Failure> {
     let failed = |text: String| Failure::new(NO_AGENT, text);
     make_private(&*environment.disk, state_dir)
-        .map_err(|error| failed(format!("make {}: {error}", state_dir.display())))?;
+        .map_err(|error| failed(format!("cannot create {}: {error}", state_dir.display())))?;
     let log: PathBuf = state_dir.join("agent.log");
     let mut arguments: Vec<&OsStr> = vec![
         "agent".as_ref(),
@@ -368,12 +368,12 @@ async fn start(
             }
             Some(code) => {
                 let said = last_lines(&log, &errors);
-                let text = format!("the agent ended: {said}");
+                let text = format!("the agent exited during startup: {said}");
                 return Err(Failure::new(code.unwrap_or(NO_AGENT), text));
             }
         }
         if environment.clock.now().saturating_duration_since(begun) > START_MAX {
-            let text = format!("the agent does not answer; its log is {}", log.display());
+            let text = format!("the agent was started but does not answer; see {}", log.display());
             return Err(failed(text));
         }
         tokio::time::sleep(START_PAUSE).await;
@@ -388,7 +388,7 @@ pub(crate) async fn await_gone(pid: i32) -> Result<(), Failure> {
             tokio::time::sleep(START_PAUSE).await;
         }
     };
-    let late = || Failure::failed("the nodes are stopped, but the agent does not end");
+    let late = || Failure::failed("the nodes are stopped, but the agent has not exited");
     tokio::time::timeout(START_MAX, gone).await.map_err(|_elapsed| late())
 }
 
@@ -448,7 +448,7 @@ pub(crate) async fn in_force(
 pub(crate) async fn status(agent: &mut AgentClient<Channel>) -> Result<StatusReport, Failure> {
     let answer = agent.status(StatusRequest {}).await?.into_inner();
     serde_json::from_str(&answer.json)
-        .map_err(|error| Failure::failed(format!("the agent's status is not understood: {error}")))
+        .map_err(|error| Failure::failed(format!("cannot parse the agent's status: {error}")))
 }
 
 /// The recorded lineage; none before a bootstrap was prepared.
@@ -457,9 +457,9 @@ pub(crate) async fn lineage(agent: &mut AgentClient<Channel>) -> Result<Option<L
     if json.is_empty() {
         return Ok(None);
     }
-    serde_json::from_str(&json)
-        .map(Some)
-        .map_err(|error| Failure::failed(format!("the agent's lineage is not understood: {error}")))
+    serde_json::from_str(&json).map(Some).map_err(|error| {
+        Failure::failed(format!("cannot parse the agent's cluster record: {error}"))
+    })
 }
 
 /// Whether no file is named and there is none. An empty one is what a shell makes for the output of this very command.

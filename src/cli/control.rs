@@ -14,8 +14,9 @@ use crate::{
 };
 
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
-const JOINS: &str = "This side ends: its agents join those that went on without them, with the spec in force there. What was written on this side \
-                     alone is in the archives afterwards, and nowhere else.";
+const JOINS: &str = "This host's control group will be dissolved. Its agents will join the newer \
+                     group and use that group's spec. Data written only on this side of the \
+                     split will remain only in the archives.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Control {
@@ -25,11 +26,16 @@ pub(crate) struct Control {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ControlCommand {
-    /// Let the agents decide again where most of them are gone for good
+    /// Re-form the control group after most agents are permanently lost
     ///
-    /// Agents decide by majority. Where most have lost their state dirs, or their hosts, the one with the newest records begins
-    /// another group, and the others that answer join it; nodes run on. Where the cluster went on without this agent, and `status`
-    /// asks for a choice, it has this side end and join the other. Asks for the cluster's name. docs/recovery.md
+    /// The agents need a majority to make decisions. If most have lost their state directories or
+    /// hosts, the agent with the newest records starts a new group and the other reachable agents
+    /// join it. Nodes keep running.
+    ///
+    /// If `status` reports a split control group, this command makes the local group join the newer
+    /// one.
+    ///
+    /// Asks you to type the cluster's name. See docs/recovery.md.
     Recover(Recover),
 }
 
@@ -37,19 +43,20 @@ pub(crate) enum ControlCommand {
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Show which agents answer and what would follow, and change nothing
+    /// Show which agents answer and what would happen, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// This host is off for good, and boots only wiped; may be given several times. Refused while that machine answers
+    /// Confirm that this host is permanently off and will be wiped before it boots again.
+    /// Repeatable. Refused if the host answers
     #[arg(long, value_name = "HOST")]
     pub(crate) confirm_lost: Vec<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) yes: bool,
-    /// Wait for so long until the agents that answer are in the group; they join it without you
+    /// How long to wait for the reachable agents to join; they keep joining afterwards
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of what is shown; docs/recovery.md describes the JSON
+    /// Output format; docs/recovery.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -82,7 +89,10 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
     }
     let joins = found.verdict == "join";
     if found.verdict != "successor" && !joins {
-        return Err(Failure::new(REFUSED, "nothing was touched"));
+        return Err(Failure::new(
+            REFUSED,
+            "the control group cannot be recovered now; nothing was changed",
+        ));
     }
     if arguments.dry_run {
         return Ok(Outcome::Done);
@@ -94,19 +104,23 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
             announce(arguments, screen);
         }
         if !screen.can_ask() {
-            let text = "nothing was touched: there is no terminal to ask at; `--yes` does it without asking";
+            let text = "nothing was changed: cannot ask for confirmation without a terminal; pass `--yes` to continue";
             return Err(Failure::new(REFUSED, text));
         }
-        let what = if joins { "end this side of" } else { "recover the agents of" };
+        let what =
+            if joins { "dissolve the local control group" } else { "recover the control group" };
         screen.confirm_name(&spec.name, None, what)?;
     }
     let mut agent = connect::require_agent(&spec, &reach).await?;
     let group = agent.begin_successor(request(arguments, &spec)).await?.into_inner().group;
     if joins {
-        screen.error("this agent joins the others; `etcd-manager status` tells how far it is");
+        screen.error("this agent is joining the newer group; run `etcd-manager status` to follow its progress");
         return Ok(Outcome::Done);
     }
-    screen.error(&format!("the agent of {} begins group {group:x}", found.successor_host));
+    screen.error(&format!(
+        "the agent on {} is starting control group {group:x}",
+        found.successor_host
+    ));
     follow(arguments, &spec, &reach, group, screen).await
 }
 
@@ -153,8 +167,7 @@ async fn ask(
     match agent.majority(request.clone()).await {
         Ok(found) => Ok(found.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
-            let text =
-                "the agent is of an earlier build, which does not know of this: upgrade it first";
+            let text = "the agent is too old to recover the control group; upgrade it first";
             Err(Failure::new(REFUSED, text))
         }
         Err(status) => Err(status.into()),
@@ -163,12 +176,13 @@ async fn ask(
 
 fn announce(arguments: &Recover, screen: &mut Screen) {
     screen.error(
-        "The old group of agents is given up for good. Nodes run on, and no data is touched. State dirs that agents have lost must never \
-         come back: their old group would go on beside the new one.",
+        "The old control group will be abandoned permanently. Nodes keep running and no data is \
+         changed. Never restore the lost agents' state directories: the old group could run \
+         alongside the new one.",
     );
     if !arguments.confirm_lost.is_empty() {
         screen.error(&format!(
-            "You promise that {} is off for good and boots only wiped: if not, two groups may manage the nodes.",
+            "You confirm that {} is permanently off and will be wiped before it boots again. Otherwise two control groups may manage the same nodes.",
             arguments.confirm_lost.join(", ")
         ));
     }
@@ -199,16 +213,19 @@ async fn follow(
     match awaited {
         Some(_) if is_in_time => {
             screen.error(
-                "the agents decide again; if the cluster itself has no quorum, `etcd-manager recover` brings it back",
+                "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
             );
             Ok(Outcome::Done)
         }
         Some(missing) => {
-            let text = format!("the agents decide again, and wait for {}", missing.join(", "));
+            let text = format!(
+                "the control group is recovered, but is still waiting for {}",
+                missing.join(", ")
+            );
             Err(Failure::new(HELD, text))
         }
         None => Err(Failure::failed(format!(
-            "group {group:x} has no leader after {:?}: its agent's log says why, and the same command goes on",
+            "control group {group:x} has no leader after {:?}. Check the agent's log, then run the same command to resume",
             arguments.timeout
         ))),
     }

@@ -13,10 +13,11 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct Defrag {
-    /// Drop all old revisions before: nobody can read them any more, and watchers that are behind have to read anew
+    /// Compact all history first. Old revisions become unreadable, and lagging watchers must
+    /// resynchronise
     #[arg(long)]
     compact: bool,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -29,7 +30,8 @@ pub(crate) async fn defrag(arguments: &Defrag, screen: &mut Screen) -> Result<Ou
     let Defrag { compact, output, reach, spec } = arguments;
     let mut agent = connect::agent_for(&spec.file, reach).await?;
     let lines = agent.defragment(DefragmentRequest { compact: *compact }).await.map_err(refused)?;
-    let goes_on = "interrupted: the agents go on, and `etcd-manager events` tells what comes of it";
+    let goes_on =
+        "interrupted; the agents continue defragmenting. Run `etcd-manager events` for the result";
     screen::follow_saying(goes_on, lines.into_inner(), *output, screen).await
 }
 
@@ -37,7 +39,7 @@ fn refused(status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
         return Failure::new(
             REFUSED,
-            "the agent is of an earlier build, which defragments nothing",
+            "the agent is too old to defragment members; upgrade it first",
         );
     }
     status.into()

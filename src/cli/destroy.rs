@@ -17,13 +17,13 @@ use crate::{
 pub(crate) struct Destroy {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// The cluster's name, in place of the question
+    /// Confirm with the cluster's name instead of at a prompt
     #[arg(long, value_name = "NAME")]
     pub(crate) confirm: Option<String>,
-    /// Give up after this long
+    /// Time limit
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub(crate) async fn destroy(
         return Ok(Outcome::Done);
     };
     announce(&report, lineage, screen);
-    screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy")?;
+    screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy it")?;
     let request =
         DestroyRequest { cluster: spec.name, timeout_ms: base::millis(arguments.timeout) };
     let lines = agent.destroy(request).await?.into_inner();
@@ -54,8 +54,9 @@ fn announce(report: &StatusReport, lineage: &str, screen: &mut Screen) {
     let nodes: Vec<&str> = report.members.iter().map(|member| member.name.as_str()).collect();
     let healthy = report.members.iter().filter(|member| member.health == "healthy").count();
     screen.error(&format!(
-        "cluster {} (lineage {lineage}), {healthy} of {} members healthy: {}\n\
-         all of them are stopped for good, and their data dirs put into the archives; nothing is deleted",
+        "cluster {} (UUID {lineage}), {healthy} of {} members healthy: {}\n\
+         All members will be \
+         stopped permanently and their data directories archived. Nothing is deleted.",
         report.cluster,
         nodes.len(),
         nodes.join(", ")

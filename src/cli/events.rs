@@ -23,13 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Go on with what is decided from now on
+    /// Keep printing new events
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Only since then: a time back such as `10m`, or a moment such as `2026-11-23T10:00:00Z`
+    /// Only show events since this age or time, such as `10m` or `2026-11-23T10:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = since)]
     pub(crate) since: Option<Since>,
-    /// Form of the events; docs/events-json.md describes the JSON
+    /// Output format; docs/events-json.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -48,8 +48,7 @@ fn since(text: &str) -> Result<Since, String> {
         return Ok(Since::Ago(ago));
     }
     humantime::parse_rfc3339_weak(text).map(Since::Moment).map_err(|_error| {
-        "give a time back such as `10m`, or a moment such as `2026-11-23T10:00:00Z` (UTC)"
-            .to_owned()
+        "expected an age such as `10m`, or a time such as `2026-11-23T10:00:00Z` (UTC)".to_owned()
     })
 }
 
@@ -102,7 +101,7 @@ pub(crate) async fn events(
 async fn newer(agent: &mut AgentClient<Channel>, after: u64) -> Result<Vec<Event>, Failure> {
     let answer = agent.events(EventsRequest { after }).await?.into_inner();
     serde_json::from_str(&answer.json)
-        .map_err(|error| Failure::failed(format!("the agent's events are not understood: {error}")))
+        .map_err(|error| Failure::failed(format!("cannot parse the agent's events: {error}")))
 }
 
 /// False if nobody reads any more.

@@ -23,6 +23,7 @@ mod destroy;
 mod diff;
 mod events;
 mod exact;
+mod explain;
 mod key_text;
 mod lease_warning;
 mod listed;

@@ -29,14 +29,16 @@ use crate::{
 /// Where to look.
 #[derive(Debug, Args)]
 pub(crate) struct Where {
-    /// Look only in this directory or object store (s3://BUCKET/PREFIX). The name of an earlier cluster's directory, such as
-    /// shop-990344ff, selects its backups on all hosts and in all stores
+    /// Search only this directory or object store (s3://BUCKET/PREFIX). The name of an earlier
+    /// cluster's directory, such as shop-990344ff, selects its backups on all hosts and in all
+    /// stores
     #[arg(long, value_name = "DIR|URL|NAME")]
     pub(crate) from: Option<PathBuf>,
-    /// Credentials, region and endpoint of object stores [default: that of the spec, else the environment]
+    /// File with the object stores' credentials, region and endpoint [default: from the spec, else
+    /// the environment]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// Private keys of age, for encrypted backups [default: that of the spec]
+    /// File with the age private keys of encrypted backups [default: from the spec]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -132,7 +134,7 @@ impl Listing {
         if names.len() > 1 {
             let names = names.into_values().collect::<Vec<_>>().join(", ");
             let text =
-                format!("there are backups of several clusters: name one with --from: {names}");
+                format!("found backups of several clusters; select one with --from: {names}");
             return Err(Failure::new(USAGE, text));
         }
         let (catalog, clock_warnings) = (Catalog::new(self.sources), self.clock_warnings);
@@ -190,8 +192,9 @@ async fn list(
     if let Some(name) = selected {
         listing.sources.retain(|source| source.store.directory_name() == name);
         if listing.sources.is_empty() {
-            let text =
-                format!("--from: there is no directory {name} here or in the spec's destinations");
+            let text = format!(
+                "--from: directory {name} was not found here or in the spec's destinations"
+            );
             return Err(Failure::new(USAGE, text));
         }
     } else {
@@ -221,7 +224,7 @@ pub(crate) async fn listed_of_one(
     if let (None, Some(Source { store, .. })) = (own.first(), others.first()) {
         let (location, name) = (store.folder().display(), store.directory_name());
         screen.error(&format!(
-            "{location} has backups of an earlier cluster of this name: `--from {name}` takes them"
+            "{location} has backups of an earlier cluster of this name; pass `--from {name}` to use them"
         ));
     }
     listing.sources = own;
@@ -278,7 +281,7 @@ async fn listed_everywhere(
         } else if !wanted.is_staging && !is_workstation {
             let to = to.display();
             screen.error(&format!(
-                "{to} is not there: no backup was taken yet, or its disk is not mounted"
+                "{to} does not exist: no backup has been taken yet, or its disk is not mounted"
             ));
         }
     }
@@ -339,7 +342,7 @@ async fn ask_agents(
 pub(crate) async fn spec_of(place: &Where) -> Result<ClusterSpec, Failure> {
     let (spec, _) = connect::spec_or_in_force(&place.spec.file, &place.reach).await?;
     if spec.backup.is_none() {
-        let text = "the spec has no [backup]; `--from DIR` looks in any folder (docs/backups.md)";
+        let text = "the spec has no [backup] section; pass `--from DIR` to read backups from a directory (docs/backups.md)";
         return Err(Failure::new(USAGE, text));
     }
     Ok(spec)

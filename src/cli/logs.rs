@@ -20,20 +20,20 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// The node
+    /// Node name
     pub(crate) node: String,
-    /// The spec
+    /// Spec file
     #[arg(value_name = "FILE", default_value = "cluster.toml")]
     argument: PathBuf,
-    /// The same, as an option
+    /// Spec file, as an option
     #[arg(long = "file", value_name = "FILE", conflicts_with = "argument")]
     option: Option<PathBuf>,
-    /// Go on with what it says from now on
+    /// Keep printing new lines
     #[arg(short, long)]
     pub(crate) follow: bool,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
-    /// How many lines to begin with
+    /// Number of existing lines to print
     #[arg(short = 'n', long, default_value_t = 100)]
     pub(crate) lines: usize,
 }

@@ -32,14 +32,15 @@ pub(crate) struct Member {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberVerb {
-    /// Add a node to the spec and take it into the cluster: learner first, its vote once it has caught up
+    /// Add a node. It joins as a learner and is promoted once it has caught up
     Add(MemberAdd),
-    /// Take a node out of the spec and the cluster; its data dir goes into the archive
+    /// Remove a node from the spec and the cluster, and archive its data directory
     Remove(MemberRemove),
-    /// Give a member up and have its node join anew without data, for instance on a new disk
+    /// Replace a member with an empty one, for example after a disk change
     ///
-    /// Counts the node's `incarnation` up in the spec. The member leaves the cluster, its data dir
-    /// goes into the archive, and the node joins as a learner and gets its vote back.
+    /// Increments the node's `incarnation` in the spec. The member is removed and its data
+    /// directory archived. The node then rejoins as a learner and is promoted once it has caught
+    /// up.
     Replace(MemberReplace),
     /// Change a node's host, ports or URLs
     Move(MemberMove),
@@ -49,10 +50,10 @@ pub(crate) enum MemberVerb {
 pub(crate) struct MemberAdd {
     /// Name of the new node
     pub(crate) name: String,
-    /// IP address or host name of its machine
+    /// IP address or host name of the node's machine
     #[arg(long)]
     pub(crate) host: String,
-    /// Its data directory [default: the spec's]
+    /// Data directory [default: from the spec]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -63,7 +64,7 @@ pub(crate) struct MemberAdd {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberRemove {
-    /// The node
+    /// Node name
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) how: HowToEdit,
@@ -71,7 +72,7 @@ pub(crate) struct MemberRemove {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberReplace {
-    /// The node
+    /// Node name
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) how: HowToEdit,
@@ -79,13 +80,13 @@ pub(crate) struct MemberReplace {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberMove {
-    /// The node
+    /// Node name
     pub(crate) name: String,
-    /// IP address or host name of its new machine. Data does not come along: unless old and new host are both
-    /// this machine, the member is replaced
+    /// IP address or host name of the new machine. Data is not copied: the member is replaced,
+    /// unless both hosts are this machine
     #[arg(long)]
     pub(crate) host: Option<String>,
-    /// The new host is the same machine by another name or address: its data is there
+    /// The new host is the same machine under another name or address, so keep its data
     #[arg(long, requires = "host")]
     pub(crate) keep_data: bool,
     #[command(flatten)]
@@ -97,25 +98,25 @@ pub(crate) struct MemberMove {
 /// Where a node serves.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
-    /// Port for clients
+    /// Client port
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) client_port: Option<u16>,
-    /// Port for peers
+    /// Peer port
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) peer_port: Option<u16>,
-    /// What it tells clients to use. It listens on the URL's port, unless told otherwise
+    /// URL to advertise to clients. By default the node also listens on its port
     #[arg(long = "client-url", value_name = "URL")]
     pub(crate) client_urls: Vec<String>,
-    /// What its peers use. It listens on the URL's port, unless told otherwise
+    /// URL to advertise to peers. By default the node also listens on its port
     #[arg(long = "peer-url", value_name = "URL")]
     pub(crate) peer_urls: Vec<String>,
-    /// Where it serves clients
+    /// URL to listen on for clients
     #[arg(long = "listen-client-url", value_name = "URL", conflicts_with = "client_port")]
     pub(crate) listen_client_urls: Vec<String>,
-    /// Where it serves its peers
+    /// URL to listen on for peers
     #[arg(long = "listen-peer-url", value_name = "URL", conflicts_with = "peer_port")]
     pub(crate) listen_peer_urls: Vec<String>,
-    /// Its failure domain
+    /// Failure domain, such as a rack or availability zone
     #[arg(long)]
     pub(crate) zone: Option<String>,
 }
@@ -124,10 +125,10 @@ pub(crate) struct Place {
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct HowToEdit {
-    /// Change the spec file only
+    /// Edit the spec file without applying it
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_apply: bool,
-    /// Show the edit and the plan only, and write nothing
+    /// Show the edit and the plan, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Do not wait for a maintenance window
@@ -162,9 +163,7 @@ pub(crate) async fn member(
         MemberVerb::Move(change) => edits::relocate(change, &before)?,
     };
     let after = edited(&before, &edit)?;
-    for warning in &after.warnings {
-        screen.error(&warning.to_string());
-    }
+    screen.warnings(&after.warnings);
     let diff = diff(file, &own.text, &after.text);
     if how.dry_run {
         return dry_run(&diff, &after, how, environment, screen).await;
@@ -172,7 +171,7 @@ pub(crate) async fn member(
     if !how.no_apply {
         let plan = requests::plan_of(&after, &how.request.reach, environment).await?;
         if plan.refused || plan.is_stuck(edit.name()) {
-            let text = format!("{}\nnothing was written", plan.text.trim_end());
+            let text = format!("{}\nnothing was written", plan.text_for(screen));
             return Err(Failure::new(REFUSED, text));
         }
     }
@@ -181,7 +180,9 @@ pub(crate) async fn member(
     if how.no_apply {
         if after.spec.agent.auto_apply {
             let file = file.display();
-            screen.error(&format!("{file} says `auto-apply`: an agent that watches it applies it"));
+            screen.error(&format!(
+                "{file} enables `auto-apply`, so an agent that watches it will apply this edit"
+            ));
         }
         return Ok(Outcome::Done);
     }
@@ -200,11 +201,11 @@ pub(crate) async fn member(
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     if is_edited && code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;
-        screen.error(&format!("{} is as it was: give the command again", file.display()));
+        screen.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
     } else if is_edited && code != OK {
         let file = file.display();
         screen.error(&format!(
-            "{file} keeps this edit, and whatever is applied next carries it out too; to drop it, take it back there and apply"
+            "{file} still contains this edit, and the next `apply` will carry it out. To cancel it, revert the edit and run `apply`"
         ));
     }
     ended
@@ -231,23 +232,23 @@ async fn newest(
     let shown = file.display();
     if copy_of > 0 {
         screen.error(&format!(
-            "{shown} is at revision {copy_of}, and {revision} is in force: it is brought up to that as well"
+            "{shown} is at revision {copy_of}, but revision {revision} is applied; the file will be updated to that revision too"
         ));
         return Ok((spec::parse(&own.spec.source, &text)?, Some(revision)));
     }
     if outdated.is_empty() {
         let others = diff(file, &text, &own.text);
         screen.error(&format!(
-            "{shown} has edits that are not in force yet; they come along with this one:\n{others}"
+            "{shown} has unapplied edits, which will be applied together with this one:\n{others}"
         ));
         return Ok((own, Some(revision)));
     }
     Err(Failure::new(
         REFUSED,
         format!(
-            "{shown} was not made from revision {revision}, which is in force, and may undo newer changes: {outdated}; \
-             write the newest one there (`etcd-manager spec` prints it) and edit that, or apply the file as it is\n\
-             nothing was written"
+            "{shown} is not based on the applied revision {revision} and may undo newer changes: \
+             {outdated}. Replace it with the output of `etcd-manager spec` and try again, or \
+             apply the file as it is\nnothing was written"
         ),
     ))
 }
@@ -286,11 +287,12 @@ async fn dry_run(
     match how.request.output {
         Output::Text => {
             show(diff, how.request.output, screen);
-            screen.line(plan.text.trim_end());
+            let text = plan.text_for(screen);
+            screen.line(&text);
         }
         Output::Json => {
             let parsed: serde_json::Value = serde_json::from_str(&plan.json)
-                .map_err(|error| Failure::failed(format!("the plan is no JSON: {error}")))?;
+                .map_err(|error| Failure::failed(format!("cannot parse the plan: {error}")))?;
             screen.line(&serde_json::json!({ "diff": diff, "plan": parsed }).to_string());
         }
     }
@@ -305,7 +307,7 @@ fn diff(file: &Path, before: &str, after: &str) -> String {
 
 fn show(diff: &str, output: Output, screen: &mut Screen) {
     match (output, diff.is_empty()) {
-        (Output::Text, true) => screen.line("the spec says so already"),
+        (Output::Text, true) => screen.line("the spec already contains this change"),
         (Output::Text, false) => screen.print(diff),
         (Output::Json, _) => {
             screen.line(&serde_json::json!({ "kind": "diff", "text": diff }).to_string());
@@ -321,10 +323,10 @@ fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
         let file = file.display();
         let text = if error.kind() == ErrorKind::AlreadyExists {
             format!(
-                "{file}.edit lies there: another edit is under way, or one was cut off; in that case remove it"
+                "{file}.edit exists, so another edit is running or was interrupted. If none is running, remove that file"
             )
         } else {
-            format!("{file}: {error}; it is as it was")
+            format!("cannot write {file}: {error}; the file is unchanged")
         };
         Failure::failed(text)
     })

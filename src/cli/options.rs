@@ -22,10 +22,10 @@ pub struct Environment {
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Output {
-    /// For people
+    /// Human-readable text
     #[default]
     Text,
-    /// For programs
+    /// JSON
     Json,
 }
 
@@ -35,19 +35,19 @@ pub(crate) enum Form {
     /// `export NAME='value'`
     #[default]
     Shell,
-    /// For `EnvironmentFile=`
+    /// For systemd's `EnvironmentFile=`
     Systemd,
-    /// One object
+    /// A JSON object
     Json,
 }
 
 /// Which spec, for commands that take it as their argument.
 #[derive(Debug, Args)]
 pub(crate) struct SpecArgument {
-    /// The spec [default: cluster.toml]
+    /// Spec file [default: cluster.toml]
     #[arg(value_name = "FILE")]
     argument: Option<PathBuf>,
-    /// The same, as an option
+    /// Spec file, as an option
     #[arg(short = 'f', long = "file", value_name = "FILE", conflicts_with = "argument")]
     option: Option<PathBuf>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct SpecArgument {
 /// Which spec, for commands whose argument is something else.
 #[derive(Debug, Args)]
 pub(crate) struct SpecOption {
-    /// The spec
+    /// Spec file
     #[arg(short = 'f', long = "file", value_name = "FILE", default_value = "cluster.toml")]
     pub(crate) file: PathBuf,
 }
@@ -63,7 +63,8 @@ pub(crate) struct SpecOption {
 /// Which agent to ask, where it is not the one of this machine.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AgentOption {
-    /// Ask this agent, also by the path of its socket; by default the one of this machine, else those of the spec's hosts
+    /// Address or socket path of the agent [default: this machine's agent, else one on the spec's
+    /// hosts]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) agent: Option<String>,
     #[command(flatten)]
@@ -73,10 +74,10 @@ pub(crate) struct AgentOption {
 /// What is shown to an agent on another machine, and whom it has to be known by.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TlsOption {
-    /// Your certificate, for agents that serve with TLS (docs/pki.md)
+    /// Client certificate, for agents that use TLS (docs/pki.md)
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"], env = "ETCD_MANAGER_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of --cert
     #[arg(
         long,
         value_name = "FILE",
@@ -85,7 +86,7 @@ pub(crate) struct TlsOption {
         hide_env_values = true
     )]
     pub(crate) key: Option<PathBuf>,
-    /// Authorities that certificates of agents are signed by
+    /// CA file to verify the agents' certificates
     #[arg(
         long,
         value_name = "FILE",
@@ -99,10 +100,10 @@ pub(crate) struct TlsOption {
 /// What commands have in common that have the agents decide something.
 #[derive(Debug, Args)]
 pub(crate) struct Asking {
-    /// Give up after this long
+    /// Time limit
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]

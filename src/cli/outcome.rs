@@ -27,20 +27,20 @@ pub(crate) const NO_QUORUM: u8 = 9;
 #[must_use]
 pub fn exit_codes() -> [(u8, &'static str); 10] {
     [
-        (OK, "done, or nothing to do"),
-        (FAILED, "failed, or could not converge in time; the last line says why"),
-        (USAGE, "the command line is wrong, or names a node that is not there"),
-        (BAD_SPEC, "the spec is wrong; nothing was touched"),
+        (OK, "success, or nothing to do"),
+        (FAILED, "failure or timeout; the last line of output gives the cause"),
+        (USAGE, "invalid command line, or unknown node"),
+        (BAD_SPEC, "invalid spec; nothing was changed"),
         (NO_AGENT, "no agent answers, and none could be started"),
-        (REFUSED, "a safety rule or the agent refuses it; nothing was touched"),
+        (REFUSED, "refused by a safety check or by the agent; nothing was changed"),
         (
             HELD,
-            "on record, and not carried out to the end: interrupted, superseded, paused or waiting for \
-             a time; the running step is finished",
+            "recorded but unfinished: interrupted, superseded, paused or waiting for a \
+             maintenance window; the current step still completes",
         ),
-        (TAKEN, "another agent runs on this state dir"),
-        (UNREADABLE, "the agent's own state cannot be read or written; it does nothing"),
-        (NO_QUORUM, "the agents have no quorum, so nothing can be changed; nodes run on"),
+        (TAKEN, "another agent is using this state directory"),
+        (UNREADABLE, "the agent cannot read or write its state, and takes no action"),
+        (NO_QUORUM, "the agents have no quorum, so nothing can be changed; nodes keep running"),
     ]
 }
 

@@ -35,31 +35,31 @@ pub(crate) struct Pki {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PkiCommand {
-    /// Make the authority, and with a spec the certificates of all its hosts
+    /// Create the CA and, given a spec, certificates for all its hosts
     ///
-    /// What is there stays as it is, so it may be run again at any time.
+    /// Existing files are kept, so it is safe to run this again.
     Init(Init),
-    /// Issue the certificates of one host, or of one person, or renew all that end soon
+    /// Issue certificates for a host or user, or renew those that expire soon
     Issue(Issue),
-    /// Change the authority, in three phases
+    /// Replace the CA, in three phases
     ///
-    /// First `trust`: a new authority is made, and trusted beside the old one. Then `reissue`: it
-    /// signs all certificates anew. Then `drop`: the old one is trusted no more. After each phase
-    /// carry what it wrote to the hosts. A phase that was cut off may be run again.
+    /// `trust` creates a new CA and trusts it alongside the old one. `reissue` signs all
+    /// certificates with the new CA. `drop` stops trusting the old CA. After each phase, copy the
+    /// changed files to the hosts. An interrupted phase can be run again.
     Rotate(Rotate),
-    /// Show every certificate, its names and how long it lives
+    /// List all certificates with their names and expiry
     ///
-    /// Ends with 1 if one of them has expired or cannot be used.
+    /// Exits with status 1 if any certificate is expired or unusable.
     Show(Show),
 }
 
 /// Which folder.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
-    /// Folder of the certificates [default: the one that the spec names, else pki]
+    /// PKI directory [default: from the spec, else pki]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// A spec, for its folder of certificates and the names of its hosts
+    /// Spec file that supplies the PKI directory and the host names
     #[arg(short = 'f', long, visible_alias = "file", value_name = "FILE")]
     pub(crate) spec: Option<PathBuf>,
 }
@@ -68,29 +68,29 @@ pub(crate) struct Place {
 pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Name of the authority [default: the spec's cluster, else etcd]
+    /// Name of the CA [default: the cluster's name, else etcd]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Issue {
-    /// A host, as the spec names it; or the name of a person or program
+    /// A host as written in the spec, or the name of a user or application
     #[arg(value_name = "HOST", required_unless_present = "expiring")]
     pub(crate) holder: Option<String>,
-    /// Whose certificates they are
+    /// Kind of certificate
     #[arg(long = "for", value_enum, value_name = "KIND", default_value_t)]
     pub(crate) kind: Kind,
-    /// A further DNS name or IP address of the host; may be given more than once
+    /// Additional DNS name or IP address of the host. Repeatable
     #[arg(long = "san", value_name = "NAME")]
     pub(crate) names: Vec<String>,
-    /// How many days they are good for [default: 365; with --expiring as many as before]
+    /// Validity in days [default: 365; with --expiring, the previous validity]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: Option<u32>,
-    /// Issue again what is there, with new keys
+    /// Replace existing certificates, with new keys
     #[arg(long)]
     pub(crate) renew: bool,
-    /// With --renew: those of all hosts and people that have expired or will soon
+    /// With --renew: renew every certificate that has expired or expires soon
     #[arg(long, requires = "renew", conflicts_with_all = ["holder", "kind", "names"])]
     pub(crate) expiring: bool,
     #[command(flatten)]
@@ -100,23 +100,23 @@ pub(crate) struct Issue {
 /// Whose certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Kind {
-    /// A host: its agent, its nodes, and the manager as their client
+    /// A host: certificates for its agent, its nodes, and the manager as their client
     #[default]
     Host,
-    /// Somebody who may change clusters through agents
+    /// A user who may change the cluster through the agents
     Operator,
-    /// Somebody who may look at clusters through agents
+    /// A user with read-only access to the agents
     Reader,
-    /// A client of etcd; its name is its etcd user where auth is on
+    /// An etcd client; with authentication enabled, the name is its etcd user
     Client,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Rotate {
-    /// The phase
+    /// Phase to run
     #[arg(value_enum, value_name = "PHASE")]
     pub(crate) step: Step,
-    /// What the phase before wrote is in place on every host
+    /// Confirm that the files from the previous phase have been copied to every host
     #[arg(long)]
     pub(crate) carried: bool,
     #[command(flatten)]
@@ -126,11 +126,11 @@ pub(crate) struct Rotate {
 /// A phase of a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Step {
-    /// Make a new authority, trusted beside the old one
+    /// Create a new CA and trust it alongside the old one
     Trust,
-    /// Issue all certificates anew, by the new one
+    /// Reissue all certificates with the new CA
     Reissue,
-    /// Trust the old one no more
+    /// Stop trusting the old CA
     Drop,
 }
 
@@ -138,7 +138,7 @@ pub(crate) enum Step {
 pub(crate) struct Show {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Form of the list; docs/pki.md describes the JSON
+    /// Output format; docs/pki.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
 }
@@ -183,7 +183,7 @@ fn begin(init: &Init, environment: &Environment, screen: &mut Screen) -> Result<
     let of_spec = spec.as_ref().map(|spec| spec.name.clone());
     let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
     let made = store.create(&name)?;
-    let what = if made { "made" } else { "kept" };
+    let what = if made { "created" } else { "kept" };
     screen.line(&format!("{what:8} {}", store.authority_file().display()));
     let Some(spec) = spec else { return Ok(Outcome::Done) };
     let mut hosts: Vec<&str> = Vec::new();
@@ -223,15 +223,13 @@ fn issued(
     };
     let mut hosts = issue.names.clone();
     if holder != Holder::Host && !hosts.is_empty() {
-        return Err(Failure::new(USAGE, "--san is for hosts: others only dial"));
+        return Err(Failure::new(USAGE, "--san applies only to host certificates"));
     }
     if let Some(spec) = spec.filter(|_| holder == Holder::Host) {
         let known = names_of_host(&spec, name).ok_or_else(|| {
             let known: Vec<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
-            let text = format!(
-                "no node of the spec has the host {name:?}; there are {}",
-                known.join(", ")
-            );
+            let text =
+                format!("host {name:?} is not in the spec; its hosts are {}", known.join(", "));
             Failure::new(USAGE, text)
         })?;
         hosts.extend(known);
@@ -263,20 +261,20 @@ fn renewed(store: &Store, life: Option<Duration>, screen: &mut Screen) -> Result
     for folder in store.folders_of(&done) {
         let (from, name) = (folder.path.display(), &folder.name);
         screen.line(&if folder.is_host {
-            format!("carry    {from}/ to {name}, as hosts/{name}/ below its [tls] dir")
+            format!("copy     {from}/ to {name}, as hosts/{name}/ under its [tls] dir")
         } else {
-            format!("carry    {from}/ to {name}")
+            format!("copy     {from}/ to {name}")
         });
     }
     if store.folders_of(&done).iter().any(|folder| folder.is_host) {
-        screen.line("on a host they belong to the user that its nodes run as (chown)");
+        screen.line("on each host, chown the files to the user that the nodes run as");
     }
     if let Some(failed) = failed {
         return Err(failed.into());
     }
     if done.is_empty() {
         screen.line(
-            "none of those here ends soon; if a host still warns, carry its folder there again",
+            "no certificate here expires soon; if a host still warns, copy its directory to it again",
         );
     }
     if let Some(warning) = store.authority_warning()? {
@@ -288,7 +286,7 @@ fn renewed(store: &Store, life: Option<Duration>, screen: &mut Screen) -> Result
 fn print(done: &[IssuedFile], screen: &mut Screen) {
     for IssuedFile { file, result } in done {
         let word = match result {
-            IssueResult::Made => "made",
+            IssueResult::Made => "created",
             IssueResult::Kept => "kept",
             IssueResult::Renewed => "renewed",
         };
@@ -305,23 +303,23 @@ fn rotated(
     let (phase, next) = match rotate.step {
         Step::Trust => (
             RotationPhase::Trust,
-            "carry each folder's ca.pem to its host (nodes that are not our etcd-node: restart them one by one); \
-             then: pki rotate reissue --carried",
+            "copy each directory's ca.pem to its host, and restart any nodes that do not run \
+             etcd-node, one at a time. Then run `etcd-manager pki rotate reissue --carried`",
         ),
         Step::Reissue => (
             RotationPhase::Reissue,
-            "carry the folders to their hosts; then: pki rotate drop --carried",
+            "copy the directories to their hosts. Then run `etcd-manager pki rotate drop --carried`",
         ),
         Step::Drop => (
             RotationPhase::Drop,
-            "carry each folder's ca.pem to its host (nodes that are not our etcd-node: restart them one by one)",
+            "copy each directory's ca.pem to its host, and restart any nodes that do not run etcd-node, one at a time",
         ),
     };
     let written = store.rotate(phase, rotate.carried)?;
     for file in &written {
         screen.line(&format!("written  {}", file.display()));
     }
-    screen.line(if written.is_empty() { "nothing was left to do" } else { next });
+    screen.line(if written.is_empty() { "nothing to do" } else { next });
     Ok(Outcome::Done)
 }
 
@@ -354,16 +352,18 @@ fn table(shown: &Shown) -> String {
         let said = match (it.state, &it.problem, &it.expires) {
             (_, Some(problem), _) => problem.clone(),
             ("expiring", _, Some(expires)) => {
-                format!("expires {expires}: renew it soon (docs/pki.md)")
+                format!(
+                    "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
+                )
             }
             _ => continue,
         };
         writeln!(text, "warning: {}: {said}", it.file).unwrap_or_default();
     }
-    match shown.rotation {
-        Some("trust") => text += "a rotation is under way: next is `pki rotate reissue`\n",
-        Some("reissue") => text += "a rotation is under way: next is `pki rotate drop`\n",
-        _ => {}
-    }
-    text
+    let next = match shown.rotation {
+        Some("trust") => "reissue",
+        Some("reissue") => "drop",
+        _ => return text,
+    };
+    format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")
 }

@@ -21,28 +21,29 @@ use crate::{
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Show the evidence and what would follow, and change nothing
+    /// Show the state of each voter and the recovery plan, and change nothing
     ///
-    /// No node is stopped for it, so what is shown of one that runs is what it says of itself, or has noted in its record.
-    /// Exit status 5: no recovery is possible now.
+    /// No node is stopped, so the figures for a running node come from its own status or its member
+    /// record. Exits with status 5 if recovery is not possible now.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// This host is off for good, and its node never runs on its old data again; may be given several times. Refused while that machine answers
+    /// Confirm that this host is permanently off and that its node will never run on its old data
+    /// again. Repeatable. Refused if the host answers
     #[arg(long, value_name = "HOST")]
     pub(crate) confirm_lost: Vec<String>,
-    /// Begin with this backup if no log is whole: a file of `etcdctl snapshot save`, on this machine
+    /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) from_snapshot: Option<PathBuf>,
-    /// Do not ask: begin if no more may be lost than `--accept-loss` says
+    /// Do not ask for confirmation; proceed if the possible loss is within `--accept-loss`
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) yes: bool,
-    /// With `--yes`: the most log entries that may be lost, or `any`
+    /// With `--yes`: the maximum number of log entries that may be lost, or `any`
     #[arg(long, value_name = "N|any", default_value = "0", requires = "yes", allow_negative_numbers = true, value_parser = accepted_loss)]
     pub(crate) accept_loss: AcceptedLoss,
-    /// Follow it for so long; it goes on without you
+    /// How long to follow the recovery; it continues afterwards
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of what is shown; docs/recovery.md describes the JSON
+    /// Output format; docs/recovery.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -63,14 +64,14 @@ fn accepted_loss(text: &str) -> Result<AcceptedLoss, String> {
         return Ok(AcceptedLoss::Any);
     }
     let entries = text.parse().ok().map(AcceptedLoss::Entries);
-    entries.ok_or_else(|| "give a number of log entries, or `any`".to_owned())
+    entries.ok_or_else(|| "expected a number of log entries, or `any`".to_owned())
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Report {
-    /// Number of the recovery [default: the last one]
+    /// Recovery number [default: the latest]
     pub(crate) id: Option<u64>,
-    /// Form of the report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -110,7 +111,7 @@ pub(crate) async fn recover(
     }
     let follow = if arguments.dry_run { 0 } else { evidence.under_way };
     let max_loss = if follow != 0 {
-        screen.error(&format!("recovery {follow} is under way, and goes on"));
+        screen.error(&format!("recovery {follow} is already in progress; following it"));
         None
     } else {
         file?;
@@ -144,11 +145,11 @@ pub(crate) async fn recover(
         ..RecoverRequest::default()
     };
     let lines = agent.recover(request).await?.into_inner();
-    let goes_on = "interrupted: the recovery goes on without you, and the same command follows it";
+    let goes_on = "interrupted; the recovery continues. Run the same command to follow it";
     let followed = screen::follow_saying(goes_on, lines, arguments.output, screen).await;
     followed.map_err(|failure| {
         let text =
-            format!("{}; nodes may be stopped meanwhile: the same command goes on", failure.text);
+            format!("{}. Nodes may still be stopped; run the same command to resume", failure.text);
         Failure { text, ..failure }
     })
 }
@@ -158,12 +159,14 @@ fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
     let Some(file) = &arguments.from_snapshot else { return Ok(String::new()) };
     let whole = match arguments.reach.agent {
         Some(_) if file.is_absolute() => Ok(file.clone()),
-        Some(_) => Err(io::Error::other("name its absolute path on the host of that agent")),
+        Some(_) => {
+            Err(io::Error::other("with --agent, give an absolute path on that agent's host"))
+        }
         None => file.canonicalize(),
     };
     let whole = match whole {
         Ok(file) if file.is_dir() => Err(io::Error::other(
-            "that is a folder: etcd-manager restore --from-snapshot takes what `etcdctl backup` has made",
+            "this is a directory; for the output of `etcdctl backup`, use `etcd-manager restore --from-snapshot`",
         )),
         Ok(file) => match backup::Packing::of(&disk::RealDisk, &file) {
             Ok(Some(packing)) => Err(io::Error::other(format!(
@@ -186,10 +189,10 @@ async fn from_backup(
 ) -> Result<Outcome, Failure> {
     let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
     if !arguments.dry_run && !accepts && (arguments.yes || !screen.can_ask()) {
-        let text = "nothing was touched: no log is left, and what backups lack is lost; `--yes --accept-loss any` restores what they have";
+        let text = "nothing was changed: no member's log remains, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
         return Err(Failure::new(REFUSED, text));
     }
-    screen.error("no log is left: what backups have takes its place");
+    screen.error("no member's log remains; restoring from the backups instead");
     let restore = Restore {
         which: Which::latest_restorable(),
         from_snapshot: None,
@@ -241,15 +244,17 @@ fn judge(evidence: &EvidenceResponse) -> Result<(), Failure> {
         return Ok(());
     }
     if !evidence.has_majority {
-        let text = "nothing was touched: too few agents answer to decide anything. Start them on their hosts; where most have lost their state \
-                    dirs or their hosts for good: etcd-manager control recover";
+        let text = "nothing was changed: the agents have no quorum. Start the agent on each \
+                    host. If most have permanently lost their state directories or hosts, run \
+                    `etcd-manager control recover`";
         return Err(Failure::new(NO_QUORUM, text));
     }
     if matches!(evidence.verdict.as_str(), "choose" | "adopt") {
         return Ok(());
     }
-    let text = "nothing was touched: a recovery is not possible now. If a host that does not answer is off for good, say so: --confirm-lost HOST. \
-                Where no log is left, a backup takes its place: etcd-manager restore";
+    let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
+                permanently off, pass `--confirm-lost HOST`. If no member's log remains, run \
+                `etcd-manager restore`";
     Err(Failure::new(REFUSED, text))
 }
 
@@ -272,7 +277,7 @@ fn consent(
         kind: String,
     }
     let shown: Shown = serde_json::from_str(&evidence.json).map_err(|error| {
-        Failure::failed(format!("the agent's evidence is not understood: {error}"))
+        Failure::failed(format!("cannot parse the agent's recovery plan: {error}"))
     })?;
     // No number of entries covers a lost change to access control.
     let weakens_access = shown.objections.iter().any(|it| it.kind == "access-control");
@@ -280,7 +285,7 @@ fn consent(
     let enough = loss.map_or_else(|| "any".to_owned(), |loss| loss.to_string());
     let refused = |text: &str| {
         let text =
-            format!("nothing was touched: {text} `--yes --accept-loss {enough}` recovers it");
+            format!("nothing was changed: {text} Pass `--yes --accept-loss {enough}` to recover");
         Err(Failure::new(REFUSED, text))
     };
     if arguments.yes {
@@ -290,31 +295,32 @@ fn consent(
         };
         return match loss {
             Some(loss) if loss <= accepted => Ok(Some(accepted)),
-            Some(loss) => refused(&format!("up to {loss} log entries may be lost;")),
+            Some(loss) => refused(&format!("up to {loss} log entries may be lost.")),
             None if weakens_access => {
-                refused("a change to users, roles or authentication may be lost;")
+                refused("a change to users, roles or authentication may be lost.")
             }
-            None => refused("how much is lost is not known;"),
+            None => refused("the amount of data loss is unknown."),
         };
     }
     if !screen.can_ask() {
-        return refused("there is no terminal to ask at, and");
+        return refused("cannot ask for confirmation without a terminal.");
     }
     announce(arguments, cluster, screen);
-    screen.confirm_name(cluster, None, "recover")?;
+    screen.confirm_name(cluster, None, "recover it")?;
     // What was shown is what was agreed to.
     Ok(loss)
 }
 
 fn announce(arguments: &Recover, cluster: &str, screen: &mut Screen) {
     screen.error(&format!(
-        "All nodes of the cluster {cluster} will be stopped, and a new lineage takes the place of the old one for good; the \
-         old dirs are put into archives. What the loss says may be gone."
+        "All nodes of cluster {cluster} will be stopped and rebuilt with a new cluster ID. This \
+         cannot be undone. The old data directories will be archived. The data loss shown above \
+         may occur."
     ));
     if !arguments.confirm_lost.is_empty() {
         screen.error(&format!(
-            "You promise that {} is off for good: if its node ever runs again on its old data, \
-             two clusters answer.",
+            "You confirm that {} is permanently off. If its node ever runs on its old data \
+             again, two separate clusters may serve clients.",
             arguments.confirm_lost.join(", ")
         ));
     }

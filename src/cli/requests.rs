@@ -19,7 +19,7 @@ use crate::{
     screen::{self, Screen},
 };
 
-const NOT_TOLD: &str = "no spec is in force: nothing was applied yet; or the agent is of an earlier build and does not tell";
+const NOT_TOLD: &str = "no spec has been applied yet, or the agent is too old to report it";
 /// What an apply may take, unless it is told.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
@@ -27,23 +27,24 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 pub(crate) struct Apply {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Show the plan only
+    /// Show the plan, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Apply only if the wanted spec is at this revision (see `status`): of two operators at once one wins
+    /// Apply only if the current spec revision (see `status`) is this one. Guards against
+    /// concurrent changes
     #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
     pub(crate) expect: Option<u64>,
-    /// So long from now on no further step begins: the one under way is finished, and what is left is told [default: the
-    /// spec's, or none]
+    /// Start no new steps after this duration; finish the current step and list the rest [default:
+    /// from the spec, else none]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) deadline: Option<Duration>,
     /// Do not wait for a maintenance window
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) now: bool,
-    /// Give up after this long [default: 5m, or 5m past the deadline]
+    /// Time limit [default: 5m, or 5m past the deadline]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -64,7 +65,7 @@ pub(crate) struct Plan {
     pub(crate) spec: SpecArgument,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
-    /// Form of the plan
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
 }
@@ -89,14 +90,14 @@ pub(crate) struct Status {
     pub(crate) spec: SpecArgument,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
-    /// Form of the status; docs/status-json.md describes the JSON
+    /// Output format; docs/status-json.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
-    /// The node
+    /// Node name
     pub(crate) node: String,
     #[command(flatten)]
     pub(crate) request: Asking,
@@ -104,18 +105,18 @@ pub(crate) struct Restart {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
-    /// The nodes; all if none is named
+    /// Node names [default: all nodes]
     pub(crate) nodes: Vec<String>,
-    /// Without a value: end this machine's agent as well, once the nodes are stopped. With one: ask
-    /// the agent there, and let it run
+    /// Without a value: also stop this machine's agent after the nodes. With a value: send the
+    /// request to that agent, and leave it running
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address)]
     pub(crate) agent: Option<Option<String>>,
     #[command(flatten)]
     means: TlsOption,
-    /// Give up after this long
+    /// Time limit
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -136,7 +137,7 @@ impl Stop {
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {
-    /// The nodes; all if none is named
+    /// Node names [default: all nodes]
     pub(crate) nodes: Vec<String>,
     #[command(flatten)]
     pub(crate) request: Asking,
@@ -144,7 +145,7 @@ pub(crate) struct Start {
 
 #[derive(Debug, Args)]
 pub(crate) struct Pause {
-    /// Why, for those who look at the status
+    /// Reason for the pause, shown by `status`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) reason: String,
     #[command(flatten)]
@@ -162,15 +163,13 @@ fn address(text: &str) -> Result<String, String> {
     if text.contains(':') || text.starts_with('/') {
         return Ok(text.to_owned());
     }
-    Err("it is no HOST:PORT; name nodes before `--agent`".to_owned())
+    Err("expected HOST:PORT or a socket path; put node names before `--agent`".to_owned())
 }
 
 /// Reads the spec and says what is doubtful in it.
 fn load(file: &Path, screen: &mut Screen) -> Result<Loaded, Failure> {
     let loaded = spec::load(file)?;
-    for warning in &loaded.warnings {
-        screen.error(&warning.to_string());
-    }
+    screen.warnings(&loaded.warnings);
     Ok(loaded)
 }
 
@@ -220,8 +219,8 @@ pub(crate) async fn apply_loaded(
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
     if hello.version != control::BUILD {
         screen.error(&format!(
-            "the agent (pid {}) is version {}, this program {}; end it (SIGTERM: nodes run on) and \
-             apply again to have this version supervise",
+            "the agent (pid {}) is version {}, but this program is {}. To upgrade the agent, \
+             send it SIGTERM (nodes keep running) and run `apply` again",
             hello.pid,
             hello.version,
             control::BUILD
@@ -248,7 +247,7 @@ pub(crate) async fn plan(
 ) -> Result<Outcome, Failure> {
     let loaded = load(file, screen)?;
     let plan = plan_of(&loaded, reach, environment).await?;
-    let shown = if output == Output::Json { &plan.json } else { &plan.text };
+    let shown = if output == Output::Json { plan.json.clone() } else { plan.text_for(screen) };
     screen.line(shown.trim_end());
     Ok(plan.outcome())
 }
@@ -262,6 +261,25 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
+    /// The plan as text. With `--verbose`, it ends with the safety rules behind its notes.
+    pub(crate) fn text_for(&self, screen: &Screen) -> String {
+        let text = self.text.trim_end();
+        if !screen.is_verbose {
+            return text.to_owned();
+        }
+        let plan: serde_json::Value = serde_json::from_str(&self.json).unwrap_or_default();
+        let line = |note: &serde_json::Value| {
+            let node = note["node"].as_str().map(|node| format!("{node}: ")).unwrap_or_default();
+            Some(format!("\n  - R{}: {node}{}", note["rule"].as_u64()?, note["text"].as_str()?))
+        };
+        let rules: String =
+            plan["notes"].as_array().into_iter().flatten().filter_map(line).collect();
+        if rules.is_empty() {
+            return text.to_owned();
+        }
+        format!("{text}\n\nSafety rules (docs/invariants.md):{rules}")
+    }
+
     pub(crate) fn outcome(&self) -> Outcome {
         let refusal = wire::agentpb::progress::Outcome::Refused;
         if self.refused { Outcome::Verdict(refusal) } else { Outcome::Done }
@@ -420,7 +438,7 @@ pub(crate) async fn stop(
         None => agent_to_stop(stop, environment, screen).await?,
     };
     let Some(mut agent) = agent else {
-        screen.line("nothing runs");
+        screen.line("nothing is running");
         return Ok(Outcome::Done);
     };
     let request = StopRequest { nodes: stop.nodes.clone(), timeout_ms: base::millis(stop.timeout) };

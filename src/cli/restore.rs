@@ -40,17 +40,18 @@ use crate::{
     screen::{self, Screen},
 };
 
-const HAS_LATEST: &str = "nothing was touched: the cluster serves, and has the latest state: say which one it is to go back to, with --at, --revision or --id";
-const INTERRUPTED: &str = "interrupted: nothing is restored yet, and the same command goes on";
-const UNDER_WAY: &str =
-    "nothing was touched: a restore is under way, and `etcd-manager recover` follows it";
+const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state. Select an earlier one with --at, --revision or --id";
+const INTERRUPTED: &str =
+    "interrupted before anything was restored; run the same command to resume";
+const UNDER_WAY: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) which: Which,
-    /// No backup, but this file of `etcdctl snapshot save`, folder of `etcdctl backup --with-v3`, or data dir of a stopped member, on this machine
+    /// Restore from this path on this machine instead of a backup: an `etcdctl snapshot save` file,
+    /// an `etcdctl backup --with-v3` directory, or the data directory of a stopped member
     #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
     pub(crate) from_snapshot: Option<PathBuf>,
     /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision or --id, and
@@ -64,25 +65,26 @@ pub(crate) struct Restore {
     /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
     #[arg(long, requires = "from_snapshot")]
     pub(crate) skip_hash_check: bool,
-    /// Do not take a backup of what is there now first
+    /// Do not back up the current state first
     #[arg(long)]
     pub(crate) no_backup: bool,
-    /// Restore it although the last restore was of the very same state
+    /// Restore even if the previous restore was of the same state
     #[arg(long)]
     pub(crate) again: bool,
     /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
     #[arg(long)]
     pub(crate) allow_weaker_auth: bool,
-    /// Read the files, show what would be restored and what is in the way, and change nothing
+    /// Read the files and check that the restore is possible, and change nothing
     #[arg(long, conflicts_with = "confirm")]
     pub(crate) dry_run: bool,
-    /// The cluster's name, in place of the question
+    /// Confirm with the cluster's name instead of at a prompt
     #[arg(long, value_name = "NAME")]
     pub(crate) confirm: Option<String>,
-    /// Follow it for so long; it goes on without you. With --prefix: stop writing after this long
+    /// How long to follow the restore; it continues afterwards. With --prefix: stop writing after
+    /// this long
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Form of the progress
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
@@ -129,10 +131,12 @@ async fn restore_cluster(
         upload::clear(&mut agent).await?;
     }
     if arguments.dry_run {
-        screen.error("nothing is in the way; without --dry-run it is restored");
+        screen.error(
+            "dry run: the restore is possible. Run the command without --dry-run to perform it",
+        );
         return Ok(Outcome::Done);
     }
-    screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore")?;
+    screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
     let file = file.map_or_else(|| job.write(&source, screen), Ok)?;
     // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
     let mut interrupts = signal(SignalKind::interrupt())?;
@@ -166,7 +170,9 @@ async fn restore_cluster(
     let is_removed = may_remove && (!is_remote || upload::clear(&mut agent).await.is_ok());
     if !is_removed && (is_remote || file.keep().is_some()) {
         let Staged { path, .. } = staged;
-        screen.error(&format!("{path} stays while it may be needed; the next restore removes it"));
+        screen.error(&format!(
+            "keeping {path} because the restore may still need it; the next restore removes it"
+        ));
     }
     done
 }
@@ -314,7 +320,7 @@ async fn refuse_repetition(
         return Ok(());
     }
     let text = format!(
-        "nothing was touched: this state is restored already (`etcd-manager report {id}`); `--again` restores it once more, and drops what was written since"
+        "nothing was changed: this state has already been restored (see `etcd-manager report {id}`). Pass `--again` to restore it again and discard all later writes"
     );
     Err(Failure::new(REFUSED, text))
 }
@@ -337,7 +343,7 @@ async fn put_back(
     };
     let done = match agent.recover(request).await {
         Ok(lines) => {
-            let goes_on = "interrupted: if nodes were stopped already it goes on, and `etcd-manager recover` follows it; else nothing was touched";
+            let goes_on = "interrupted. If nodes were already stopped, the restore continues: run `etcd-manager recover` to follow it. Otherwise nothing was changed";
             screen::follow_saying(goes_on, lines.into_inner(), arguments.output, screen).await
         }
         Err(status) => Err(status.into()),
@@ -347,7 +353,7 @@ async fn put_back(
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
     {
-        screen.error("warning: the restored state has a full space quota, and takes no writes: `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
+        screen.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
     }
     done
 }
@@ -365,13 +371,13 @@ fn check_epoch(
     }
     if is_latest {
         let text = format!(
-            "the last verified backup, {state}, is from before the cluster was recovered or restored last: say with `--id` which one is meant"
+            "the last verified backup, {state}, predates the last recovery or restore; select a backup with `--id`"
         );
         return Err(Failure::new(USAGE, text));
     }
     let then = state.epoch;
     Ok(Some(format!(
-        "this state is of epoch {then}, and the cluster is in epoch {now}: it was recovered or restored since"
+        "this state is from epoch {then}, and the cluster is in epoch {now}: it has been recovered or restored since"
     )))
 }
 
@@ -385,7 +391,7 @@ fn check_time(
         return Ok(());
     }
     let text = format!(
-        "that moment is not recorded: the cluster was being recovered or restored, or had no backup of its new epoch yet; name a later time, or an earlier one for a state of epoch {}",
+        "no state is recorded for that time: the cluster was being recovered or restored, or had no backup of its new epoch yet. Choose a later time, or an earlier one for a state of epoch {}",
         state.epoch
     );
     Err(Failure::new(USAGE, text))
@@ -405,18 +411,18 @@ async fn may_begin(
     let request =
         EvidenceRequest { restores: true, snapshot_bytes: bytes, ..EvidenceRequest::default() };
     let found = agent.evidence(request).await?.into_inner();
-    let refused = |text: String| Err(Failure::new(REFUSED, format!("nothing was touched: {text}")));
+    let refused = |text: String| Err(Failure::new(REFUSED, format!("nothing was changed: {text}")));
     if !found.restores {
-        return refused("the agent is of an earlier build, which restores nothing".to_owned());
+        return refused("the agent is too old to restore backups; upgrade it first".to_owned());
     }
     if found.under_way != 0 {
         let id = found.under_way;
         return refused(format!(
-            "recovery {id} is under way, and `etcd-manager recover` follows it"
+            "recovery {id} is in progress. Run `etcd-manager recover` to follow it"
         ));
     }
     if !found.has_majority {
-        let text = "nothing was touched: too few agents answer to decide anything; `etcd-manager recover --dry-run` says more";
+        let text = "nothing was changed: the agents have no quorum. Run `etcd-manager recover --dry-run` for details";
         return Err(Failure::new(NO_QUORUM, text));
     }
     if found.refused.is_empty() { Ok(found) } else { refused(found.refused) }
@@ -432,7 +438,7 @@ async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
 async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
     match agent.report(ReportRequest { id: 0 }).await {
         Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
-            Failure::failed(format!("the agent's report is not understood: {error}"))
+            Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
         }),
         // There was none, or the agent knows of no recoveries.
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => {
@@ -455,7 +461,7 @@ mod tests {
         assert_eq!(check_epoch(id(1), &lineage, true).unwrap_err().code, USAGE);
         let told = check_epoch(id(1), &lineage, false).unwrap();
         assert!(
-            told.is_some_and(|told| told.contains("of epoch 1, and the cluster is in epoch 2"))
+            told.is_some_and(|told| told.contains("from epoch 1, and the cluster is in epoch 2"))
         );
     }
 

@@ -2,14 +2,14 @@
 
 use std::ffi::OsString;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use supervise::shim::{self, ShimArguments};
 use wire::agentpb::PauseRequest;
 
 use crate::{
     adopt, archives,
-    arguments::{Arguments, Command},
-    backups, control, defrag, destroy, events, logs, member,
+    arguments::{Arguments, Command, command},
+    backups, control, defrag, destroy, events, explain, logs, member,
     options::Environment,
     outcome::{self, Failure, Outcome},
     pki, recover, requests, restore, run_agent,
@@ -23,7 +23,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     if arguments.get(1).is_some_and(|first| first == "shim") {
         return run_shim(&arguments, environment);
     }
-    let parsed = match Arguments::try_parse_from(arguments) {
+    let matches = command().try_get_matches_from(arguments);
+    let parsed = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(parsed) => parsed,
         Err(error) => {
             drop(error.print());
@@ -31,6 +32,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         }
     };
     let mut screen = Screen::new();
+    screen.is_verbose = parsed.verbose;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => {
@@ -39,7 +41,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
             runtime.shutdown_background();
             done
         }
-        Err(error) => Err(Failure::failed(format!("start the runtime: {error}"))),
+        Err(error) => Err(Failure::failed(format!("cannot start the async runtime: {error}"))),
     };
     match done {
         Ok(outcome) => outcome.code(),
@@ -54,7 +56,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
 fn run_shim(arguments: &[OsString], environment: &Environment) -> u8 {
     let mut screen = Screen::new();
     let Some(dir) = arguments.get(2) else {
-        screen.error("shim: which folder?");
+        screen.error("shim: missing directory argument");
         return outcome::USAGE;
     };
     let adopt = arguments.get(3).is_some_and(|word| word == "--adopt");
@@ -84,6 +86,7 @@ async fn dispatch(
             requests::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
         }
         Command::Check(check) => requests::check(&check.spec.file(), screen),
+        Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
         Command::Status(status) => requests::status(&status, screen).await,
         Command::Env(env) => variables::environment(&env, environment, screen).await,

@@ -28,21 +28,21 @@ const LOGS_KEPT: u32 = 3;
 
 #[derive(Debug, Args)]
 pub(crate) struct Agent {
-    /// The agent of a host among others: its agent.toml (docs/agent-toml.md)
+    /// This host's agent.toml, for a cluster on several hosts (docs/agent-toml.md)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["state_dir", "file"])]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) instead: Instead,
-    /// End the agent that has the state dir already, and take its place; nodes run on
+    /// Stop the agent that is using the state directory and take over; nodes keep running
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Folder of the agent's own state; by default the one that the spec names
+    /// The agent's state directory [default: from the spec]
     #[arg(long, value_name = "DIR")]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Write the log to this file, rotated by size, instead of standard error
+    /// Log to this file, rotated by size, instead of standard error
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
-    /// Write the process id to this file once the agent is up
+    /// Write the process ID to this file once the agent has started
     #[arg(long, value_name = "FILE")]
     pub(crate) pid_file: Option<PathBuf>,
     #[command(flatten)]
@@ -56,10 +56,11 @@ const FILES_MIN: u64 = 65_536;
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct Instead {
-    /// Read that file and its certificates, say what is wrong with them, and start nothing
+    /// Validate the --config file and its certificates, then exit
     #[arg(long, requires = "config")]
     pub(crate) check: bool,
-    /// Stop the nodes of this host gracefully, and the agent that keeps them, if one runs; the next agent starts them again
+    /// Gracefully stop this host's nodes and any running agent; the next agent starts the nodes
+    /// again
     #[arg(long, conflicts_with_all = ["replace", "pid_file"])]
     stop: bool,
 }
@@ -109,7 +110,7 @@ fn raise_file_limit() {
     // Only root raises the hard one, and not in every container.
     let raised = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     let limit = if raised.is_ok() { hard } else { soft };
-    tracing::info!("nodes may open {limit} files: this agent may not raise the limit");
+    tracing::info!("cannot raise the open file limit; nodes are limited to {limit} files");
 }
 
 fn failure(error: &AgentError, environment: &Environment) -> Failure {
@@ -141,12 +142,10 @@ pub(crate) fn check(
 ) -> Result<Outcome, Failure> {
     let Some(config) = &agent.config else { return Ok(Outcome::Done) };
     let (file, warnings) = agent_file::load(config)?;
-    for warning in warnings {
-        screen.error(&warning.to_string());
-    }
+    screen.warnings(&warnings);
     agent::check_agent_file(&file, environment.clock.wall())
         .map_err(|error| Failure::failed(ErrorChain(&error).to_string()))?;
-    screen.line(&format!("{} is good: the agent of {}", config.display(), file.host));
+    screen.line(&format!("{} is valid (host {})", config.display(), file.host));
     Ok(Outcome::Done)
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
+use spec::Diagnostic;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 use wire::agentpb::{
@@ -28,11 +29,13 @@ const SPIN: Duration = Duration::from_millis(100);
 pub(crate) struct Screen {
     out: io::Stdout,
     err: io::Stderr,
+    /// Whether `--verbose` was given.
+    pub(crate) is_verbose: bool,
 }
 
 impl Screen {
     pub(crate) fn new() -> Self {
-        Self { out: io::stdout(), err: io::stderr() }
+        Self { out: io::stdout(), err: io::stderr(), is_verbose: false }
     }
 
     /// Whether somebody sits in front of standard output.
@@ -83,16 +86,18 @@ impl Screen {
         &mut self,
         cluster: &str,
         given: Option<&String>,
-        verb: &str,
+        action: &str,
     ) -> Result<(), Failure> {
         let typed = match given {
             Some(name) => Some(name.clone()),
-            None => self.ask(&format!("Type the cluster's name to {verb} it: "))?,
+            None => self.ask(&format!("Type the cluster's name to {action}: "))?,
         };
         let text = match typed {
             Some(name) if name == cluster => return Ok(()),
-            Some(name) => format!("{name:?} is not the cluster's name; nothing was touched"),
-            None => format!("nothing was touched; `--confirm NAME` {verb}s it without asking"),
+            Some(name) => format!("{name:?} is not the cluster's name; nothing was changed"),
+            None => {
+                format!("nothing was changed; pass `--confirm NAME` to {action} without a prompt")
+            }
         };
         Err(Failure::new(REFUSED, text))
     }
@@ -100,6 +105,16 @@ impl Screen {
     /// A line on standard error.
     pub(crate) fn error(&mut self, text: &str) {
         drop(writeln!(self.err, "{}", text.trim_end()));
+    }
+
+    /// Prints the warnings of a configuration file, and the command that explains them.
+    pub(crate) fn warnings(&mut self, warnings: &[Diagnostic]) {
+        for warning in warnings {
+            self.error(&warning.to_string());
+        }
+        if let Some(first) = warnings.first() {
+            self.error(&first.explain_hint());
+        }
     }
 }
 
@@ -120,8 +135,7 @@ pub(crate) async fn follow(
     output: Output,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let holds =
-        "interrupted: the running step is finished, then the agent holds; the next apply goes on";
+    let holds = "interrupted; the agent finishes the current step and then stops. Run `etcd-manager apply` to resume";
     follow_saying(holds, lines, output, screen).await
 }
 
@@ -151,14 +165,16 @@ pub(crate) async fn follow_saying(
                 return Ok(Outcome::Verdict(progress.outcome()));
             }
             Ok(Some(progress)) => view.show(&progress),
-            Ok(None) => return Err(lost("it hung up")),
+            Ok(None) => return Err(lost("connection closed")),
             Err(status) => return Err(lost(status.message())),
         }
     }
 }
 
 fn lost(why: &str) -> Failure {
-    Failure::failed(format!("lost the agent ({why}); the next agent goes on with what was begun"))
+    Failure::failed(format!(
+        "lost the connection to the agent ({why}); the next agent resumes the operation"
+    ))
 }
 
 enum View<'a> {

@@ -24,9 +24,9 @@ const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY
 
 #[derive(Debug, Args)]
 pub(crate) struct Env {
-    /// The node
+    /// Node name
     pub(crate) node: String,
-    /// Form of the environment
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) format: Form,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) struct Env {
 
 #[derive(Debug, Args)]
 pub(crate) struct Flags {
-    /// The node
+    /// Node name
     pub(crate) node: String,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
@@ -51,9 +51,9 @@ pub(crate) enum EndpointsForm {
     /// For `eval "$(etcd-manager endpoints)"`
     #[default]
     Shell,
-    /// One object of the same variables
+    /// A JSON object of the same variables
     Json,
-    /// The client URLs alone, with commas between
+    /// Only the client URLs, separated by commas
     Plain,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum EndpointsForm {
 pub(crate) struct Endpoints {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// Form of the endpoints
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: EndpointsForm,
 }
@@ -99,7 +99,7 @@ pub(crate) async fn flags(
 pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec, Failure> {
     spec.node(name).ok_or_else(|| {
         let names: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
-        Failure::new(USAGE, format!("there is no node {name:?}; there are {}", names.join(", ")))
+        Failure::new(USAGE, format!("node {name:?} not found; the nodes are {}", names.join(", ")))
     })
 }
 

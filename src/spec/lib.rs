@@ -48,7 +48,7 @@ pub use cluster::{
     AuthSpec, Binary, ClusterSpec, DataPlace, HookSpec, NodeSpec, RecoveryMode, RecoverySpec,
     Relocation, SpaceSpec,
 };
-pub use diagnostic::SpecErrors;
+pub use diagnostic::{Diagnostic, SpecErrors};
 pub use found::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use goal::{ApplyOptions, Goal};
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};

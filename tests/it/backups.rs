@@ -133,7 +133,7 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
     let from = managed.root().join("backups").display().to_string();
     managed.ended(&["backup", "export", "out.db", "--from", &from], 0)?;
     let said = managed.ended(&["backup", "export", "out.db"], 1)?;
-    ensure!(said.contains("is there already"), "{said}");
+    ensure!(said.contains("already exists"), "{said}");
     let said = managed.ended(&["backup", "export", "other.db", "--id", "2031"], 2)?;
     ensure!(said.contains("there is no backup \"2031\""), "{said}");
     let begin = ["recover", "--yes", "--accept-loss", "any", "--from-snapshot", "out.db"];
@@ -174,7 +174,7 @@ fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
     wait::until_blocking(SOON, "it says what would be lost", || {
         let said = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
         ensure!(said.contains("revision 22, 1 leases"), "{said}");
-        ensure!(said.contains("nothing is in the way"), "{said}");
+        ensure!(said.contains("the restore is possible"), "{said}");
         Ok::<_, anyhow::Error>(())
     })?;
     let id = kept["id"].as_str().context("a name")?;
@@ -185,7 +185,7 @@ fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
     managed.ended(&["restore", "--id", id], 5)?;
     managed.ended(&["restore", "--id", id, "--confirm", "other"], 5)?;
     let said = managed.ended(&["restore", "--confirm", "it"], 2)?;
-    ensure!(said.contains("the cluster serves, and has the latest state"), "{said}");
+    ensure!(said.contains("already has the latest state"), "{said}");
     refuses_states_that_never_were(&managed)?;
     assert_eq!(pids()?, before, "nothing was touched");
     for round in 0..2 {
@@ -233,7 +233,7 @@ fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
 
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     let said = managed.ended(&["recover", "--dry-run"], 0)?;
-    ensure!(said.contains("no log is left") && said.contains("revision "), "{said}");
+    ensure!(said.contains("no member's log remains") && said.contains("revision "), "{said}");
     // An agent that is named need not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
     let said =
@@ -246,9 +246,9 @@ fn recovered_without_a_log(managed: &Managed) -> Result<()> {
 fn refuses_states_that_never_were(managed: &Managed) -> Result<()> {
     for (which, word) in [
         (["--revision", "0"], "has that revision or an earlier one"),
-        (["--revision", "999"], "the last revision of epoch 1 that is recorded is "),
+        (["--revision", "999"], "the last recorded revision of epoch 1 is "),
         (["--at", "2020-01-01 00:00:00"], "had been taken by that time"),
-        (["--at", "2999-01-01 00:00"], "is yet to come: it is "),
+        (["--at", "2999-01-01 00:00"], "is in the future"),
     ] {
         let said = managed.ended(&[&["restore", "--confirm", "it"][..], &which].concat(), 2)?;
         ensure!(said.contains(word), "{which:?}: {said}");

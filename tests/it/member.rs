@@ -176,10 +176,10 @@ fn a_member_is_replaced_with_its_data_archived_by_ours_and_by_real_etcd() -> Res
 #[test]
 fn what_cannot_be_is_refused_with_the_way_out_and_nothing_is_written() -> Result<()> {
     let managed = Managed::new(1, HEADER)?;
-    refused(&managed, &["member", "remove", "n7"], 2, "there are n1")?;
+    refused(&managed, &["member", "remove", "n7"], 2, "the nodes are n1")?;
     refused(&managed, &["member", "add", "n1", "--host", "127.0.0.1"], 2, "already")?;
     refused(&managed, &["member", "remove", "n1"], 5, "member add")?;
-    refused(&managed, &["member", "move", "n1"], 2, "where to?")?;
+    refused(&managed, &["member", "move", "n1"], 2, "nothing to change for n1")?;
     let port = managed.ports[0].0.number().to_string();
     let clash = ["member", "add", "n2", "--host", "127.0.0.1", "--client-port", &port];
     refused(&managed, &clash, 3, "E-SPEC-10")?;

@@ -76,7 +76,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     let status = managed.status()?;
     managed.ended(&["recover"], 5)?;
     let said = managed.ended(&["recover", "--yes"], 5)?;
-    ensure!(said.contains("log entries may be lost; `--yes --accept-loss 9"), "{said}");
+    ensure!(said.contains("log entries may be lost. Pass `--yes --accept-loss 9"), "{said}");
     assert_eq!(pids_or_null(&managed.status()?), pids_or_null(&status));
 
     let accepted = shown["loss"]["entries"].to_string();

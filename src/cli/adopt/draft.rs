@@ -62,8 +62,9 @@ impl Draft {
             default_binary: was_managed(members)
                 .then(|| Binary::InTree.resolve(&environment.manager)),
         };
-        let refused =
-            |reason: String| Failure::new(REFUSED, format!("no spec can say what runs: {reason}"));
+        let refused = |reason: String| {
+            Failure::new(REFUSED, format!("cannot generate a spec for this cluster: {reason}"))
+        };
         let text = describe(&nodes.collect::<Vec<_>>(), &around).map_err(refused)?;
         let loaded = spec::parse(&file, &text).map_err(|errors| refused(errors.to_string()))?;
         Ok(Self { file, loaded, is_new: true })
@@ -83,9 +84,9 @@ impl Draft {
     pub(crate) fn write(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let folder = self.file.parent().unwrap_or_else(|| Path::new("/"));
         let written = disk.create_dir_all(folder);
-        written
-            .and_then(|()| replace(disk, &self.file, self.loaded.text.as_bytes()))
-            .map_err(|error| Failure::failed(format!("write {}: {error}", self.file.display())))
+        written.and_then(|()| replace(disk, &self.file, self.loaded.text.as_bytes())).map_err(
+            |error| Failure::failed(format!("cannot write {}: {error}", self.file.display())),
+        )
     }
 
     /// What becomes of the processes, now and at their next restart.
@@ -97,12 +98,12 @@ impl Draft {
     ) -> Result<String, Failure> {
         let changes = self.changes(members, environment)?;
         let becomes = match (members.len(), arguments.restart) {
-            (1, false) => "its member runs on as it does now".to_owned(),
-            (1, true) => "its member is restarted".to_owned(),
-            (count, false) => format!("its {count} members run on as they do now"),
-            (count, true) => format!("its {count} members are restarted, one after another"),
+            (1, false) => "its member keeps running".to_owned(),
+            (1, true) => "its member will be restarted".to_owned(),
+            (count, false) => format!("its {count} members keep running"),
+            (count, true) => format!("its {count} members will be restarted one at a time"),
         };
-        let mut text = format!("cluster {}: {becomes}, with all data", self.loaded.spec.name);
+        let mut text = format!("cluster {}: {becomes}; all data is kept", self.loaded.spec.name);
         for member in members {
             text.push_str(&about(member));
             for (_, change) in changes.iter().filter(|(node, _)| *node == member.listed.name) {
@@ -131,7 +132,7 @@ impl Draft {
             if node.is_none_or(|node| bare(&node.host) != bare(host)) {
                 let name = &listed.name;
                 return refused(format!(
-                    "{name} runs on {host}, and {file} has no such node there"
+                    "cannot adopt: member {name} runs on {host}, but {file} has no such node on that host. Add the node or correct its `host`"
                 ));
             }
         }
@@ -139,7 +140,7 @@ impl Draft {
         if let Some(node) = spec.nodes.iter().find(|node| is_unknown(&node.name)) {
             let name = &node.name;
             return refused(format!(
-                "{file} has a node {name}, and no such member is in the cluster"
+                "cannot adopt: {file} has a node {name}, which is not a member of the cluster. Remove it from the spec"
             ));
         }
         let nodes: Vec<&FoundNode> = members.iter().map(|member| &member.found.node).collect();
@@ -148,12 +149,12 @@ impl Draft {
         let listed = listed.collect::<Vec<_>>().join(", ");
         if changes.iter().any(|(_, change)| change.is_of_program()) {
             return refused(format!(
-                "{file} has another program than runs: {listed}; write the one that runs as `binary`, and change it by an apply afterwards"
+                "cannot adopt: {file} names a different binary from the running one: {listed}. Set `binary` to the running one, and change it with `apply` after the adoption"
             ));
         }
         if self.is_new && !changes.is_empty() {
             return refused(format!(
-                "no spec can say how they run, it would change {listed}: restart them so first, or write a spec yourself and name it here"
+                "cannot generate a spec that matches the running members: it would change {listed}. Restart them with these settings first, or write a spec and pass it to `adopt`"
             ));
         }
         Ok(changes)
@@ -179,15 +180,17 @@ fn about(member: &Adoptee) -> String {
     );
     for file in &found.starters {
         let file = file.display();
-        text.push_str(&format!("\n    {file} will start the agent instead; a copy is kept"));
+        text.push_str(&format!(
+            "\n    {file} will start the agent instead; a copy of the original is kept"
+        ));
     }
     if found.starters.is_empty() && !found.is_agent_started {
-        text.push_str("\n    nothing was found that starts it at boot: see that this host's agent is started (docs/service.md)");
+        text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/service.md)");
     }
     if !found.left_out.is_empty() {
         let flags = found.left_out.iter().map(|flag| format!("--{flag}")).collect::<Vec<_>>();
         text.push_str(&format!(
-            "\n    its next restart leaves out {}, which etcd 3.5 does not know",
+            "\n    its next restart drops {}, which etcd 3.5 does not support",
             flags.join(", ")
         ));
     }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// What to do about a host without an agent.
-const START_ONE: &str = "start one there (docs/operations/adopt.md)";
+const START_ONE: &str = "start an agent on that host (docs/operations/adopt.md)";
 
 /// What runs on one host.
 #[derive(Debug)]
@@ -51,7 +51,9 @@ pub(crate) async fn gather(
     let mut silent = Vec::new();
     for endpoint in &arguments.endpoints {
         let Some((host, port)) = host_and_port(endpoint) else {
-            let text = format!("{endpoint:?} is no URL such as http://10.0.0.1:2379");
+            let text = format!(
+                "invalid endpoint {endpoint:?}: expected a URL such as http://10.0.0.1:2379"
+            );
             return Err(Failure::new(USAGE, text));
         };
         match look_at(host, arguments, environment).await {
@@ -75,7 +77,7 @@ async fn members(
     environment: &Environment,
 ) -> Result<Vec<Adoptee>, Failure> {
     let asked = |reason: &String| {
-        Failure::failed(format!("{} does not list its members: {reason}", first.node.name))
+        Failure::failed(format!("cannot get the member list from {}: {reason}", first.node.name))
     };
     let listed = first.members.as_ref().map_err(asked)?;
     let (mut adoptees, mut missing) = (Vec::new(), Vec::new());
@@ -83,14 +85,14 @@ async fn members(
         if member.client_urls.is_empty() {
             let urls = member.peer_urls.join(",");
             let text = format!(
-                "member {} ({urls}) was added and never started: start it, or remove it by etcdctl",
+                "cannot adopt: member {} ({urls}) was added but never started. Start it, or remove it with `etcdctl member remove`",
                 member.id
             );
             return Err(Failure::new(REFUSED, text));
         }
         if member.learner {
             let text = format!(
-                "member {} has no vote yet: promote it, or remove it, by etcdctl",
+                "cannot adopt: member {} is a learner. Promote or remove it with `etcdctl member`",
                 member.name
             );
             return Err(Failure::new(REFUSED, text));
@@ -169,13 +171,18 @@ fn nothing_runs(host: &str, there: &HostFound) -> String {
     });
     let others: Vec<String> = others.collect();
     if !others.is_empty() {
-        return format!("on {host} runs another member: {}", others.join("; "));
+        return format!(
+            "the member was not found on {host}; other members there: {}",
+            others.join("; ")
+        );
     }
     if there.agent.is_none() && !Uid::effective().is_root() {
-        return format!("no etcd that you may look at runs on {host}: become root");
+        return format!(
+            "no etcd process on {host} is visible to this user; run the command as root"
+        );
     }
     format!(
-        "no etcd runs on {host}: start it first. If the agents have lost their state, use `adopt --stopped`"
+        "no etcd is running on {host}; start it first. If the agents have lost their state, use `adopt --stopped`"
     )
 }
 
@@ -212,17 +219,15 @@ async fn ask(
 ) -> Result<HostFound, String> {
     let told = |status: tonic::Status| {
         if status.code() == tonic::Code::Unimplemented {
-            return format!(
-                "the agent of {host} is of an earlier build, which adopts nothing: upgrade it first"
-            );
+            return format!("the agent on {host} is too old to adopt a cluster; upgrade it first");
         }
-        format!("the agent of {host}: {}", status.message())
+        format!("agent on {host}: {}", status.message())
     };
     let name = agent.hello(HelloRequest {}).await.map_err(told)?.into_inner().host;
     let trusted = trusted.map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
     let answer = agent.found(FoundRequest { trusted }).await.map_err(told)?.into_inner();
     let members = serde_json::from_str(&answer.json).map_err(|error| {
-        format!("what the agent of {host} has found is not understood: {error}")
+        format!("cannot parse the process list from the agent on {host}: {error}")
     })?;
     let host = if name.is_empty() { host.to_owned() } else { name };
     Ok(HostFound { host, agent: Some(agent), members, trouble: answer.trouble })

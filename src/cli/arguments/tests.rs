@@ -27,6 +27,28 @@ fn the_page_of_the_command_line_is_its_help() {
     kept::same_as_kept("../../docs/cli.md", &page);
 }
 
+/// Checks the examples of `current` and its subcommands. `path` holds the words that invoke it.
+fn check_examples(current: &clap::Command, path: &[&str]) {
+    let help = current.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let lines = help.lines().map(str::trim).filter(|line| line.starts_with("etcd-manager "));
+    let examples: Vec<Vec<&str>> = lines.map(|line| line.split(' ').collect()).collect();
+    assert!(!examples.is_empty(), "{path:?} has no example");
+    for words in &examples {
+        assert!(words.starts_with(path), "{words:?} is not an example of {path:?}");
+        if let Err(error) = Arguments::try_parse_from(words) {
+            assert_eq!(error.kind(), clap::error::ErrorKind::DisplayHelp, "{words:?}: {error}");
+        }
+    }
+    for child in current.get_subcommands().filter(|child| !child.is_hide_set()) {
+        check_examples(child, &[path, &[child.get_name()]].concat());
+    }
+}
+
+#[test]
+fn every_visible_command_has_examples_that_parse() {
+    check_examples(&command(), &["etcd-manager"]);
+}
+
 #[test]
 fn the_command_line_is_consistent() {
     command().debug_assert();

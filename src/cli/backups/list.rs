@@ -20,10 +20,11 @@ const COLUMNS: [&str; 8] =
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// Read every file first, and exit with 1 if any is unusable. Otherwise only damage that has been found before is shown
+    /// Read every file, and exit with status 1 if any is unusable. Without this, only known damage
+    /// is shown
     #[arg(long)]
     read_data: bool,
-    /// Form of the list; docs/backups.md describes the JSON
+    /// Output format; docs/backups.md describes the JSON
     #[arg(long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]

@@ -46,7 +46,9 @@ pub(super) async fn extend(
 ) -> Result<(), Failure> {
     let directories = request.directories.clone();
     let answer = agent.list_backups(request).await.map_err(|status| match status.code() {
-        Code::Unimplemented => Failure::failed("the agent is of an earlier build; upgrade it"),
+        Code::Unimplemented => {
+            Failure::failed("the agent is too old to list backups; upgrade it first")
+        }
         _ => status.into(),
     })?;
     let answer = answer.into_inner();

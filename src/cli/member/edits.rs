@@ -20,7 +20,10 @@ pub(crate) fn add(add: &MemberAdd) -> Result<Edit, Failure> {
     keys.extend(place(&add.place, None));
     if let Some(dir) = &add.data_dir {
         let text = dir.to_str().ok_or_else(|| {
-            Failure::new(USAGE, format!("{} is not UTF-8 text, as a spec is", dir.display()))
+            Failure::new(
+                USAGE,
+                format!("invalid --data-dir {}: a path in the spec must be UTF-8", dir.display()),
+            )
         })?;
         keys.push(("data-dir", Setting::Text(text.to_owned())));
     }
@@ -31,8 +34,8 @@ pub(crate) fn remove(remove: &MemberRemove, before: &Loaded) -> Result<Edit, Fai
     let node = variables::node(&before.spec, &remove.name)?;
     if before.spec.nodes.len() == 1 {
         let text = format!(
-            "{} is the only node: without it there is no cluster. To give the cluster up, `etcd-manager stop` it; \
-             to put another node in its place, `etcd-manager member add` that one first",
+            "cannot remove {}: it is the only node. To replace it, run `etcd-manager member add` \
+             first. To shut the cluster down, run `etcd-manager stop`",
             node.name
         );
         return Err(Failure::new(REFUSED, text));
@@ -58,7 +61,7 @@ pub(crate) fn relocate(arguments: &MemberMove, before: &Loaded) -> Result<Edit, 
         }
     } else if keys.is_empty() && arguments.host.is_none() {
         let text = format!(
-            "where to? name --host, --peer-port, --client-port, --peer-url, --client-url or --zone for {}",
+            "nothing to change for {}: pass --host, --peer-port, --client-port, --peer-url, --client-url or --zone",
             node.name
         );
         return Err(Failure::new(USAGE, text));
@@ -72,7 +75,7 @@ pub(crate) fn relocate(arguments: &MemberMove, before: &Loaded) -> Result<Edit, 
             if stale && because {
                 let option = urls.trim_start_matches("advertise-").trim_end_matches('s');
                 let text = format!(
-                    "the spec gives {} its `{urls}`, which another {name} alone would not change: name --{option} as well",
+                    "the spec sets `{urls}` for {}, and a new {name} alone would not change it; pass --{option} as well",
                     node.name
                 );
                 return Err(Failure::new(REFUSED, text));

@@ -56,7 +56,7 @@ impl Store {
         disk.create_dir_all(dir).map_err(failed)?;
         let lock = disk.lock(&dir.join(LOCK)).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => PkiError::Refused(format!(
-                "another etcd-manager pki works in {}: wait until it has ended",
+                "another `etcd-manager pki` command is using {}; wait for it to finish",
                 dir.display()
             )),
             _ => failed(source),
@@ -96,8 +96,8 @@ impl Store {
         let folder = self.dir.join(AUTHORITY);
         if !self.exists(&folder)? {
             return Err(PkiError::Refused(format!(
-                "{} holds no authority: `etcd-manager pki init` makes one; certificates are issued on the machine \
-                 that has it",
+                "{} contains no CA. Run this command on the machine that has the CA, or create \
+                 one with `etcd-manager pki init`",
                 self.dir.display()
             )));
         }
@@ -116,7 +116,7 @@ impl Store {
             return Ok(authority);
         }
         Err(PkiError::Refused(format!(
-            "the authority in {} expired {}: `etcd-manager pki rotate trust` begins with the next one",
+            "the CA in {} expired {}; run `etcd-manager pki rotate trust` to start replacing it",
             file.display(),
             certificate.expires()
         )))

@@ -54,7 +54,7 @@ impl Store {
         let person = self.dir.join(PEOPLE).join(name);
         if asked.holder == Holder::Host && !self.exists(&path)? && self.exists(&person)? {
             return Err(PkiError::Refused(format!(
-                "{name} is no host here but a person or program ({}): say --for operator, reader or client",
+                "{name} already has a user certificate ({}); pass --for operator, reader or client",
                 person.display()
             )));
         }
@@ -89,14 +89,14 @@ impl Store {
             Some(host) => (true, format!("is not valid for {host}")),
             None => (
                 purpose_of(&certificate, &stem_of(file)) != request.purpose,
-                format!("is of another kind ({})", certificate.subject),
+                format!("is of a different kind ({})", certificate.subject),
             ),
         };
         if !lacks {
             return Ok(());
         }
         Err(PkiError::Refused(format!(
-            "{} is there and {what}: say --renew to issue it again, with a new key",
+            "{} already exists and {what}; pass --renew to reissue it with a new key",
             file.display()
         )))
     }
@@ -116,7 +116,7 @@ impl Store {
         }
         if is_there && !renew {
             return Err(PkiError::Refused(format!(
-                "{} is there and its key is not: say --renew to issue both anew",
+                "{} exists but its key is missing; pass --renew to reissue both",
                 file.display()
             )));
         }
@@ -211,8 +211,9 @@ impl Store {
         let days = authority.days_left(self.now);
         Ok((authority.not_after < self.now + LEAF_LIFE).then(|| {
             format!(
-                "warning: the authority in {} ends in {days} days, and all that it signed with it: `etcd-manager pki rotate trust` begins \
-                 with the next one",
+                "warning: the CA in {} expires in {days} days, which invalidates every \
+                 certificate that it signed. Run `etcd-manager pki rotate trust` to start \
+                 replacing it",
                 file.display()
             )
         }))
@@ -278,7 +279,7 @@ fn check_name(name: &str) -> Result<(), PkiError> {
         return Ok(());
     }
     Err(PkiError::Refused(format!(
-        "{name:?} is no name: use a host of the spec, or letters, digits, `.`, `_` and `-`"
+        "invalid name {name:?}: use a host from the spec, or letters, digits, `.`, `_` and `-`"
     )))
 }
 

@@ -59,24 +59,24 @@ impl Store {
             (RotationPhase::Trust, RotationState::Idle) => self.introduce(),
             (RotationPhase::Trust, RotationState::Trusting) => self.spread_trust(),
             (RotationPhase::Trust, RotationState::Reissuing) => refused(
-                "a rotation is under way and the new authority signs already: finish it with \
-                 `pki rotate reissue` and `pki rotate drop` before the next one",
+                "a CA rotation is already in progress; finish it with `pki rotate reissue` and \
+                 `pki rotate drop` first",
             ),
             (RotationPhase::Reissue, RotationState::Idle) => refused(
-                "no rotation is under way: begin with `pki rotate trust`, and carry the new bundle to every host",
+                "no CA rotation is in progress; start with `pki rotate trust`, and copy the new CA bundle to every host",
             ),
             (RotationPhase::Drop, RotationState::Trusting) => refused(
-                "every certificate in use is still signed by the old authority: `pki rotate reissue` comes first",
+                "cannot drop the old CA: it still signs every certificate in use. Run `pki rotate reissue` first",
             ),
             // Nothing but what a last phase that was cut off may have left.
             (RotationPhase::Drop, RotationState::Idle) => self.spread_trust(),
             (RotationPhase::Reissue, RotationState::Trusting) if !carried => refused(
-                "a host without the new bundle would turn away the new certificates: carry each folder's ca.pem to \
-                 its host, then say `pki rotate reissue --carried`",
+                "a host without the new CA bundle would reject the new certificates. Copy each \
+                 directory's ca.pem to its host, then run `pki rotate reissue --carried`",
             ),
             (RotationPhase::Drop, RotationState::Reissuing) if !carried => refused(
-                "a host that still shows an old certificate would be turned away: carry the new certificates and \
-                 keys to their hosts, then say `pki rotate drop --carried`",
+                "a host that still uses an old certificate would be rejected. Copy the new \
+                 certificates and keys to their hosts, then run `pki rotate drop --carried`",
             ),
             (RotationPhase::Reissue, RotationState::Trusting) => {
                 self.put_away(AUTHORITY, AUTHORITY)?;
@@ -138,8 +138,8 @@ impl Store {
             for file in self.leaves(&folder)? {
                 if !self.is_good(&authority, &folder, &file)? {
                     return Err(PkiError::Refused(format!(
-                        "{} is not signed by the new authority: run `pki rotate reissue` again, carry what it \
-                         writes, then drop the old one",
+                        "{} is not signed by the new CA. Run `pki rotate reissue` again and copy \
+                         the changed files before dropping the old CA",
                         file.display()
                     )));
                 }

@@ -37,22 +37,22 @@ pub(super) fn announcement(
 ) -> Vec<String> {
     let (mut lines, since) = match source {
         Source::File { file, facts, .. } => {
-            (vec![what_is_in(file, facts)], "since that snapshot".to_owned())
+            (vec![what_is_in(file, facts)], "after that snapshot".to_owned())
         }
         Source::Folder { folder, saved, .. } => {
             let line = match &saved.facts {
                 Some(facts) => what_is_in(folder, facts),
-                None => format!("{}: all that its member had", folder.display()),
+                None => format!("{}: all of the member's data", folder.display()),
             };
-            let more = if saved.has_log { ", and what its log has since" } else { "" };
-            (vec![line + more], "since that was saved".to_owned())
+            let more = if saved.has_log { ", plus later entries from its WAL" } else { "" };
+            (vec![line + more], "after it was saved".to_owned())
         }
         Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
     };
     if target == Target::NewCluster {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let (name, nodes) = (&spec.name, nodes.join(", "));
-        lines.push(format!("There is no cluster {name} yet: it is formed of {nodes}, with a UUID and a cluster ID of its own, and serves clients once the keys are there."));
+        lines.push(format!("Cluster {name} does not exist yet. It will be created on {nodes} with a new UUID and cluster ID, and will serve clients once the keys are restored."));
         return lines;
     }
     lines.push(
@@ -60,12 +60,12 @@ pub(super) fn announcement(
             .to_owned(),
     );
     let before = if spec.backup.is_some() && target == (Target::Existing { backs_up_first: true }) {
-        "; if the cluster serves, a backup of now is taken first"
+        "; if the cluster is running, it is backed up first"
     } else {
         ""
     };
     lines.push(format!(
-        "All nodes of cluster {} will be stopped, and what was written {since} is gone from it. The old data dirs go to the archives{before}.",
+        "All nodes of cluster {} will be stopped, and everything written {since} will be discarded. The old data directories will be archived{before}.",
         spec.name
     ));
     lines
@@ -86,13 +86,13 @@ fn what_and_since(chosen: &Chosen<'_>, now: SystemTime) -> (Vec<String>, String)
     let what = format!("backup {id} of cluster {cluster}, taken {age} ago, {verified}");
     let mut lines = vec![format!("{what}: revision {}, {leases} leases", id.revision)];
     if state.revision > id.revision {
-        lines.push(format!("with what was written since, up to revision {}", state.revision));
+        lines.push(format!("plus later changes, up to revision {}", state.revision));
     }
     lines.extend(chosen.note.clone());
     let mut since = format!("after revision {}", state.revision);
     // The time of a revision in the middle of a delta is not looked up.
     if chosen.is_timed {
-        since.push_str(&format!(" of {}", humantime::format_rfc3339_seconds(state.taken())));
+        since.push_str(&format!(" ({})", humantime::format_rfc3339_seconds(state.taken())));
     }
     (lines, since)
 }

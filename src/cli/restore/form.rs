@@ -17,7 +17,7 @@ use crate::{
     variables,
 };
 
-const HALF_FORMED: &str = "nothing was touched: an apply has begun to form a cluster, which may have served clients: finish that with `etcd-manager apply`, or `etcd-manager destroy` it, and then restore";
+const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
 
 /// Whether no cluster has served clients yet: as an agent says, else by the records of this machine.
 pub(super) async fn is_new(
@@ -75,10 +75,8 @@ async fn check_plan(
     };
     // A real run waits for unreachable hosts. A dry run must not report that nothing is in the way.
     if shown.refused || has_note("blocked") || is_dry_run && has_note("wait") {
-        let text = format!(
-            "nothing was touched: no new cluster can be formed.\n{}",
-            shown.text.trim_end()
-        );
+        let text =
+            format!("nothing was changed: cannot create a new cluster.\n{}", shown.text.trim_end());
         return Err(Failure::new(REFUSED, text));
     }
     Ok(())
@@ -94,7 +92,7 @@ async fn running_agent(
     }
     connect::running_agent_here(spec, reach).await.map_err(|mut failure| {
         if !remote_hosts(spec).is_empty() {
-            failure.text += ", or name one with --agent";
+            failure.text += ", or pass --agent";
         }
         failure
     })
@@ -135,7 +133,7 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
         return Ok(());
     };
     let text = format!(
-        "nothing was touched: {} is to run another program than `etcd-node`: docs/backups.md has the way by hand",
+        "nothing was changed: `restore` requires `etcd-node`, but {} uses a different binary. See docs/backups.md for the manual procedure",
         node.name
     );
     Err(Failure::new(REFUSED, text))
@@ -160,7 +158,7 @@ pub(super) async fn form(
     let refused = |status: Status| match status.code() {
         Code::Unimplemented => Failure::new(
             REFUSED,
-            "nothing was touched: the agent is of an earlier build: upgrade it first",
+            "nothing was changed: the agent is too old to restore into a new cluster; upgrade it first",
         ),
         _ => status.into(),
     };
@@ -170,7 +168,7 @@ pub(super) async fn form(
     if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
         && is_new(&loaded.spec, reach, environment).await.unwrap_or(false)
     {
-        screen.error("the backup is not restored yet: the same command goes on");
+        screen.error("the backup has not been restored yet; run the same command to resume");
     }
     formed
 }

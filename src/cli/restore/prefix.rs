@@ -61,7 +61,7 @@ pub(super) async fn restore(
         let ending = if summary.writes() == 0 { Ending::NothingToWrite } else { Ending::DryRun };
         return Ok(report::print_end(&Report::new(&summary), &ending, &mut meter));
     }
-    screen.confirm_name(&cluster.spec.name, arguments.confirm.as_ref(), "restore")?;
+    screen.confirm_name(&cluster.spec.name, arguments.confirm.as_ref(), "restore these keys")?;
     let mut writer = Writer::new(cluster, Report::new(&summary));
     let ending = write(&mut writer, writes, arguments.timeout, &mut meter).await?;
     Ok(report::print_end(&writer.into_report(), &ending, &mut meter))

@@ -169,7 +169,7 @@ pub(super) fn check_room(
             Err(error) => full.push(error.to_string()),
         }
     }
-    Err(Failure::failed(format!("nothing was touched: {}", full.join("; "))))
+    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
 }
 
 /// Where an unpacked backup may be for a while: the first of these that has room.
@@ -203,7 +203,7 @@ fn in_scratch(
             Err(error) => full.push(error.to_string()),
         }
     }
-    Err(Failure::failed(format!("nothing was touched: {}", full.join("; "))))
+    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
 }
 
 /// Removes what interrupted commands of this machine have left in the folder, which others may share; returns how their names begin.

@@ -39,7 +39,7 @@ pub(super) async fn clear(agent: &mut AgentClient<Channel>) -> Result<(), Failur
 
 fn refused(status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
-        let text = "nothing was touched: the agent is of an earlier build, which restores only from its own host. Run this command there";
+        let text = "nothing was changed: the agent is too old to accept an uploaded snapshot. Run this command on its host";
         return Failure::new(REFUSED, text);
     }
     let Failure { code, text } = status.into();

@@ -14,7 +14,7 @@ use crate::{
 const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcdctl auth enable`.";
 const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
 const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
-const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is of an earlier build. Afterwards, check with `etcdctl user list`.";
+const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is an older version. Afterwards, check with `etcdctl user list`.";
 
 /// The access control of a cluster or a snapshot. `None` means unknown.
 #[derive(Debug, Clone, Default)]
@@ -107,7 +107,7 @@ pub(super) fn confirm_weaker_auth(
     screen.error(warning);
     let asks = screen.can_ask() && !arguments.dry_run && !arguments.allow_weaker_auth;
     if asks && !screen.confirm("Restore with weaker access control?")? {
-        let text = "nothing was touched; `restore --allow-weaker-auth` skips this question";
+        let text = "nothing was changed; pass `--allow-weaker-auth` to skip this question";
         return Err(Failure::new(REFUSED, text));
     }
     Ok(())

@@ -39,8 +39,32 @@ fn a_spec_that_replaces_most_voters_at_once_is_5_and_touches_nothing() -> Result
     let said = managed.run(&["apply", "cluster.toml"])?;
     assert_eq!(said.code, 5, "{said:?}");
     ensure!(said.err.contains("replaces 3 of 3 voters at once"), "{said:?}");
+    let (plain, verbose) = (managed.run(&["plan"])?, managed.run(&["plan", "--verbose"])?);
+    ensure!(plain.code == 5 && !plain.out.contains("R6"), "{plain:?}");
+    ensure!(verbose.code == 5 && verbose.out.contains("R6: the spec replaces"), "{verbose:?}");
     managed.write_spec_of(&[0, 1, 2], "")?;
     apply(&managed)?;
     assert_eq!(member_pids(&managed.status()?), member_pids(&before), "nothing was restarted");
+    Ok(())
+}
+
+#[test]
+fn explain_prints_the_page_that_a_diagnostic_points_to() -> Result<()> {
+    let managed = Managed::new(1, "[no-such-table]\n")?;
+    let checked = managed.run(&["check"])?;
+    assert_eq!(checked.code, 3, "{checked:?}");
+    ensure!(checked.err.contains("`etcd-manager explain E-SPEC-03`"), "{checked:?}");
+    let page = managed.run(&["explain", "E-SPEC-03"])?;
+    assert_eq!(page.code, 0, "{page:?}");
+    assert_eq!(page.out, include_str!("../../../docs/errors/E-SPEC-03.md"));
+    let list = managed.run(&["explain"])?;
+    assert_eq!(list.code, 0, "{list:?}");
+    ensure!(list.out.lines().any(|line| line.starts_with("E-NODE-01 ")), "{list:?}");
+    let unknown = managed.run(&["explain", "E-SPEC-99"])?;
+    assert_eq!(unknown.code, 2, "{unknown:?}");
+    ensure!(
+        unknown.out.is_empty() && unknown.err.contains("`etcd-manager explain`"),
+        "{unknown:?}"
+    );
     Ok(())
 }

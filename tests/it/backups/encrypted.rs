@@ -11,7 +11,7 @@ use crate::harness::{manager::Managed, wait};
 /// Makes a key in the folder of the spec, and returns its public key.
 pub(super) fn keygen(managed: &Managed, name: &str) -> Result<String> {
     let said = managed.run(&["backup", "keygen", name])?;
-    ensure!(said.code == 0 && said.err.contains("away from the hosts"), "{said:?}");
+    ensure!(said.code == 0 && said.err.contains("outside the cluster's hosts"), "{said:?}");
     ensure!(fs::metadata(managed.root().join(name))?.permissions().mode() & 0o777 == 0o600);
     Ok(said.out.trim().to_owned())
 }

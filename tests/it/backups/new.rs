@@ -54,7 +54,7 @@ async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
             ensure!(said.code == code && format!("{said:?}").contains(word), "{said:?}");
         }
         let said = new.ended(&["restore", "--from-snapshot", "saved", "--dry-run"], 0)?;
-        ensure!(said.contains("There is no cluster it yet"), "no agent is needed: {said}");
+        ensure!(said.contains("Cluster it does not exist yet"), "no agent is needed: {said}");
         new.ended(&["restore", "--from-snapshot", "saved", "--confirm", "it"], 0)?;
         assert_eq!(kept(&new)?, 20, "{version:?}");
     }
@@ -71,7 +71,7 @@ async fn the_dir_of_a_member_that_was_killed_is_taken_with_its_log() -> Result<(
     let new = Managed::new(1, "")?;
     let dir = old.nodes[0].data_dir().display().to_string();
     let said = new.ended(&["restore", "--from-snapshot", &dir, "--confirm", "it"], 0)?;
-    ensure!(said.contains("what its log has since"), "{said}");
+    ensure!(said.contains("later entries from its WAL"), "{said}");
     assert_eq!(kept(&new)?, 20);
     Ok(())
 }
@@ -88,7 +88,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
     let (_, peer) = new.ports.first().context("a node")?;
     let _taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
     let said = new.ended(&["restore", "--confirm", "it", "--timeout", "3s"], 1)?;
-    ensure!(said.contains("the same command goes on"), "{said}");
+    ensure!(said.contains("run the same command to resume"), "{said}");
     Ok((old, new))
 }
 
@@ -169,7 +169,7 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
     new.ended(&restore, 0)?;
     put(&new, 20..25)?;
     let said = new.ended(&restore, 5)?;
-    ensure!(said.contains("restored already"), "{said}");
+    ensure!(said.contains("has already been restored"), "{said}");
     assert_eq!(kept(&new)?, 25);
     new.ended(&[&restore[..], &["--again"]].concat(), 0)?;
     assert_eq!(kept(&new)?, 20);

@@ -121,7 +121,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     let mut by_hand = ByHand::new(3, Version::V34, false)?;
     let load = by_hand.hosts.load();
     let said = by_hand.adopt(&[])?;
-    ensure!(said.code == 4 && said.err.contains("start one there"), "{said:?}");
+    ensure!(said.code == 4 && said.err.contains("start an agent on that host"), "{said:?}");
     for number in by_hand.hosts.numbers.clone() {
         by_hand.hosts.start_agent(number)?;
     }
@@ -131,7 +131,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.err.contains("its 3 members run on as they do now"), "{said:?}");
+    ensure!(said.err.contains("its 3 members keep running"), "{said:?}");
     ensure!(said.out.contains("snapshot-count = \"7000\""), "{said:?}");
     ensure!(said.out.contains("auto-compaction-retention = \"0\""), "{said:?}");
     ensure!(!by_hand.hosts.spec().exists() && by_hand.script_of(16)? == scripts, "it only looks");
@@ -159,7 +159,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     assert_eq!(by_hand.adopted()?, [false; 3]);
 
     let said = by_hand.adopt(&["--restart"])?;
-    ensure!(said.code == 0 && said.out.contains("keeps the cluster already"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains("is already managed"), "{said:?}");
     assert_eq!(pids(&by_hand.hosts.status_of(15)?), after, "all are the manager's own");
     for _ in 0..2 {
         give_back(&by_hand, &scripts)?;
@@ -185,10 +185,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
 /// Its processes run on, and the scripts are as they were.
 fn give_back(by_hand: &ByHand, scripts: &str) -> Result<()> {
     let said = by_hand.adopt(&["--undo"])?;
-    ensure!(
-        said.code == 0 && said.out.contains("restored /etc/init.d/etcd to its state before"),
-        "{said:?}"
-    );
+    ensure!(said.code == 0 && said.out.contains("restored /etc/init.d/etcd"), "{said:?}");
     assert_eq!(by_hand.script_of(16)?, scripts);
     Ok(())
 }
@@ -228,7 +225,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     let spec = draft.replace("snapshot-count = \"7000\"", "snapshot-count = \"5000\"");
     write_spec(&by_hand, &spec.replace("[defaults]\nbinary", "[defaults]\n# binary"))?;
     let said = run(&["adopt"])?;
-    ensure!(said.code == 5 && said.err.contains("has another program than runs"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("names a different binary"), "{said:?}");
     write_spec(&by_hand, &spec)?;
     let said = run(&["adopt"])?;
     ensure!(said.code == 0 && said.out.contains("changes snapshot-count 7000 -> 5000"), "{said:?}");
@@ -242,10 +239,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     ensure!(said.code == 0 && said.out.contains("restart conf15"), "{said:?}");
     ensure!(status()?["converged"] == true, "{:#}", status()?);
     let said = run(&["adopt", "--undo"])?;
-    ensure!(
-        said.code == 0 && said.out.contains("restored /etc/init.d/etcd to its state before"),
-        "{said:?}"
-    );
+    ensure!(said.code == 0 && said.out.contains("restored /etc/init.d/etcd"), "{said:?}");
     let pid = run(&["adopt", "other.toml", "--dry-run"])?.err;
     let pid = pid.split_once("pid ").and_then(|(_, rest)| rest.split_once(',')).context("a pid")?.0;
     end_and_start(&by_hand, 15, pid.parse()?)?;
@@ -278,7 +272,7 @@ fn after_an_upgrade_nothing_is_given_back_before_the_old_script_starts_the_new_r
     ensure!(by_hand.script_of(15)?.contains("DAEMON_ARGS="), "nothing was given back");
     fs::copy(&next, &etcd)?;
     let said = run(&["adopt", "--undo"])?;
-    ensure!(said.code == 0 && said.out.contains("to its state before the adoption"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(": restored /"), "{said:?}");
     ensure!(run(&["stop", "--agent"])?.code == 0, "its agent ends");
     Ok(())
 }

@@ -261,7 +261,7 @@ fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
     let json: Value = serde_json::from_str(&json.out)?;
     assert_eq!((&json["verdict"], &json["voters"][0]["class"]), (&"wait".into(), &"LIVE".into()));
     let said = hosts.run(&["recover", "--yes", "--agent", &agent(15)])?;
-    ensure!(said.code == 9 && said.err.contains("nothing was touched"), "{said:?}");
+    ensure!(said.code == 9 && said.err.contains("nothing was changed"), "{said:?}");
     let status = hosts.status_of(15)?;
     assert_eq!(pids(&status)[0], pids(&before)[0], "its node runs on");
     hosts.start_agent(16)?;
@@ -349,7 +349,7 @@ fn under_the_policy_ask_a_person_is_told_and_recovers_it() -> Result<()> {
     let said = hosts.run(&unknown)?;
     ensure!(said.code == 2 && said.err.contains("they are on: 10.0.34.15, "), "{said:?}");
     let said = hosts.run(&["recover"])?;
-    ensure!(said.code == 5 && said.err.contains("no terminal to ask at"), "no terminal: {said:?}");
+    ensure!(said.code == 5 && said.err.contains("without a terminal"), "no terminal: {said:?}");
     let said = hosts.run(&["recover", "--yes"])?;
     ensure!(said.code == 5 && said.err.contains("log entries may be lost"), "{said:?}");
     let said = hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?;

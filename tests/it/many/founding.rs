@@ -175,7 +175,10 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     let agent = format!("{}:2378", hosts.host(16));
     let said =
         hosts.run(&["member", "move", "n16", "--zone", "b", "--file", &file, "--agent", &agent])?;
-    ensure!(said.code == 0 && said.err.contains("is at revision 2, and 8 is in force"), "{said:?}");
+    ensure!(
+        said.code == 0 && said.err.contains("is at revision 2, but revision 8 is applied"),
+        "{said:?}"
+    );
     ensure!(said.out.contains("-snapshot-count = 6000\n+snapshot-count = 5700"), "{said:?}");
     let status = hosts.status_of(15)?;
     ensure!(status["spec_revision"] == 9, "{status:#}");
@@ -214,7 +217,10 @@ fn of_two_edits_at_once_none_undoes_the_other(hosts: &Hosts) -> Result<()> {
             let text = hosts.run(&["spec"])?.out;
             let is_in_force = text.contains(&format!("zone = \"{zone}\""));
             ensure!(is_in_force == (said.code != 5), "{zone}: {said:?}\n{text}");
-            ensure!(said.code != 5 || said.err.contains("give the command again"), "{said:?}");
+            ensure!(
+                said.code != 5 || said.err.contains("was reverted; run the command again"),
+                "{said:?}"
+            );
         }
     }
     Ok(())

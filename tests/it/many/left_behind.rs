@@ -110,7 +110,10 @@ fn of_two_clusters_that_meet_the_older_one_stops_and_a_person_chooses() -> Resul
     stopped(&hosts).context("after a restart too")?;
     let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(16)])?;
     note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains("this agent joins the others"), "{said:?}");
+    ensure!(
+        said.code == 0 && said.err.contains("this agent is joining the newer group"),
+        "{said:?}"
+    );
     hosts.await_converged(15)?;
     let said = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
     ensure!(said.out.contains("n16") && said.out.contains("n17"), "{said:?}");
@@ -160,7 +163,10 @@ fn of_two_halves_that_both_went_on_one_gives_way() -> Result<()> {
     })?;
     let [ends, stays] = [stopped, 1 - stopped].map(|half: usize| halves[half][0]);
     let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(ends)])?;
-    ensure!(said.code == 0 && said.err.contains("this agent joins the others"), "{said:?}");
+    ensure!(
+        said.code == 0 && said.err.contains("this agent is joining the newer group"),
+        "{said:?}"
+    );
     let status = hosts.await_converged(stays)?;
     ensure!(status["quorum"]["healthy"] == 4, "{status:#}");
     Ok(())

@@ -41,7 +41,7 @@ fn an_agent_that_is_lost_while_it_passes_on_a_request_interrupts_nothing() -> Re
     await_first_step(&hosts, &before, leader)?;
     hosts.kill_agent(other);
     let said = joined(apply)?;
-    ensure!(said.code == 1 && said.err.contains("lost the agent"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("lost the connection to the agent"), "{said:?}");
     hosts.start_agent(other)?;
     wait::until_blocking(SOON, "it is carried out to its end", || {
         let status = hosts.status_of(leader)?;

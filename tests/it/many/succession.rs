@@ -49,10 +49,10 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(15)])?;
     ensure!(said.code == 9, "{said:?}");
     let said = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
-    ensure!(said.code == 5 && said.err.contains("no terminal to ask at"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("without a terminal"), "{said:?}");
     let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(19)])?;
     note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains("the agents decide again"), "{said:?}");
+    ensure!(said.code == 0 && said.err.contains("the control group is recovered"), "{said:?}");
     let again = hosts.run(&["control", "recover", "--agent", &agent(17)])?;
     ensure!(again.code == 0 && again.out.contains("nothing to recover"), "{again:?}");
     // An agent gets its vote independently of taking its node over, and reports no pid until then.
@@ -152,7 +152,7 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     undecided(&hosts, 17)?;
     let said = hosts.run(&["control", "recover", "--yes"])?;
     note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains("the agents decide again"), "{said:?}");
+    ensure!(said.code == 0 && said.err.contains("the control group is recovered"), "{said:?}");
     assert_eq!(pids(&hosts.await_converged(16)?), before, "no node was touched");
     Ok(())
 }

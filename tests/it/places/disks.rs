@@ -202,7 +202,7 @@ fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let said = managed.ended(&["member", "replace", "n2", "--timeout", "1ms"], 1)?;
-    ensure!(said.contains("cluster.toml keeps this edit"), "{said}");
+    ensure!(said.contains("cluster.toml still contains this edit"), "{said}");
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 3)
 }
