@@ -1,4 +1,4 @@
-//! Hosts and URLs of nodes: etcd's rules for them, checked before etcd sees them.
+//! Parses node hosts and URLs, applying etcd's rules before etcd sees them.
 
 use std::{
     fmt,
@@ -13,7 +13,7 @@ pub fn host_and_port(url: &str) -> Option<(&str, &str)> {
     url.split_once("://")?.1.trim_end_matches('/').rsplit_once(':')
 }
 
-/// A machine, as a spec names it.
+/// An IP address or a lowercase host name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Host {
     Ip(IpAddr),
@@ -21,7 +21,7 @@ pub(crate) enum Host {
 }
 
 impl Host {
-    /// Reads an IP address or a host name; none if it is neither.
+    /// Parses an IP address or a host name.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Ok(ip) = text.parse() {
             return Some(Self::Ip(ip));
@@ -32,7 +32,7 @@ impl Host {
                 && !label.starts_with('-')
                 && !label.ends_with('-')
         };
-        // A last label of digits only is a mistyped IP address, never a name.
+        // An all-numeric last label is a mistyped IP address, not a name.
         let numeric =
             text.rsplit('.').next().is_some_and(|last| last.chars().all(|c| c.is_ascii_digit()));
         let legal = text.len() <= 253 && text.split('.').all(label) && !numeric;
@@ -53,7 +53,7 @@ impl Host {
         }
     }
 
-    /// Whether both may be the same network interface.
+    /// Whether the two may refer to the same network interface.
     fn meets(&self, other: &Self) -> bool {
         self == other
             || self.is_wildcard()
@@ -70,13 +70,13 @@ impl Host {
         }
     }
 
-    /// The addresses of one machine have one of these: all loopback addresses are this machine.
+    /// A key that identifies the machine. All loopback addresses share one.
     pub(crate) fn machine(&self) -> String {
         if self.is_loopback() { "loopback".to_owned() } else { self.to_string() }
     }
 }
 
-/// As it stands in a URL: IPv6 in brackets.
+/// Formats the host for a URL, with IPv6 in brackets.
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,14 +95,14 @@ pub(crate) struct Address {
     pub(crate) port: u16,
 }
 
-/// Whether a URL is bound or given to others.
+/// Whether a URL is listened on or advertised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Listen,
     Advertise,
 }
 
-/// Reason and remedy.
+/// The reason and the suggested fix.
 type Refused = (String, String);
 
 impl Address {
@@ -158,7 +158,7 @@ impl Address {
         }
     }
 
-    /// Whether two listeners on one machine would be in each other's way.
+    /// Whether two listeners on one machine would conflict.
     pub(crate) fn collides(&self, other: &Self) -> bool {
         self.port == other.port && self.host.meets(&other.host)
     }
@@ -171,7 +171,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The two lists of URLs of one side, client or peer.
+/// A node's listen and advertise URLs for clients or for peers.
 #[derive(Debug, Default)]
 pub(crate) struct Urls {
     pub(crate) listen: Vec<Spot<Address>>,

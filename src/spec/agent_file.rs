@@ -1,5 +1,5 @@
-//! `agent.toml`: what one host's agent is told about itself. Read like the spec: all mistakes at
-//! once, each with its place, reason and remedy. Reference: docs/agent-toml.md
+//! Parses `agent.toml`, the configuration of one host's agent. As for the spec, all errors are
+//! reported at once. docs/agent-toml.md is the reference.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -17,39 +17,37 @@ use crate::{
     tls::{BUNDLE_FILE, HOSTS_DIR, bare},
 };
 
-/// What the file says.
+/// A validated `agent.toml`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentFile {
-    /// Its host in the spec.
+    /// This host's name in the spec.
     pub host: String,
-    /// Where it serves.
     pub listen: SocketAddr,
-    /// Its own state.
     pub state_dir: PathBuf,
-    /// Where the records of its nodes are; beside its own state unless said.
+    /// The directory of the member records. Defaults to [`default_record_dir`].
     pub record_dir: Option<PathBuf>,
-    /// The spec file that it watches.
+    /// The spec file to watch.
     pub spec: Option<PathBuf>,
-    /// Whether it may serve in plain text beyond loopback.
+    /// Whether plaintext is allowed on addresses other than loopback.
     pub insecure: bool,
-    /// The files of its mutual TLS; none = plain text.
+    /// The files for mutual TLS, or `None` for plaintext.
     pub tls: Option<AgentTls>,
-    /// Where it serves its metrics.
+    /// The listen address for metrics.
     pub metrics: Option<SocketAddr>,
-    /// What a spec may name on this host.
+    /// The limits on what a spec may use on this host.
     pub allow: Allow,
-    /// The file itself, and what stood in it.
+    /// The file's path and its text when it was loaded.
     read: (PathBuf, String),
 }
 
 impl AgentFile {
-    /// The file itself.
+    /// The path of the file.
     #[must_use]
     pub fn source(&self) -> &Path {
         &self.read.0
     }
 
-    /// Why no agent would start with the file as it is now; nobody has changed it where there is none.
+    /// A warning if the file has changed so that the next agent would fail to start.
     pub fn fault(&self) -> Option<String> {
         let (source, text) = &self.read;
         if std::fs::read_to_string(source).is_ok_and(|now| now == *text) {
@@ -63,33 +61,32 @@ impl AgentFile {
     }
 }
 
-/// The files by which an agent knows others and is known.
+/// An agent's files for mutual TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentTls {
-    /// What it shows, as listener and as dialer.
+    /// Used both as a server and as a client certificate.
     pub certificate: PathBuf,
-    /// Its key.
     pub key: PathBuf,
-    /// Whose certificates it takes.
+    /// The trusted CA bundle.
     pub trusted: PathBuf,
-    /// Certificates that it does not take all the same.
+    /// The certificate revocation list.
     pub revoked: Option<PathBuf>,
 }
 
-/// Reads the file.
+/// Loads the file and returns it with its warnings.
 ///
 /// # Errors
-/// Everything that is wrong with it. Correct it and try again.
+/// Every error in the file.
 pub fn load(file: &Path) -> Result<(AgentFile, Vec<Diagnostic>), SpecErrors> {
     let (source, text) =
         read_file(file, "pass the path of a readable agent.toml (docs/agent-toml.md)")?;
     parse(file, &source, &text)
 }
 
-/// The state dir that it names, even if the rest of it is wrong: a mistake in the file must not hide what runs.
+/// Reads only `state-dir`, ignoring other errors so that they cannot hide a running agent.
 ///
 /// # Errors
-/// If the file cannot be read, or not even so much can be made out.
+/// The file is unreadable, is not TOML, or lacks that key.
 pub fn state_dir(file: &Path) -> Result<PathBuf, SpecErrors> {
     let (source, text) =
         read_file(file, "pass the path of a readable agent.toml (docs/agent-toml.md)")?;
@@ -104,10 +101,7 @@ pub fn state_dir(file: &Path) -> Result<PathBuf, SpecErrors> {
     Err(SpecErrors { diagnostics: report.finish() })
 }
 
-/// Reads its text; relative paths are against the folder of `source`.
-///
-/// # Errors
-/// As [`load`].
+/// Parses the text of the file. Relative paths are resolved against the directory of `source`.
 pub(crate) fn parse(
     shown: &Path,
     source: &Path,
@@ -171,7 +165,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
     })
 }
 
-/// Never silently in plain text.
+/// Plaintext beyond loopback is an error, or a warning with `insecure`.
 fn judge_plain_text(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
     let address = listen.value;
     if insecure {
@@ -187,7 +181,8 @@ fn judge_plain_text(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Repo
     }
 }
 
-/// Either the folder that `pki` made, or all three files; a file that is named goes before the folder's.
+/// Reads `[tls]`, which needs `dir` or all three files. An explicit file overrides the one in
+/// `dir`.
 fn tls(
     section: &Section,
     host: Option<&Spot<Host>>,
@@ -214,7 +209,7 @@ fn tls(
     Some(AgentTls { certificate: certificate?, key: key?, trusted: trusted?, revoked })
 }
 
-/// As the spec writes it, however it is spelled here.
+/// Reads `host` and normalises it to the spec's spelling.
 fn host(raw: &RawSpec, section: &Section, report: &mut Report<'_>) -> Option<Spot<Host>> {
     let Some(text) = section.text("host") else {
         missing(raw, section, "host", report);
@@ -257,7 +252,7 @@ fn listen(
     let address = match &host.value {
         Host::Ip(address) => *address,
         name if name.is_loopback() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        // What a name leads to may change, and may be loopback on the machine itself.
+        // A name's address may change, and may resolve to loopback on the machine itself.
         Host::Name(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     };
     Some(Spot::new(SocketAddr::new(address, AGENT_PORT), host.span.clone()))
@@ -273,7 +268,8 @@ fn words(section: &Section, key: &str) -> Option<Vec<String>> {
     Some(given.value.iter().map(|word| word.value.clone()).collect())
 }
 
-/// Where the records of an agent's nodes are: beside its state, so that a lost state dir does not take them along.
+/// The default directory for member records. It is a sibling of the state directory, so that it
+/// survives the loss of that directory.
 pub fn default_record_dir(state_dir: &Path) -> PathBuf {
     let mut name = state_dir.file_name().unwrap_or_default().to_owned();
     name.push("-records");
@@ -317,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_beyond_loopback_is_refused_unless_it_is_spelled_out() {
+    fn plaintext_beyond_loopback_requires_insecure() {
         let beyond = GOOD.replace("127.0.0.2", "10.0.34.15");
         let refused = read(&beyond).unwrap_err();
         assert_eq!(refused.diagnostics[0].code, Code::NoTls);
@@ -327,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_a_folder_of_certificates_or_three_files() {
+    fn tls_needs_a_directory_or_three_files() {
         let beyond = GOOD.replace("127.0.0.2", "10.0.34.15");
         let (file, warnings) = read(&format!("{beyond}[tls]\ndir = \"pki\"\n")).unwrap();
         assert!(warnings.is_empty(), "{warnings:?}");
@@ -348,7 +344,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
-    fn an_edit_with_which_no_agent_would_start_is_told_while_one_runs() {
+    fn an_invalid_edit_is_detected_after_loading() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("agent.toml");
         std::fs::write(&path, GOOD).unwrap();
@@ -363,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_named_with_its_place() {
+    fn every_error_is_reported_with_its_line() {
         let bad = "[agent]\nhots = \"h\"\nlisten = \"nowhere\"\ninsecure = 1\n[node]\n";
         let refused = read(bad).unwrap_err();
         let found: Vec<(usize, Code)> =
@@ -381,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_allows_is_read_and_its_own_is_known() {
+    fn allow_lists_and_the_agents_own_paths_are_read() {
         let lists = "[allow]\nbinaries = [\"/usr/bin/etcd\"]\ndata-roots = \"/srv\"\nhooks = \"/h\"\n\
             users = \"etcd\"\nenvironment = [\"PATH\", \"GODEBUG\"]\nfiles = \"pki\"\n";
         let tls = "[tls]\ndir = \"pki\"\n";

@@ -1,5 +1,7 @@
-//! `[allow]` of `agent.toml`: what a spec may have this host do. Asked by whatever accepts a spec, starts a program, or puts a
-//! dir away, each time anew: what was allowed when it was committed may not be so any more.
+//! The `[allow]` section of `agent.toml`, which limits what a spec may use on this host. It is
+//! checked whenever a spec is accepted, a process is started or a directory is archived, because
+//! the limits may have changed since the spec was committed. Each error explains which limit was
+//! violated.
 
 mod asked;
 
@@ -21,30 +23,27 @@ use crate::{
     variables,
 };
 
-/// What a spec may name on this host.
+/// The limits on what a spec may use on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allow {
-    /// Programs, or folders of them, besides the in-tree node.
+    /// Allowed binaries, or directories of them, in addition to `etcd-node`.
     pub binaries: Vec<PathBuf>,
-    /// Roots of all that a node or its log writes; none = any.
+    /// The directories under which nodes may write data and logs. `None` allows any.
     pub data_roots: Option<Vec<PathBuf>>,
-    /// Hooks, or folders of them.
+    /// Allowed hooks, or directories of them.
     pub hooks: Vec<PathBuf>,
-    /// Users that nodes may run as; none = any.
+    /// The users that nodes may run as. `None` allows any.
     pub users: Option<Vec<String>>,
-    /// Environment variables besides those that are harmless everywhere; none = any.
+    /// Allowed environment variables, in addition to the harmless ones. `None` allows any.
     pub environment: Option<Vec<String>>,
-    /// Files, or folders of them, that a node is told to read; none = any.
+    /// The files, or directories of them, that nodes may be configured to read. `None` allows any.
     pub files: Option<Vec<PathBuf>>,
-    /// The agent's own folders and its key: never a node's.
+    /// The agent's own directories and key, which no node may use.
     pub own: Vec<PathBuf>,
 }
 
 impl Allow {
-    /// Whether this host runs such a hook.
-    ///
-    /// # Errors
-    /// That its `agent.toml` does not allow it.
+    /// Checks that this host may run a hook.
     pub fn permits_hook(&self, hook: &Path, host: &str) -> Result<(), String> {
         if self.hooks.iter().any(|allowed| hook.starts_with(allowed)) {
             return Ok(());
@@ -52,18 +51,13 @@ impl Allow {
         Err(refusal(&hook.display().to_string(), "hooks", host))
     }
 
-    /// Whether this host runs such a node.
-    ///
-    /// # Errors
-    /// What its `agent.toml` does not allow, and what to do.
+    /// Checks that this host may run a node of the spec.
     pub fn permits(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<(), String> {
         self.judge(&Asked::of_spec(spec, node), &node.host)
     }
 
-    /// Whether this host, whose own node is `in_tree`, starts such a process, whoever ordered it.
-    ///
-    /// # Errors
-    /// As [`Allow::permits`].
+    /// Checks that this host may start a process, whatever requested it. `in_tree` is the path of
+    /// `etcd-node`.
     pub fn permits_start(
         &self,
         launch: &Launch,
@@ -75,20 +69,15 @@ impl Allow {
         self.judge(&Asked::of_start(launch, place, log, in_tree), host)
     }
 
-    /// Whether this host's agent puts such a dir away: looked at again, for links may have changed since its start.
-    ///
-    /// # Errors
-    /// As [`Allow::permits`].
+    /// Checks that a directory may be archived. Links are resolved again, because they may have
+    /// changed since the node started.
     pub fn permits_archive(&self, dir: &Path, host: &str) -> Result<(), String> {
         self.judge_dir(dir, host)?;
         let folder = Folder::find(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         is_no_link(&folder.archive_root())
     }
 
-    /// Whether this host's agent lists such an archive folder and purges in it, for who asks over the network.
-    ///
-    /// # Errors
-    /// As [`Allow::permits`].
+    /// Checks that a remote client may list and purge an archive directory.
     pub fn permits_archive_folder(&self, folder: &Path, host: &str) -> Result<(), String> {
         if folder.file_name() != Some(ARCHIVE.as_ref()) {
             return Err(format!("{} is not named {ARCHIVE:?}", folder.display()));
@@ -97,18 +86,12 @@ impl Allow {
         is_no_link(folder)
     }
 
-    /// Whether this host's agent writes backups to such a folder.
-    ///
-    /// # Errors
-    /// As [`Allow::permits`].
+    /// Checks that backups may be written to a directory.
     pub fn permits_backup(&self, folder: &Path, host: &str) -> Result<(), String> {
         self.judge_dir(folder, host).map(drop)
     }
 
-    /// Whether this host's agent reads such a file because a spec names it.
-    ///
-    /// # Errors
-    /// As [`Allow::permits`].
+    /// Checks that the agent may read a file that the spec names.
     pub fn permits_read(&self, file: &Path, host: &str) -> Result<(), String> {
         self.judge_read(file, host)
     }
@@ -138,7 +121,7 @@ impl Allow {
         asked.read.iter().try_for_each(|file| self.judge_read(file, host))
     }
 
-    /// A dir that becomes the node's own, all of it.
+    /// Checks a directory that a node will own entirely.
     fn judge_dir(&self, dir: &Path, host: &str) -> Result<(), String> {
         let found = self.judge_written(dir, host)?;
         match self.own.iter().filter_map(|own| real(own).ok()).find(|own| own.starts_with(&found)) {
@@ -151,7 +134,7 @@ impl Allow {
         }
     }
 
-    /// Something that is written; returns where it is with links followed.
+    /// Checks a path that will be written, and returns it with links resolved.
     fn judge_written(&self, path: &Path, host: &str) -> Result<PathBuf, String> {
         let found = real(path)?;
         self.judge_own(path, &found)?;
@@ -210,7 +193,7 @@ fn refusal(what: &str, key: &str, host: &str) -> String {
     )
 }
 
-/// A path, and where it leads if that is elsewhere.
+/// Formats a path, with its resolved form if that differs.
 fn with_target(path: &Path, found: &Path) -> String {
     if path == found {
         return path.display().to_string();
@@ -218,10 +201,11 @@ fn with_target(path: &Path, found: &Path) -> String {
     format!("{} (which resolves to {})", path.display(), found.display())
 }
 
-/// The path with every link in it followed; what is not there yet is below the last folder that is.
+/// Resolves all links in a path. Components that do not exist yet are appended to the last one that
+/// does.
 ///
 /// # Errors
-/// It is not absolute, goes upwards, or has a link that leads nowhere: what is made there later could be anywhere.
+/// The path is relative, contains `..`, or has a dangling link, so its eventual target is unknown.
 pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
     let told = |error: io::Error| format!("{}: {error}", path.display());
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
@@ -248,7 +232,8 @@ pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// Whether a real path is one of these, or below one; a root that leads nowhere has nothing below it.
+/// Whether a resolved path is at or under one of the roots. A root that cannot be resolved matches
+/// nothing.
 fn is_below(found: &Path, roots: &[PathBuf]) -> bool {
     roots.iter().filter_map(|root| real(root).ok()).any(|root| found.starts_with(root))
 }

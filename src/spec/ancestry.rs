@@ -1,19 +1,21 @@
-//! Whether a spec file was made from the revision in force, as far as its lines tell.
+//! Estimates from its lines whether a spec file is based on the applied revision.
 
 use std::collections::BTreeSet;
 
-/// What a spec file is, beside the revision in force.
+/// How a spec file relates to the applied revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ancestry {
-    /// It says all that came since each earlier revision, or nothing tells otherwise.
+    /// It includes all changes since each earlier revision, or nothing shows otherwise.
     Newest,
     /// It is a copy of this earlier revision.
     CopyOf(u64),
-    /// It was made from an earlier one, and would undo what came since; what shows that.
+    /// It is based on an earlier revision and would undo later changes. The text gives the
+    /// evidence.
     Outdated(String),
 }
 
-/// `earlier`: the revisions before the one in force, as far as they are known.
+/// Compares `text` with the applied spec `newest`. `earlier` holds the known previous revisions,
+/// oldest first.
 pub fn ancestry<'a>(
     text: &str,
     newest: &str,
@@ -60,14 +62,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_lacks_what_came_since_was_made_from_an_earlier_revision() {
+    fn a_file_that_lacks_an_added_line_is_outdated() {
         assert_eq!(judge(SECOND), Ancestry::Newest);
         assert_eq!(judge(&SECOND.replace("5000", "6000")), Ancestry::Newest);
         assert_eq!(judge(&format!("{SECOND}[[node]]\nname = \"n3\"\n")), Ancestry::Newest);
         assert_eq!(judge(FIRST), Ancestry::CopyOf(1));
         let lacks = outdated("it lacks `name = \"n2\"`");
         assert_eq!(judge(&format!("# a note\n{FIRST}")), lacks);
-        // However much is edited, also on both.
+        // Unrelated edits, even in both texts, do not hide it.
         let more = "a = 1\nb = 2\nc = 3\nd = 4\n";
         let newest = format!("{more}{SECOND}");
         let earlier = [(1, FIRST), (2, SECOND)].into_iter();
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_says_what_was_taken_out_was_made_from_an_earlier_revision() {
+    fn a_file_that_has_a_removed_line_is_outdated() {
         let text = format!("# a note\n{SECOND}");
         let judged = ancestry(&text, FIRST, [(1, SECOND)].into_iter());
         assert_eq!(judged, outdated("it still contains `name = \"n2\"`"));

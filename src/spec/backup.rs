@@ -1,4 +1,4 @@
-//! What `[backup]` says: where backups go, when one is taken, and which of them stay.
+//! The settings of `[backup]`: destinations, schedule and retention.
 
 use std::{
     path::PathBuf,
@@ -10,36 +10,36 @@ use crate::{schedule::next_time, store_url::StoreUrl};
 /// `[backup]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupSpec {
-    /// The folders that backups go to, on each host; at least one.
+    /// The backup directories on each host. Never empty.
     pub to: Vec<PathBuf>,
-    /// Whether the file names object stores alone: then the one folder is where backups wait for their upload.
+    /// Whether the spec names only object stores. The single directory then stages backups for
+    /// upload.
     pub is_staging: bool,
     /// The object stores that backups are uploaded to.
     pub stores: Vec<StoreUrl>,
-    /// How those are reached; none: by the environment.
+    /// The object stores' credentials. `None` uses the environment.
     pub credentials_file: Option<PathBuf>,
-    /// The private keys of age; none: backups are not encrypted.
+    /// The file of age private keys. `None` disables encryption.
     pub key_file: Option<PathBuf>,
-    /// Further public keys that backups are encrypted to.
+    /// Additional public keys that backups are encrypted to.
     pub recipients: Vec<String>,
-    /// When one is taken.
     pub times: BackupTimes,
-    /// By how much later at most.
     pub jitter: Jitter,
-    /// Whether a member is made of each, to see that it serves.
+    /// Whether each backup is verified by a test restore.
     pub verify: bool,
-    /// Where a snapshot is before it is packed, and a member that is made of one; none is in one of the folders.
+    /// The directory for uncompressed snapshots and test restores. `None` uses one of the backup
+    /// directories.
     pub scratch: Option<PathBuf>,
-    /// The most bytes per second that a member is asked for.
+    /// The limit on snapshot transfers, in bytes per second.
     pub rate: Option<u64>,
-    /// So often what was written since is added to them; none: never.
+    /// The interval between deltas. `None` disables them.
     pub deltas: Option<Duration>,
-    /// Which of them stay.
     pub keep: Retention,
 }
 
 impl BackupSpec {
-    /// The rules for folders. One for staging only bridges the hours in which a store is down.
+    /// The retention rules for directories. A staging directory only has to cover an outage of the
+    /// store.
     #[must_use]
     pub fn for_folders(&self) -> Self {
         let mut rules = self.clone();
@@ -49,27 +49,26 @@ impl BackupSpec {
         rules
     }
 
-    /// The object stores that an earlier table did not name, or reached with another credentials file.
+    /// The object stores that `before` did not name, or reached with a different credentials file.
     #[must_use]
     pub fn new_stores(&self, before: Option<&Self>) -> Vec<&StoreUrl> {
         let known = before.filter(|it| it.credentials_file == self.credentials_file);
         self.stores.iter().filter(|url| known.is_none_or(|it| !it.stores.contains(url))).collect()
     }
 
-    /// When the next one is due after one at this time.
+    /// The time of the next backup after one at `last`, including jitter.
     #[must_use]
     pub fn next_after(&self, last: SystemTime) -> SystemTime {
         self.times.next_after(last) + self.jitter.after(last)
     }
 }
 
-/// Some time by which backups are late, each time another, so that those of many clusters do not begin at once. All agents of a cluster
-/// reckon with the same.
+/// A pseudorandom delay that keeps many clusters from starting backups at once. All agents of a
+/// cluster compute the same delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Jitter {
-    /// The most.
     pub most: Duration,
-    /// A number of the cluster's own.
+    /// Derived from the cluster's name.
     pub seed: u64,
 }
 
@@ -77,54 +76,55 @@ impl Jitter {
     fn after(&self, last: SystemTime) -> Duration {
         let seconds = last.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let mixed = (self.seed ^ seconds).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        // The high bits are the mixed ones.
+        // The multiplication mixes the high bits best.
         self.most.mul_f64(f64::from(u32::try_from(mixed >> 32).unwrap_or(0)) / f64::from(u32::MAX))
     }
 }
 
-/// When backups are taken.
+/// The backup schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupTimes {
-    /// So long after the last one.
+    /// A fixed interval after the last backup.
     Every(Duration),
-    /// As a cron expression says.
+    /// A cron schedule.
     Cron {
-        /// It, with its time zone; without one UTC is meant.
+        /// The expression, with an optional time zone that defaults to UTC.
         expression: String,
-        /// What `H` stands for in it: a number of the cluster's own.
+        /// The value of `H`, derived from the cluster's name.
         hash: u64,
     },
 }
 
 impl BackupTimes {
-    /// When the next one is due after one at this time.
+    /// The time of the next backup after one at `last`.
     #[must_use]
     pub fn next_after(&self, last: SystemTime) -> SystemTime {
         match self {
             Self::Every(pause) => last + *pause,
-            // What has no next time was refused when it was read.
+            // The parser rejects expressions that never match.
             Self::Cron { expression, hash } => next_time(expression, *hash, last).unwrap_or(last),
         }
     }
 }
 
-/// Which backups stay.
+/// The retention rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retention {
-    /// The latest so many, always.
+    /// This many of the latest backups are always kept.
     pub last: u32,
-    /// The newest of so many hours that have any.
+    /// The number of hours for which the newest backup is kept. Hours without a backup do not
+    /// count.
     pub hourly: u32,
-    /// The same of days.
+    /// As `hourly`, for days.
     pub daily: u32,
-    /// The same of weeks.
+    /// As `hourly`, for weeks.
     pub weekly: u32,
-    /// The same of months.
+    /// As `hourly`, for months.
     pub monthly: u32,
-    /// Older ones go.
+    /// Older backups are deleted.
     pub max_age: Option<Duration>,
-    /// What all of them may take in a folder; the oldest go first.
+    /// The size limit per directory. The oldest backups are deleted first.
     pub max_bytes: Option<u64>,
-    /// For so long what was written between two of them stays.
+    /// How long deltas are kept.
     pub deltas: Duration,
 }

@@ -1,5 +1,5 @@
-//! What a valid spec says, with every default filled in, and where a node's data is. Only `sections::build` makes a
-//! [`ClusterSpec`]; all later code reads it.
+//! The types of a validated spec, with all defaults filled in. Only `sections::build` creates a
+//! [`ClusterSpec`].
 
 use std::{
     collections::BTreeMap,
@@ -13,59 +13,52 @@ use serde::{Deserialize, Serialize};
 
 use crate::{backup::BackupSpec, window::Window};
 
-/// A cluster as its operator wants it.
+/// The desired state of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSpec {
-    /// Name of the cluster, in messages and in its control group's records.
+    /// Used in messages and in the control group's records.
     pub name: String,
-    /// Token of the cluster's first lineage; a later lineage brings its own (R9).
+    /// The token of the first lineage. Each later lineage has its own (R9).
     pub token: String,
-    /// Root of everything on disk; absolute if the spec's own path is.
+    /// The root of all files on disk. Absolute if the spec's path is.
     pub dir: PathBuf,
-    /// The nodes, in the order of the file; at least one.
+    /// The nodes in file order. Never empty.
     pub nodes: Vec<NodeSpec>,
-    /// The agent of each host.
     pub agent: AgentSpec,
-    /// How nodes are supervised.
     pub supervise: Supervise,
-    /// How changes are carried out.
     pub running: Running,
-    /// In which order, and how carefully.
     pub update: Update,
-    /// What is done when no quorum can come back.
     pub recovery: RecoverySpec,
-    /// Where backups go, and how often; none if none are taken.
+    /// `None` if backups are disabled.
     pub backup: Option<BackupSpec>,
-    /// How the room that databases take is looked after.
     pub space: SpaceSpec,
-    /// Where nodes' output goes.
     pub log: LogSpec,
-    /// The user nodes run as; the agent's own if absent.
+    /// The user that nodes run as. Defaults to the agent's user.
     pub user: Option<String>,
-    /// The manager's user once authentication is on.
+    /// The manager's etcd user when authentication is enabled.
     pub auth: Option<AuthSpec>,
-    /// The folder of certificates with `[tls] mode = "managed"`.
+    /// The PKI directory, with `[tls] mode = "managed"`.
     pub pki: Option<PathBuf>,
     /// The file that this was read from.
     pub source: PathBuf,
-    /// The version of control entries with which the newest of its tables and keys came: earlier builds refuse the file.
+    /// The control entry version that introduced the newest section or key in the file. Older
+    /// builds reject the file.
     pub entry_version: u32,
 }
 
 impl ClusterSpec {
-    /// Where a node's output goes.
+    /// The path of a node's log file.
     #[must_use]
     pub fn log_path(&self, node: &str) -> PathBuf {
         self.log.dir.join(format!("{node}.log"))
     }
 
-    /// The node of this name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeSpec> {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Names with advertised peer URLs, in the order of the file: what a first bootstrap records.
+    /// The names and advertised peer URLs in file order, as a first bootstrap records them.
     #[must_use]
     pub fn initial_cluster(&self) -> Vec<(String, Vec<String>)> {
         self.nodes
@@ -75,41 +68,37 @@ impl ClusterSpec {
     }
 }
 
-/// One node as its operator wants it.
+/// The desired state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSpec {
-    /// Name of the node, which is its etcd member name.
+    /// Also the name of its etcd member.
     pub name: String,
     /// Host name or IP address of the machine.
     pub host: String,
-    /// Where it serves clients: URLs on IP addresses or `localhost`.
+    /// These have IP addresses or `localhost` as hosts.
     pub listen_client_urls: Vec<String>,
-    /// What it tells clients to use.
     pub advertise_client_urls: Vec<String>,
-    /// Where it serves its peers.
     pub listen_peer_urls: Vec<String>,
-    /// What its peers use.
     pub advertise_peer_urls: Vec<String>,
-    /// Its data directory.
     pub data_dir: PathBuf,
-    /// Its write-ahead log, if outside of the data directory.
+    /// Set if the WAL is outside the data directory.
     pub wal_dir: Option<PathBuf>,
     /// Failure domain: nodes of one zone are expected to fail together.
     pub zone: Option<String>,
-    /// Which life of the member this is; a higher one than is recorded replaces the member.
+    /// A value higher than the recorded one replaces the member.
     pub incarnation: u64,
-    /// The program to run.
     pub binary: Binary,
-    /// etcd flags by name without dashes, resolved: product defaults < `[defaults.flags]` < `[node.flags]`.
+    /// etcd flags without leading dashes. `[node.flags]` overrides `[defaults.flags]`, which
+    /// overrides the built-in defaults.
     pub flags: BTreeMap<String, String>,
-    /// Further environment of the process, resolved: `[defaults]` < the node's own.
+    /// Additional environment variables. The node's own override those in `[defaults]`.
     pub environment: BTreeMap<String, String>,
 }
 
-/// The program of a node.
+/// The executable of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Binary {
-    /// `etcd-node` beside the running `etcd-manager`.
+    /// `etcd-node` in the directory of the running `etcd-manager`.
     InTree,
     /// Any etcd, by its absolute path.
     Path(PathBuf),
@@ -129,9 +118,9 @@ impl Binary {
 /// `[auth]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthSpec {
-    /// A user of the cluster, with the role `root`.
+    /// An etcd user with the `root` role.
     pub user: String,
-    /// Where its password is, on each host.
+    /// The password file on each host.
     pub password_file: PathBuf,
 }
 
@@ -140,24 +129,22 @@ pub struct AuthSpec {
 pub struct AgentSpec {
     /// Whether an edit of the spec file is applied without `apply`.
     pub auto_apply: bool,
-    /// The agent's own state.
+    /// The agent's state directory.
     pub state_dir: PathBuf,
-    /// Port of the agents, where there are several.
     pub port: u16,
-    /// The unix socket for the local command line: `agent.sock` in the state dir.
+    /// `agent.sock` in the state directory, for the local command line.
     pub socket: PathBuf,
 }
 
 /// `[supervise]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Supervise {
-    /// First pause before a node that ended is started again.
+    /// The first delay before restarting a node that exited.
     pub backoff_min: Duration,
-    /// Longest such pause.
+    /// The longest such delay.
     pub backoff_max: Duration,
-    /// This many ends within the window make a crash loop.
+    /// This many exits within `restart_window` are a crash loop.
     pub restart_limit: u32,
-    /// The window.
     pub restart_window: Duration,
     /// From SIGTERM to SIGKILL.
     pub stop_timeout: Duration,
@@ -168,87 +155,84 @@ pub struct Supervise {
 /// `[maintenance]`, `[apply]` and `[hooks]`
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Running {
-    /// When disruptive steps may begin; none = at any time.
+    /// When disruptive steps may start. Empty means any time.
     pub windows: Vec<Window>,
-    /// So long after an apply was asked for no further step of it begins.
+    /// No new step starts this long after an apply was requested.
     pub deadline: Option<Duration>,
-    /// Where an agent that has all nodes serves its metrics.
+    /// The metrics address of a single-machine agent.
     pub metrics: Option<SocketAddr>,
-    /// What is run before each step.
+    /// The hook to run before each step.
     pub before: Option<HookSpec>,
-    /// What is run after each step.
+    /// The hook to run after each step.
     pub after: Option<HookSpec>,
 }
 
-/// A program of the operator.
+/// An operator's executable and its time limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookSpec {
-    /// Its path.
     pub program: PathBuf,
-    /// How long it may take.
     pub timeout: Duration,
 }
 
 /// `[update]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
-    /// Node that a rolling restart begins with.
+    /// The first node of a rolling restart.
     pub canary: Option<String>,
     /// How long the first node of a rolling restart is watched.
     pub soak: Option<Duration>,
-    /// How long a learner must have kept up before it gets its vote.
+    /// How long a learner must keep up with the leader before it is promoted.
     pub learner_steady: Duration,
-    /// A learner that has not kept up within this time is taken out again.
+    /// A learner that has not caught up within this time is removed.
     pub learner_limit: Duration,
 }
 
 /// `[recovery]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverySpec {
-    /// Who may begin one.
     pub mode: RecoveryMode,
-    /// How long no quorum must have been able to come back.
+    /// How long the quorum must have been lost before a recovery is considered.
     pub after: Duration,
-    /// The most log entries that the cluster may lose by itself.
+    /// The maximum number of log entries that an automatic recovery may lose.
     pub loss_max: u64,
-    /// Pause after a recovery of its own.
+    /// The minimum time between automatic recoveries.
     pub cool_down: Duration,
-    /// Recoveries of its own within a day.
+    /// The maximum number of automatic recoveries per day.
     pub per_day: u32,
-    /// What switches a host off, so that a recovery of its own need not wait for it.
+    /// A program that powers a host off, so that an automatic recovery need not wait for it.
     pub fence: Option<HookSpec>,
-    /// Whether agents ask the others after a boot before they start nodes.
+    /// Whether an agent checks with the others after a boot before it starts nodes.
     pub boot_check: bool,
 }
 
-/// Who may begin a recovery.
+/// How a permanent loss of quorum is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryMode {
-    /// A person, who is not told that one is needed.
+    /// Only an operator starts a recovery, and the agents do not suggest one.
     Off,
-    /// A person.
+    /// The agents report that a recovery is needed and wait for an operator.
     Ask,
-    /// The cluster itself, too.
+    /// The agents may also recover automatically.
     Auto,
 }
 
 /// `[space]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpaceSpec {
-    /// Whether agents defragment members and cure a full quota.
+    /// Whether agents defragment members and clear an exhausted quota.
     pub auto: bool,
-    /// So many percent of a database must be free for that.
+    /// The percentage of a database that must be free before it is defragmented.
     pub defrag_percent: u64,
-    /// And so many bytes.
+    /// The number of bytes that must also be free.
     pub defrag_bytes: u64,
-    /// Size of the file that is given up when a disk is full; 0 = none.
+    /// The size of the file that is deleted when a disk fills up. Zero disables it.
     pub ballast: u64,
 }
 
 /// `[log]`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSpec {
-    /// Folder of one log file per node.
+    /// Holds one log file per node.
     pub dir: PathBuf,
     /// A log file is rotated at this size.
     pub max_bytes: u64,
@@ -256,38 +240,37 @@ pub struct LogSpec {
     pub keep: u32,
 }
 
-/// A data dir and the WAL dir outside of it, if any.
+/// The location of a node's data and WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct DataPlace {
-    /// The data dir.
     pub data_dir: PathBuf,
-    /// The write-ahead log, if outside of it.
+    /// Set if the WAL is outside the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_dir: Option<PathBuf>,
 }
 
 impl DataPlace {
-    /// Where the spec wants a node's data.
+    /// The location that the spec gives a node.
     #[must_use]
     pub fn of(node: &NodeSpec) -> Self {
         Self { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() }
     }
 
-    /// The node with its data here.
+    /// A copy of `node` that uses this location.
     #[must_use]
     pub fn give(&self, node: &NodeSpec) -> NodeSpec {
         let Self { data_dir, wal_dir } = self.clone();
         NodeSpec { data_dir, wal_dir, ..node.clone() }
     }
 
-    /// Where the write-ahead log is.
+    /// The WAL directory.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| Self::inside(&self.data_dir))
     }
 
-    /// Where a data dir has its log, if it is not outside.
+    /// The default WAL directory of a data directory.
     #[must_use]
     pub fn inside(data_dir: &Path) -> PathBuf {
         data_dir.join("member/wal")
@@ -304,27 +287,25 @@ impl fmt::Display for DataPlace {
     }
 }
 
-/// A node's data goes from one place to another.
+/// A move of a node's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relocation {
-    /// Where it is.
     pub from: DataPlace,
-    /// Where it is to be.
     pub to: DataPlace,
 }
 
 impl Relocation {
-    /// The way back.
+    /// The move that undoes this one.
     #[must_use]
     pub fn reversed(&self) -> Self {
         Self { from: self.to.clone(), to: self.from.clone() }
     }
 
-    /// The folders that are renamed or copied, in this order: the data dir, then the log.
+    /// The directories to rename or copy, in order: the data directory, then the WAL.
     #[must_use]
     pub fn folders(&self) -> Vec<(PathBuf, PathBuf)> {
         let Self { from, to } = self;
-        // A log inside goes along with its data dir.
+        // A WAL inside the data directory has already moved with it.
         let log = from.wal_dir.clone().unwrap_or_else(|| DataPlace::inside(&to.data_dir));
         let pairs = [(from.data_dir.clone(), to.data_dir.clone()), (log, to.log())];
         pairs.into_iter().filter(|(from, to)| from != to).collect()

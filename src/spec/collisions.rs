@@ -1,5 +1,5 @@
-//! What concerns nodes beside each other: what two of them, or one and the agent, cannot both have (names, addresses, folders),
-//! and what all members must have alike.
+//! Checks across nodes: names, addresses and directories must not collide, and some flags must be
+//! equal on all members.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::{
     raw::Spot,
 };
 
-/// Flags that etcd wants equal on all members.
+/// Flags that etcd requires to be equal on all members.
 const EQUAL: &[&str] = &[
     "auth-token",
     "auth-token-ttl",
@@ -76,7 +76,7 @@ fn listeners(drafts: &[Draft]) -> Vec<Listener<'_>> {
         .collect()
 }
 
-/// Reports addresses that two listeners of one machine share: once for each side of a node.
+/// Reports listeners on one machine that share an address, once per node and side.
 fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
     let all = listeners(drafts);
     let mut reported: Vec<(usize, &str)> = Vec::new();
@@ -118,7 +118,7 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
     }
 }
 
-/// Reports a URL that two nodes tell others to use. Listeners that collide have been reported with their cause already.
+/// Reports a URL that two nodes advertise, unless their listeners have already been reported.
 fn check_advertised(side: Side, drafts: &[Draft], report: &mut Report<'_>) {
     let of = |draft: &'_ Draft| -> Vec<Spot<Address>> {
         let urls = if side == CLIENT { &draft.client } else { &draft.peer };
@@ -161,19 +161,19 @@ fn listens_alike(side: Side, first: &Draft, second: &Draft) -> bool {
         && firsts.iter().any(|a| seconds.iter().any(|b| a.collides(b)))
 }
 
-/// A folder that something of the cluster has for itself.
+/// A directory that has a single owner.
 #[derive(Debug)]
 struct Folder {
     path: Spot<PathBuf>,
-    /// For people: `data dir of node n1`.
+    /// For messages, such as `data directory of node n1`.
     owner: String,
-    /// The machine it is on; none if it is on every machine.
+    /// `None` if the directory exists on every machine.
     machine: Option<String>,
-    /// Folders of one node may lie in each other.
+    /// The directories of one node may be nested.
     node: Option<usize>,
 }
 
-/// One that each machine has.
+/// A directory that exists on every machine.
 fn shared(owner: &str, path: &Spot<PathBuf>) -> Folder {
     Folder { path: path.clone(), owner: owner.to_owned(), machine: None, node: None }
 }
@@ -182,7 +182,7 @@ fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>)
     let mut folders =
         vec![shared("agent's state directory", state_dir), shared("log directory", log_dir)];
     for (at, draft) in drafts.iter().enumerate() {
-        // A node without a legal name or host has been reported; its folders would only repeat that.
+        // An invalid name or host has been reported already, and would cause follow-up errors here.
         if draft.name.is_none() || draft.machine.is_none() {
             continue;
         }
@@ -208,7 +208,7 @@ fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>)
     folders
 }
 
-/// Reports folders that are equal to, or inside of, another of the same machine.
+/// Reports directories on one machine that are equal or nested.
 fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
     for (at, later) in folders.iter().enumerate() {
         let clash = folders.iter().take(at).find(|earlier| overlap(earlier, later));
@@ -250,7 +250,7 @@ fn overlap(a: &Folder, b: &Folder) -> bool {
     same_machine && nested && !one_node
 }
 
-/// Warns where nodes differ in what all members must have alike.
+/// Warns about flags in [`EQUAL`] that differ between nodes.
 pub(crate) fn check_equal(drafts: &[Draft], report: &mut Report<'_>) {
     for flag in EQUAL {
         let mut values: Vec<Option<&String>> =

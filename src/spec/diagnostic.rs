@@ -1,5 +1,5 @@
-//! Mistakes in a spec, each with its code, place, reason and remedy, rendered with the line they stand on; and the nearest
-//! known name to a misspelt one.
+//! Errors and warnings in a configuration file. Each has a code, position, reason and suggested
+//! fix, and is rendered with its source line.
 
 use std::{fmt, ops::Range, path::Path};
 
@@ -7,23 +7,21 @@ use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, rendere
 
 use crate::secrets::masked;
 
-/// A file with more mistakes than this is no spec.
+/// Further diagnostics are dropped.
 const MISTAKES_MAX: usize = 200;
 
 macro_rules! codes {
     ($($name:ident = $text:literal),* $(,)?) => {
-        /// Stable code of a kind of mistake; docs/errors has a page for each.
+        /// A stable error code. Each has a page in docs/errors.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $(#[doc = $text] $name,)*
         }
 
         impl Code {
-            /// All of them.
             #[cfg(test)]
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// As it is printed.
             #[must_use]
             pub(crate) const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text),* }
@@ -66,29 +64,25 @@ impl fmt::Display for Code {
     }
 }
 
-/// Whether a mistake keeps the spec from being used.
+/// Whether a diagnostic prevents the spec from being used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// It does.
     Error,
-    /// The spec is used as it is.
     Warning,
 }
 
-/// One mistake, ready to be shown. Its `Display` is the whole rendered text, without colour.
+/// One error or warning. `Display` renders it with its source line, without colour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// What kind of mistake.
     pub code: Code,
-    /// Whether it keeps the spec from being used.
     pub severity: Severity,
-    /// Line from 1; 0 if the file could not be read.
+    /// Counted from 1. Zero if the file could not be read.
     pub line: usize,
-    /// Column in characters from 1; 0 if the file could not be read.
+    /// Counted in characters from 1. Zero if the file could not be read.
     pub column: usize,
-    /// What is wrong: one sentence.
+    /// The problem, in one sentence.
     pub reason: String,
-    /// What to do: one sentence.
+    /// The suggested fix, in one sentence.
     pub remedy: String,
     rendered: String,
 }
@@ -107,7 +101,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// All mistakes of a file, in the order of their places, the warnings among them too.
+/// All errors and warnings of a file, in source order.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct SpecErrors {
     /// At least one of them is an error.
@@ -127,18 +121,18 @@ impl fmt::Display for SpecErrors {
     }
 }
 
-/// A mistake as it is found: bytes instead of lines.
+/// A diagnostic before rendering, with byte offsets.
 #[derive(Debug)]
 pub(crate) struct Mistake {
     pub(crate) code: Code,
     pub(crate) span: Range<usize>,
     pub(crate) reason: String,
     pub(crate) remedy: String,
-    /// Another place that it has to do with.
+    /// A related span and its label.
     pub(crate) also: Option<(Range<usize>, String)>,
 }
 
-/// Collects the mistakes of one file.
+/// Collects the diagnostics of one file.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     file: String,
@@ -179,7 +173,7 @@ impl<'a> Report<'a> {
         );
     }
 
-    /// A mistake under [defaults] may be found once for each node: it is reported once.
+    /// Ignores duplicates, because an error in `[defaults]` is found once per node.
     pub(crate) fn push(&mut self, severity: Severity, mistake: Mistake) {
         let known = self.found.iter().any(|(_, known)| {
             known.code == mistake.code
@@ -196,7 +190,7 @@ impl<'a> Report<'a> {
         self.found.iter().any(|(severity, _)| *severity == Severity::Error)
     }
 
-    /// All of them, by place.
+    /// Renders all diagnostics in source order, with secrets masked.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
         self.found.sort_by_key(|(_, mistake)| (mistake.span.start, mistake.span.end));
         let Self { file, text, found } = self;
@@ -208,7 +202,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// A file that could not be read at all.
+/// The error for an unreadable file.
 pub(crate) fn unreadable(file: &Path, reason: String, remedy: String) -> SpecErrors {
     let code = Code::Unreadable;
     let level =
@@ -240,7 +234,7 @@ fn render(file: &str, text: &str, severity: Severity, mistake: Mistake) -> Diagn
     Diagnostic { code, severity, line, column, reason, remedy, rendered }
 }
 
-/// Wide enough never to cut a line of a sane file.
+/// The width is large enough that ordinary lines are never cut.
 const fn renderer() -> Renderer {
     Renderer::plain().decor_style(DecorStyle::Ascii).term_width(200)
 }
@@ -260,7 +254,7 @@ fn place(text: &str, at: usize) -> (usize, usize) {
     (line, column)
 }
 
-/// The known name that `given` was probably meant to be; none if nothing is near.
+/// The known name closest to a misspelt one, if any is close enough.
 pub(crate) fn nearest<'a>(
     given: &str,
     known: impl IntoIterator<Item = &'a str>,
@@ -279,7 +273,7 @@ mod tests {
     use crate::diagnostic::nearest;
 
     #[test]
-    fn a_slip_of_the_keyboard_finds_its_key_and_nonsense_finds_none() {
+    fn typos_get_a_suggestion_and_unrelated_words_do_not() {
         let known = ["client-port", "peer-port", "host", "flags"];
         assert_eq!(nearest("clinet-port", known), Some("client-port"));
         assert_eq!(nearest("client_port", known), Some("client-port"));

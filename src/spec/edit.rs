@@ -1,5 +1,5 @@
-//! Edits of a spec's text that keep its comments and layout: a node more, a node less, other values for one. The text
-//! that comes out is a spec by the loader's own rules, and says the same of every other node.
+//! Adds, removes or changes a node in the text of a spec, preserving comments and layout. The
+//! result is validated, and must leave all other nodes unchanged.
 
 #[cfg(test)]
 mod tests;
@@ -16,59 +16,40 @@ use crate::{
     load::{Loaded, parse},
 };
 
-/// What to change.
+/// A change to one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Edit {
-    /// A new `[[node]]` after the others.
-    Add {
-        /// Its name.
-        name: String,
-        /// Its other keys.
-        keys: Vec<(&'static str, Setting)>,
-    },
-    /// The `[[node]]` of this name goes.
-    Remove {
-        /// Its name.
-        name: String,
-    },
-    /// Other values for keys of the `[[node]]` of this name.
-    Set {
-        /// Its name.
-        name: String,
-        /// The keys.
-        keys: Vec<(&'static str, Setting)>,
-    },
+    /// Appends a `[[node]]`.
+    Add { name: String, keys: Vec<(&'static str, Setting)> },
+    /// Removes a `[[node]]`.
+    Remove { name: String },
+    /// Sets keys of a `[[node]]`.
+    Set { name: String, keys: Vec<(&'static str, Setting)> },
 }
 
 /// A value for a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setting {
-    /// A string.
     Text(String),
-    /// An integer.
     Number(i64),
-    /// An array of strings.
     List(Vec<String>),
 }
 
-/// Why a spec cannot be edited so. Nothing was written.
+/// Why an edit failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EditError {
-    /// The result would be no good spec: correct the command.
+    /// The original or the edited spec is invalid.
     #[error("{0}")]
     Spec(#[from] SpecErrors),
-    /// The node is not there, or is there already: correct the name.
+    /// The node does not exist, or already exists.
     #[error("{0}")]
     Name(String),
-    /// Only an editor can do it: edit the file by hand.
+    /// The file's layout cannot be edited safely.
     #[error("cannot edit the spec: {0}. Edit the file by hand and apply it")]
     ByHand(String),
 }
 
-/// Edits the text of the spec that lies at `source`. Returns the new spec with its text.
-///
-/// # Errors
-/// [`EditError`]; then the text stays as it is.
+/// Applies an edit to the text of the spec at `source`, and returns the new spec. Writes nothing.
 pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError> {
     let before = parse(source, text)?;
     let bare = text.trim_start_matches('\u{feff}');
@@ -93,7 +74,7 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
     Ok(after)
 }
 
-/// The keys that a node of the spec gives itself; empty if there is no such node.
+/// The keys set in a node's own table. Empty if there is no such node.
 #[must_use]
 pub fn keys_of(text: &str, name: &str) -> BTreeSet<String> {
     let Ok(document) = text.trim_start_matches('\u{feff}').parse::<DocumentMut>() else {
@@ -114,7 +95,7 @@ pub fn keys_of(text: &str, name: &str) -> BTreeSet<String> {
 }
 
 impl Edit {
-    /// The node that it is about.
+    /// The name of the edited node.
     pub fn name(&self) -> &str {
         let (Self::Add { name, .. } | Self::Remove { name } | Self::Set { name, .. }) = self;
         name
@@ -229,7 +210,7 @@ impl Setting {
     }
 }
 
-/// Whether each line ends as on Windows.
+/// Whether every line ends with CRLF.
 fn has_windows_lines(text: &str) -> bool {
     text.contains('\n') && text.matches('\n').count() == text.matches("\r\n").count()
 }
@@ -239,8 +220,8 @@ pub(crate) fn prefix(table: &Table) -> &str {
     table.decor().prefix().and_then(|prefix| prefix.as_str()).unwrap_or_default()
 }
 
-/// Of the comments above a header that goes, those that stay. The paragraph right above it speaks of it; but what stands
-/// above the first node may speak of all of them, unless it names this one.
+/// Selects the comments to keep when a table is removed. The paragraph directly above it is
+/// dropped. Above the first node it may describe all nodes, so it is kept unless it names this one.
 fn kept_comments(prefix: &str, name: &str, is_first: bool) -> String {
     let lines: Vec<&str> = prefix.split_inclusive('\n').collect();
     let blank = lines.iter().rposition(|line| line.trim().is_empty());
@@ -257,7 +238,7 @@ fn kept_comments(prefix: &str, name: &str, is_first: bool) -> String {
     if kept.trim().is_empty() { String::new() } else { kept }
 }
 
-/// Puts comments of a table that went before what follows it in the file.
+/// Attaches a removed table's remaining comments to whatever follows it.
 fn give_to_next(document: &mut DocumentMut, position: Option<isize>, kept: &str) {
     if kept.is_empty() {
         return;
@@ -279,7 +260,7 @@ fn ends_blank(comments: &str) -> bool {
     comments.lines().last().is_none_or(|line| line.trim().is_empty())
 }
 
-/// The table with the least position beyond this one.
+/// Finds the first table after position `after`.
 fn follow<'a>(table: &'a mut Table, after: isize, next: &mut Option<&'a mut Table>) {
     let consider = |table: &'a mut Table, next: &mut Option<&'a mut Table>| {
         let own = table.position().filter(|own| *own > after && !table.is_implicit());
@@ -303,13 +284,13 @@ fn follow<'a>(table: &'a mut Table, after: isize, next: &mut Option<&'a mut Tabl
     }
 }
 
-/// A further element, laid out as the last one.
+/// Appends an element, with the same layout as the last one.
 pub(crate) fn push(nodes: &mut Array, mut node: InlineTable) {
     let last = nodes.iter().last().and_then(|last| last.decor().prefix()?.as_str());
     let indent =
         last.and_then(|prefix| prefix.rfind('\n').map(|at| prefix.split_at(at).1.to_owned()));
     let mut prefix = indent.unwrap_or_else(|| " ".to_owned());
-    // A comment behind the last element stays behind it.
+    // A comment after the last element stays with that element.
     let rest = nodes.trailing().as_str().unwrap_or_default().to_owned();
     if rest.contains('#') {
         prefix = format!("{}{prefix}", rest.trim_end());
@@ -321,7 +302,7 @@ pub(crate) fn push(nodes: &mut Array, mut node: InlineTable) {
     nodes.push_formatted(element);
 }
 
-/// Takes an element out; the first keeps no blank in front.
+/// Removes an element. A new first element inherits the removed one's whitespace.
 pub(crate) fn take(nodes: &mut Array, at: usize) {
     let gone = nodes.remove(at);
     if at == 0

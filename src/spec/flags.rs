@@ -1,4 +1,4 @@
-//! `flags` and `environment` tables: which etcd flags may be given, their types, and the product's defaults.
+//! Validates the `flags` and `environment` tables, and merges them with the built-in defaults.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -10,7 +10,7 @@ use crate::{
     variables,
 };
 
-/// Flags that a careful operator would set, with the reason for docs/spec.md.
+/// The flags that the manager sets by default: name, value, and the reason shown in docs/spec.md.
 pub(crate) const PRODUCT_DEFAULTS: &[(&str, &str, &str)] = &[
     (
         "auto-compaction-mode",
@@ -51,7 +51,7 @@ pub(crate) const PRODUCT_DEFAULTS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Flags that are not the operator's to give, and what to do instead.
+/// Flags that a spec may not set, each with the alternative.
 const NOT_YOURS: &[(&str, &str)] = &[
     ("name", "use `name` of the [[node]]"),
     ("data-dir", "use `data-dir` of the [[node]]"),
@@ -80,7 +80,7 @@ const NOT_YOURS: &[(&str, &str)] = &[
     ("proxy", "remove it: the manager does not run proxies"),
 ];
 
-/// Flag, value, and what it risks.
+/// Flag values that cause a warning, each with its risk.
 const RISKY: &[(&str, &str, &str)] = &[
     ("unsafe-no-fsync", "true", "acknowledged writes can be lost in a power failure"),
     ("strict-reconfig-check", "false", "a membership change can cause permanent loss of quorum"),
@@ -90,7 +90,7 @@ const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 1000;
 const ELECTION_MS_MAX: u64 = 50_000;
 
-/// Whether the manager gives this flag itself, or nobody does.
+/// Whether a spec may not set this flag.
 pub(crate) fn is_not_yours(name: &str) -> bool {
     NOT_YOURS.iter().any(|(flag, _)| *flag == name)
 }
@@ -101,7 +101,8 @@ pub(crate) fn check_defaults(defaults: &Section, report: &mut Report<'_>) {
     variables::check(defaults, report);
 }
 
-/// The flags of a node: product defaults < `[defaults.flags]` < `[node.flags]`.
+/// Merges a node's flags. `[node.flags]` overrides `[defaults.flags]`, which overrides
+/// [`PRODUCT_DEFAULTS`].
 pub(crate) fn resolve(
     node: &Section,
     defaults: &Section,
@@ -117,7 +118,7 @@ pub(crate) fn resolve(
     flags
 }
 
-/// The further environment of a node: `[defaults.environment]` < `[node.environment]`.
+/// Merges a node's variables. `[node.environment]` overrides `[defaults.environment]`.
 pub(crate) fn environment(
     node: &Section,
     defaults: &Section,
@@ -184,7 +185,7 @@ fn unknown_flag(name: &Spot<String>, report: &mut Report<'_>) {
     report.error(Code::UnknownFlag, &name.span, reason, remedy);
 }
 
-/// Flags that only make sense with each other.
+/// Checks flags that depend on each other.
 fn check_together(
     flags: &BTreeMap<String, String>,
     node: &Section,
@@ -214,7 +215,7 @@ fn check_together(
     }
 }
 
-/// Where the first given one of these flags stands: with the node if it is there.
+/// The span of the first of these flags that is set, preferring the node's own table.
 fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range<usize> {
     let place = |section: &Section, flag: &str| {
         let pairs = section.pairs("flags")?;

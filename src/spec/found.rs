@@ -1,5 +1,5 @@
-//! Nodes that run before there is a spec: what they were started with, the spec that says the same, and in what they differ from
-//! a spec.
+//! Support for adoption: describes running etcd processes, generates a spec that matches them, and
+//! compares them with an existing spec.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use crate::{
     tls::{CLIENT_FLAGS, FILES, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare},
 };
 
-/// What a member that has its data does not read again, and where its data is, which is certain.
+/// Flags that are not compared: etcd ignores them once it has data, or they locate that data.
 const SETTLED: [&str; 7] = [
     "name",
     "data-dir",
@@ -30,31 +30,29 @@ const SETTLED: [&str; 7] = [
     "initial-cluster-token",
 ];
 
-/// A node that somebody else has started.
+/// A running etcd process that the manager did not start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundNode {
     /// Its `--name`.
     pub name: String,
-    /// Its program.
     pub binary: PathBuf,
-    /// Which etcd that is, such as `3.4.23`.
+    /// The etcd version, such as `3.4.23`.
     pub version: String,
-    /// The user it runs as; none if that is the agent's own.
+    /// `None` if it runs as the agent's user.
     pub user: Option<String>,
-    /// Its data dir.
     pub data_dir: PathBuf,
-    /// Its write-ahead log, if outside.
+    /// Set if the WAL is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The flags that it was given, by whatever way, with absolute paths.
+    /// The flags that were set by any means, with paths made absolute.
     pub flags: BTreeMap<String, String>,
-    /// Variables that change how it runs.
+    /// The environment variables that affect its behaviour.
     pub environment: BTreeMap<String, String>,
 }
 
 impl FoundNode {
-    /// The value of a flag that it runs with.
+    /// The effective value of a flag.
     fn value<'a>(&'a self, flag: &'a Flag) -> &'a str {
-        // etcd demands certificates wherever it has an authority for them.
+        // etcd requires client certificates whenever a trusted CA file is set.
         let authority = match flag.name {
             "client-cert-auth" => "trusted-ca-file",
             "peer-client-cert-auth" => "peer-trusted-ca-file",
@@ -66,21 +64,21 @@ impl FoundNode {
         self.flags.get(flag.name).map_or_else(|| flag.default_of(&self.version), String::as_str)
     }
 
-    /// URLs that it runs with, of one of its flags.
+    /// The effective value of a URL list flag.
     #[must_use]
     pub fn urls(&self, name: &str) -> Vec<String> {
         let value = flags::find(name).map_or("", |flag| self.value(flag));
         value.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect()
     }
 
-    /// All that it was started with, in the words of `wanted` where both mean the same: what differs then is a reason to restart
-    /// it.
+    /// The process's settings as a [`Launch`]. Equivalent values take the spelling of `wanted`, so
+    /// any remaining difference is a reason to restart.
     #[must_use]
     pub fn launch_beside(&self, wanted: &Launch) -> Launch {
         let mut environment = self.environment.clone();
         for (name, value) in &wanted.environment {
             let Some(flag) = flags::ALL.iter().find(|flag| flag.environment_name() == *name) else {
-                // The manager finds its own files by them.
+                // Only the manager reads these variables.
                 if *name == MANAGER_TRUSTS || MANAGER_SHOWS.contains(&name.as_str()) {
                     environment.insert(name.clone(), value.clone());
                 }
@@ -102,7 +100,7 @@ impl FoundNode {
         Launch { binary: self.binary.clone(), user: self.user.clone(), environment }
     }
 
-    /// The flags that a spec must have for it to run as it does, save those that `[tls]` stands for.
+    /// The flags that a spec needs to reproduce this process, except those that `[tls]` generates.
     fn settings(&self, has_tls: bool) -> BTreeMap<&str, &str> {
         let is_of_tls =
             |name: &str| has_tls && (CLIENT_FLAGS.contains(&name) || PEER_FLAGS.contains(&name));
@@ -117,7 +115,8 @@ impl FoundNode {
     }
 }
 
-/// What a spec would change of how nodes run, once they are restarted, by their names. `manager`: its program.
+/// The changes that a spec would make to each node at its next restart. `manager` is the path of
+/// `etcd-manager`.
 #[must_use]
 pub fn differences(
     nodes: &[&FoundNode],
@@ -133,36 +132,33 @@ pub fn differences(
     changes.collect()
 }
 
-/// A node and what others know of it.
+/// A running process with its host and its member list entry.
 #[derive(Debug, Clone)]
 pub struct ListedNode {
-    /// Its host, as that host's agent calls it.
+    /// The host's name according to its agent.
     pub host: String,
-    /// Where the cluster reaches it.
+    /// The peer URLs in the member list.
     pub peer_urls: Vec<String>,
-    /// How it runs.
     pub found: FoundNode,
 }
 
-/// What a spec says besides its nodes.
+/// The cluster-wide settings of a generated spec.
 #[derive(Debug, Clone, Default)]
 pub struct Surroundings {
-    /// Name of the cluster.
     pub name: String,
-    /// Root of what the manager writes, if it is not to be beside the spec.
+    /// `[cluster] dir`, if the default is unsuitable.
     pub dir: Option<PathBuf>,
-    /// Port of the agents.
     pub agent_port: u16,
-    /// Authorities by which the manager knows nodes that name none themselves.
+    /// The CA file that the manager uses for nodes that have none configured.
     pub trusted: Option<PathBuf>,
     /// The program that a spec without `binary` runs, if that key is to be omitted for it.
     pub default_binary: Option<PathBuf>,
 }
 
-/// The text of a spec by which these nodes run as they do.
+/// Generates a spec that reproduces these processes.
 ///
 /// # Errors
-/// What no spec can say.
+/// Their configuration cannot be expressed in a spec.
 pub fn describe(nodes: &[ListedNode], around: &Surroundings) -> Result<String, String> {
     let mut text = format!(
         "# Generated by `etcd-manager adopt` from the running processes. See docs/spec.md for \
@@ -220,7 +216,7 @@ fn texts(pairs: &BTreeMap<String, String>) -> BTreeMap<&str, &str> {
     pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-/// What all of them have.
+/// The entries that all maps share.
 fn in_all<'a>(each: &[BTreeMap<&'a str, &'a str>]) -> BTreeMap<&'a str, &'a str> {
     let Some((first, others)) = each.split_first() else { return BTreeMap::new() };
     let is_everywhere = |(name, value): &(&&'a str, &&'a str)| {
@@ -254,7 +250,8 @@ fn one_user(nodes: &[ListedNode]) -> Result<Option<&str>, String> {
     ))
 }
 
-/// `[tls]`, if clients are served with TLS. Peers of a real etcd may use it by flags of their own.
+/// Generates `[tls]` if clients are served over TLS. Peer-only TLS of upstream etcd is expressed as
+/// flags instead.
 fn tls(nodes: &[ListedNode], around: &Surroundings) -> Result<Option<String>, String> {
     let is_on = |node: &ListedNode| {
         let urls =
@@ -287,7 +284,8 @@ fn tls(nodes: &[ListedNode], around: &Surroundings) -> Result<Option<String>, St
     Ok(Some(text))
 }
 
-/// A path that is right for each node once its name and host are put in; nothing if none is given.
+/// Finds one path template, using `{node}` or `{host}`, that matches every node. `None` if no node
+/// sets the key.
 fn one_path(key: &str, given: &[(&ListedNode, &String)]) -> Result<Option<String>, String> {
     if given.is_empty() {
         return Ok(None);

@@ -1,59 +1,53 @@
-//! What somebody wants done, with what options.
+//! The goal of a request to the agents, as stored in the control log.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// What is to be done.
+/// The state that the planner works towards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "goal", rename_all = "kebab-case")]
 pub enum Goal {
-    /// Make the cluster what the spec says.
+    /// Makes the cluster match the spec.
     Converge(ApplyOptions),
-    /// Stop these nodes.
     Stop {
-        /// The nodes.
         nodes: BTreeSet<String>,
     },
-    /// Start these nodes.
     Start {
-        /// The nodes.
         nodes: BTreeSet<String>,
     },
-    /// Stop all nodes, put their data dirs away, and end the lineage.
+    /// Stops all nodes, archives their data and ends the lineage.
     Destroy {
-        /// Name of the cluster, as the operator typed it.
+        /// The cluster name that the operator confirmed.
         cluster: String,
     },
-    /// Restart this node.
     Restart {
-        /// The node.
         node: String,
-        /// Its process when this was asked for; the goal is reached when another one runs.
+        /// The node's PID at the time of the request. The goal is reached when a different process
+        /// runs.
         pid: Option<u32>,
     },
 }
 
-/// How far and when the cluster is made what the spec says.
+/// The scope and timing of an apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyOptions {
-    /// The revision of the spec that it works towards, and no other; 0 in records of earlier builds.
+    /// The spec revision to converge to. Zero in records from older builds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: u64,
-    /// After this wall time, in milliseconds since 1970, no further step begins.
+    /// No new step starts after this Unix time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// Whether disruptive steps need no maintenance window.
+    /// Whether to ignore maintenance windows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub at_once: bool,
-    /// Only what concerns these nodes: the cluster wants it by itself, and nobody has asked for more. Empty: everything. Since
-    /// version 7.
+    /// Limits an automatic repair to these nodes. Empty means all nodes. Added in entry version 7.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub only: BTreeSet<String>,
 }
 
 impl Goal {
-    /// Its name in the status document.
+    /// The goal's name in the status JSON.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {

@@ -1,4 +1,5 @@
-//! Every key of `cluster.toml`: the one table from which the reader works and docs/spec.md is generated.
+//! Every key of `cluster.toml` and `agent.toml`. This table drives the parser and generates the
+//! reference pages.
 
 /// A table of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +46,7 @@ impl Table {
         Self::Agent,
     ];
 
-    /// Those of `agent.toml`.
+    /// The tables of `agent.toml`.
     pub(crate) const OF_AGENT: [Self; 3] = [Self::HostAgent, Self::HostTls, Self::HostAllow];
 
     /// Its name in the file.
@@ -70,7 +71,7 @@ impl Table {
         }
     }
 
-    /// As its header is written.
+    /// The table's TOML header.
     pub(crate) const fn header(self) -> &'static str {
         match self {
             Self::Cluster => "[cluster]",
@@ -98,7 +99,7 @@ impl Table {
     }
 }
 
-/// What a key's value is.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A string.
@@ -111,15 +112,15 @@ pub(crate) enum Kind {
     Whole { min: i64, max: i64, unit: &'static str },
     /// A boolean.
     Switch,
-    /// A string such as `"1m30s"`, more than zero.
+    /// A positive duration such as `"1m30s"`.
     Duration,
     /// A string or an array of strings.
     Urls,
-    /// The same, of paths.
+    /// A path or an array of paths.
     Paths,
-    /// Names, one or several.
+    /// A name or an array of names.
     Words,
-    /// The same, of maintenance windows.
+    /// A maintenance window or an array of them.
     Windows,
     /// A table of etcd flags.
     Flags,
@@ -128,7 +129,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// For people: the type and its unit.
+    /// The type and unit, for the reference page.
     #[cfg(test)]
     pub(crate) fn describe(self) -> String {
         match self {
@@ -149,7 +150,7 @@ impl Kind {
 }
 
 impl Kind {
-    /// For a remedy: `give …`.
+    /// Describes the expected value, for a diagnostic.
     pub(crate) fn wanted(self) -> String {
         match self {
             Self::Text => "a string, in quotes".to_owned(),
@@ -172,7 +173,6 @@ impl Kind {
     }
 }
 
-/// One key.
 #[derive(Debug)]
 #[cfg_attr(
     not(test),
@@ -182,7 +182,7 @@ pub(crate) struct Key {
     pub(crate) table: Table,
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
-    /// For people; "required" where there is none.
+    /// The default as shown in the reference page, or "required".
     pub(crate) default: &'static str,
     pub(crate) meaning: &'static str,
 }

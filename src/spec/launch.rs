@@ -1,6 +1,6 @@
-//! A [`Launch`] is all that a node process is started with: the spec's settings as environment variables, which etcd 3.4, 3.5
-//! and our node all take. It is recorded at the start and compared with what the spec wants now: the difference is the reason
-//! of a restart.
+//! A [`Launch`] holds everything that a node process is started with. Settings are passed as
+//! environment variables, which etcd 3.4, 3.5 and `etcd-node` all accept. The launch is recorded at
+//! each start, and a difference from the current spec is the reason for a restart.
 
 use std::{
     collections::BTreeMap,
@@ -16,30 +16,30 @@ use crate::{
     lineage::Lineage,
 };
 
-/// Variables that only concern the forming of a cluster: their change is no reason to restart.
+/// Variables that matter only during a bootstrap. Changing them needs no restart.
 const BOOTSTRAP_ONLY: [&str; 4] = [
     "ETCD_INITIAL_CLUSTER",
     "ETCD_INITIAL_CLUSTER_STATE",
     "ETCD_INITIAL_CLUSTER_TOKEN",
     base::flags::AWAITS_RESTORE,
 ];
-/// Where a node's data and its peers' way to it are: with others it is not what it was.
+/// Variables that locate a node's data and peer listener. A rollback cannot change them.
 const PLACES: [&str; 4] =
     ["ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_INITIAL_ADVERTISE_PEER_URLS", "ETCD_LISTEN_PEER_URLS"];
 
-/// What a node process is started with.
+/// The binary, user and environment of a node process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
-    /// The program.
     pub binary: PathBuf,
-    /// The user it runs as; the agent's own if absent.
+    /// Defaults to the agent's user.
     pub user: Option<String>,
-    /// Its whole added environment: `ETCD_*` and the spec's own.
+    /// The `ETCD_*` variables and the spec's additional ones.
     pub environment: BTreeMap<String, String>,
 }
 
 impl Launch {
-    /// Hexadecimal SHA-256 over everything whose change needs a restart. Stable across builds: it is recorded.
+    /// The hexadecimal SHA-256 of everything whose change needs a restart. It is stored, so it must
+    /// be stable across builds.
     #[must_use]
     pub fn digest(&self) -> String {
         let mut hash = Sha256::new();
@@ -57,10 +57,11 @@ impl Launch {
         base::hex(&hash.finalize())
     }
 
-    /// The same once more, in place of `wanted`: what counts only without data is as wanted, so it is never `new` again (R2).
+    /// This launch as a rollback from `wanted`. Bootstrap variables come from `wanted`, so the node
+    /// never starts as `new` again (R2).
     ///
     /// # Errors
-    /// Its data or its peers' way to it would be elsewhere: then there is no way back.
+    /// The data directories or peer URLs have changed, so no rollback is possible.
     pub fn again(&self, wanted: &Self) -> Result<Self, String> {
         let of = |launch: &Self, name: &str| launch.environment.get(name).cloned();
         if let Some(name) = PLACES.into_iter().find(|name| of(self, name) != of(wanted, name)) {
@@ -74,7 +75,7 @@ impl Launch {
         Ok(launch)
     }
 
-    /// What differs in `wanted`, in a stable order; empty exactly if the digests are equal.
+    /// The differences from `wanted`, in a stable order. Empty exactly if the digests are equal.
     #[must_use]
     pub fn changes(&self, wanted: &Self) -> Vec<LaunchChange> {
         let mut changes = Vec::new();
@@ -98,17 +99,17 @@ impl Launch {
     }
 }
 
-/// One difference between what runs and what is wanted. Shown as `snapshot-count 100000 -> 50000`, or, of a change
-/// that has no values, as `what` alone.
+/// One difference between a process and the spec. Displayed as `snapshot-count 100000 -> 50000`, or
+/// as `what` alone if there are no values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LaunchChange {
     #[serde(skip)]
     kind: ChangeKind,
-    /// A flag's name, `binary`, `user`, a variable's name; or a sentence, if both values are absent.
+    /// A flag name, a variable name, `binary` or `user`. A sentence if both values are absent.
     pub what: String,
-    /// What runs; absent if it was not set.
+    /// The running value, if set.
     pub from: Option<String>,
-    /// What the spec wants; absent if it is no longer set.
+    /// The spec's value, if set.
     pub to: Option<String>,
 }
 
@@ -121,20 +122,20 @@ enum ChangeKind {
 }
 
 impl LaunchChange {
-    /// Whether it is another program, and not only how it runs.
+    /// Whether the executable changes, as opposed to its configuration.
     #[must_use]
     pub fn is_of_program(&self) -> bool {
         self.kind == ChangeKind::Program
     }
 
-    /// Another file lies where the process's program was.
+    /// The binary has been replaced on disk since the process started.
     #[must_use]
     pub fn replaced(binary: &Path) -> Self {
         let what = format!("the binary at {} was replaced", binary.display());
         Self { kind: ChangeKind::Program, what, from: None, to: None }
     }
 
-    /// The bundles of authorities hold something else, and the program reads them only when it starts.
+    /// The CA bundles have changed, and the binary reads them only at startup.
     #[must_use]
     pub fn new_authorities() -> Self {
         let what = "the CA certificates in its ca.pem changed, and etcd reads them only at startup";
@@ -160,15 +161,15 @@ fn restarts(variable: &str) -> bool {
     !BOOTSTRAP_ONLY.contains(&variable)
 }
 
-/// A variable as its flag, if it is one of etcd's.
+/// The flag name for an `ETCD_*` variable. Other names are unchanged.
 fn spelled(variable: &str) -> String {
     variable
         .strip_prefix("ETCD_")
         .map_or_else(|| variable.to_owned(), |rest| rest.to_lowercase().replace('_', "-"))
 }
 
-/// All `ETCD_*` variables of a node, and the spec's own. Token, members and initial state are the lineage record's: the
-/// spec cannot change them (R2, R9).
+/// A node's `ETCD_*` variables and the spec's additional ones. The token, initial members and
+/// initial state come from the lineage record, never from the spec (R2, R9).
 #[must_use]
 pub fn environment(
     spec: &ClusterSpec,
@@ -181,7 +182,7 @@ pub fn environment(
     environment
 }
 
-/// The same as a command: the program and its flags. The spec's further environment is not in it.
+/// The node's settings as a binary and flags. Omits the spec's additional variables.
 #[must_use]
 pub fn command_line(
     spec: &ClusterSpec,
@@ -195,7 +196,7 @@ pub fn command_line(
     std::iter::once(program).chain(flags).collect()
 }
 
-/// All that a node's process is started with. `manager`: path of the running `etcd-manager`.
+/// Builds a node's launch. `manager` is the path of the running `etcd-manager`.
 #[must_use]
 pub fn launch(spec: &ClusterSpec, node: &NodeSpec, lineage: &Lineage, manager: &Path) -> Launch {
     Launch {

@@ -1,5 +1,5 @@
-//! The lineage record: written by the control group before a cluster is formed, and the only source of token and initial
-//! state. The spec has no say in either (R2).
+//! The lineage record, which identifies one generation of a cluster. The control group writes it
+//! before the bootstrap. It is the only source of the token and the initial cluster state (R2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,19 @@ use uuid::Uuid;
 
 use crate::{cluster::ClusterSpec, nodes::INCARNATION_FIRST};
 
-/// `initial-cluster-state`, which only goes forward: `New` once, in the bootstrap that the record prepares, and `Existing` for ever after.
+/// `initial-cluster-state`. It is `New` during the prepared bootstrap, and `Existing` permanently
+/// afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InitialState {
-    /// Prepared: the recorded member set may be started as a new cluster.
+    /// The recorded members may be started as a new cluster.
     New,
-    /// The cluster was formed; nothing is ever started as `new` again.
+    /// The cluster is formed. No node is started as `new` again.
     Existing,
 }
 
 impl InitialState {
-    /// etcd's word for it.
+    /// The value of etcd's flag.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -31,43 +32,43 @@ impl InitialState {
     }
 }
 
-/// Identity of a cluster's current lineage.
+/// The identity and members of the cluster's current generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// The cluster's identity, for life.
+    /// Identifies the cluster across all its generations.
     pub uuid: Uuid,
     /// The lineage's token (R9).
     pub token: String,
-    /// Generation; a recovery takes a higher one.
+    /// The generation number. Each recovery raises it.
     #[serde(with = "epoch_number")]
     pub epoch: Epoch,
-    /// How far the bootstrap came (R2).
+    /// The progress of the bootstrap (R2).
     pub initial_state: InitialState,
-    /// The members of the bootstrap: name and advertised peer URLs. They make the cluster's id, so they stay.
+    /// The names and advertised peer URLs of the initial members. They determine the cluster ID, so
+    /// they never change.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// Nodes that joined later.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub joined: BTreeMap<String, Joined>,
-    /// Incarnations of the bootstrap's members, where not the first.
+    /// The incarnations of initial members, where not 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnations: BTreeMap<String, u64>,
-    /// Nodes whose first membership has ended: their bootstrap ids are never theirs again.
+    /// Nodes whose initial member has been removed. They never use that member ID again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub left: BTreeSet<String>,
-    /// What etcd calls the cluster id, of a cluster that ran before the manager kept it: its first members are not known.
-    /// Since version 8.
+    /// The etcd cluster ID of an adopted cluster, whose initial members are unknown. Added in entry
+    /// version 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<u64>,
 }
 
-/// How a node came into a cluster that was formed before.
+/// The record of a node that joined after the bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
-    /// The id that the cluster gave it, as a number.
+    /// The member ID that the cluster assigned.
     pub member: u64,
-    /// Whether it was given its vote.
+    /// Whether it has been promoted.
     pub votes: bool,
-    /// Which life of the member it is.
     #[serde(default = "first_incarnation")]
     pub incarnation: u64,
     /// The members when it joined, itself included: its `initial-cluster`.
@@ -96,8 +97,8 @@ impl Lineage {
         }
     }
 
-    /// The record of a cluster that ran before the manager kept it, with its members as they are: name, id, peer URLs, and whether
-    /// each has a vote. `before`: the epoch of the last cluster that this manager had.
+    /// The record for an adopted cluster. Each member is given as name, ID, peer URLs and whether
+    /// it votes. `before` is the epoch of this manager's previous cluster.
     #[must_use]
     pub fn adopted(
         spec: &ClusterSpec,
@@ -124,8 +125,8 @@ impl Lineage {
         Self { uuid: identity.cluster, epoch: identity.epoch, token: identity.token, ..self }
     }
 
-    /// The record of another cluster in the place of one that was destroyed in this epoch: a higher epoch, and so a token,
-    /// cluster id and member ids that nothing of the old one has (R2, R9).
+    /// The record for a cluster that replaces one destroyed in epoch `destroyed`. The higher epoch
+    /// gives it a new token, cluster ID and member IDs (R2, R9).
     #[must_use]
     pub fn after_destroyed(spec: &ClusterSpec, uuid: Uuid, destroyed: Epoch) -> Self {
         Self::of_epoch(spec, uuid, Epoch::new(destroyed.get() + 1))
@@ -135,7 +136,7 @@ impl Lineage {
         Self { token: format!("{}-{epoch}", spec.token), epoch, ..Self::first(spec, uuid) }
     }
 
-    /// What stands in the members' data dirs and records (docs/on-disk.md).
+    /// The identity stored in the members' data directories and records (docs/on-disk.md).
     #[must_use]
     pub fn identity(&self) -> lineage::Identity {
         lineage::Identity {
@@ -146,22 +147,22 @@ impl Lineage {
         }
     }
 
-    /// The record that takes the place of a prepared one which never formed a cluster: a higher epoch and a token that
-    /// no process of the old one has (R2, R9).
+    /// Replaces a prepared record that never formed a cluster. The higher epoch gives it a token
+    /// that no earlier process has (R2, R9).
     #[must_use]
     pub fn after_abort(&self, spec: &ClusterSpec) -> Self {
         assert!(self.initial_state == InitialState::New, "a formed cluster is never given up (R2)");
         Self::of_epoch(spec, self.uuid, Epoch::new(self.epoch.get() + 1))
     }
 
-    /// The record once the cluster is formed. It stays so for ever (R2).
+    /// The record after the cluster has formed. This is irreversible (R2).
     #[must_use]
     pub fn sealed(&self) -> Self {
         Self { initial_state: InitialState::Existing, ..self.clone() }
     }
 
-    /// Cluster and member id that a node's data directory must hold: what it joined as, else what the bootstrap made it.
-    /// Nothing for a node that is not in the cluster by this record.
+    /// The cluster and member IDs that a node's data directory must hold. `None` if the record does
+    /// not list the node as a member.
     #[must_use]
     pub fn member(&self, node: &str) -> Option<(ClusterId, MemberId)> {
         match self.joined.get(node) {
@@ -171,7 +172,7 @@ impl Lineage {
         }
     }
 
-    /// Which life of a node's member is in the cluster by this record; nothing for a node that is not.
+    /// The recorded incarnation of a node, if it is a member.
     #[must_use]
     pub fn incarnation(&self, node: &str) -> Option<u64> {
         match self.joined.get(node) {
@@ -181,7 +182,7 @@ impl Lineage {
         }
     }
 
-    /// The nodes that are in the cluster by this record, in the order of the bootstrap and then by name.
+    /// The recorded members: initial ones in bootstrap order, then later ones by name.
     pub fn members(&self) -> impl Iterator<Item = &str> {
         let first = self.initial_cluster.iter().map(|(name, _)| name.as_str());
         let first =
@@ -189,7 +190,7 @@ impl Lineage {
         first.chain(self.joined.keys().map(String::as_str))
     }
 
-    /// How many have a vote, as far as is recorded: a promotion just before a crash may be missing.
+    /// The recorded number of voters. A promotion just before a crash may be missing.
     #[must_use]
     pub fn voters(&self) -> usize {
         let votes = |node: &&str| self.joined.get(*node).is_none_or(|joined| joined.votes);
@@ -202,15 +203,16 @@ impl Lineage {
         self.joined.get(node).map_or(&self.initial_cluster, |joined| &joined.initial_cluster)
     }
 
-    /// Cluster and member id that a bootstrap by this record gives a node, by etcd's algorithm: hashes of peer URLs and
-    /// token. So a data directory tells whether it is of this lineage.
+    /// The cluster and member IDs that etcd derives for an initial member from its peer URLs and
+    /// the token. They show whether a data directory belongs to this lineage.
     #[must_use]
     pub fn bootstrap_member(&self, node: &str) -> Option<(ClusterId, MemberId)> {
         let (_, urls) = self.initial_cluster.iter().find(|(name, _)| name == node)?;
         Some((self.cluster_id(), MemberId::new(self.member_id(urls))))
     }
 
-    /// What etcd calls the cluster id: of its first members and the token.
+    /// The etcd cluster ID: the adopted one, or else derived from the initial members and the
+    /// token.
     pub fn cluster_id(&self) -> ClusterId {
         if let Some(cluster) = self.adopted {
             return ClusterId::new(cluster);
@@ -229,7 +231,7 @@ impl Lineage {
     }
 }
 
-/// Records of earlier builds name none.
+/// The serde default for records from older builds, which have no incarnation.
 pub const fn first_incarnation() -> u64 {
     INCARNATION_FIRST
 }

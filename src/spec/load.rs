@@ -1,4 +1,4 @@
-//! From a file to a spec: read, parse, check, and all mistakes of the file at once.
+//! Reads, parses and validates a spec file, reporting all errors at once.
 
 use std::{
     io::Read,
@@ -13,41 +13,38 @@ use crate::{
     raw, sections,
 };
 
-/// A spec is written by hand: more than this is some other file.
+/// A larger file is assumed not to be a spec.
 const SPEC_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A spec as loaded.
+/// A valid spec with its source text and warnings.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// What it says.
     pub spec: ClusterSpec,
-    /// Mistakes that do not keep it from being used.
     pub warnings: Vec<Diagnostic>,
-    /// The file's content.
     pub text: String,
     /// Hexadecimal SHA-256 of the content.
     pub digest: String,
 }
 
-/// Reads a spec file.
+/// Loads a spec file.
 ///
 /// # Errors
-/// Everything that is wrong with it. Correct the file and try again.
+/// Every error in the file.
 pub fn load(path: &Path) -> Result<Loaded, SpecErrors> {
     let (source, text) = read(path)?;
     parse_as(path, &source, &text)
 }
 
-/// The agent's state dir that a spec file names, even if the rest of it is wrong: a mistake in the file must not hide a
-/// running cluster.
+/// Reads the agent's state directory from a spec file. Other errors are ignored, so that they
+/// cannot hide a running cluster.
 ///
 /// # Errors
-/// If the file cannot be read, or not even so much can be made out.
+/// The file is unreadable, is not TOML, or has no valid cluster name or token.
 pub fn state_dir(path: &Path) -> Result<PathBuf, SpecErrors> {
     load_despite_mistakes(path).map(|spec| spec.agent.state_dir)
 }
 
-/// What can be made out of a spec file, only to find its agents.
+/// Loads as much of a spec as possible. Use the result only to find the agents.
 ///
 /// # Errors
 /// As [`state_dir`].
@@ -65,7 +62,7 @@ fn read(path: &Path) -> Result<(PathBuf, String), SpecErrors> {
     read_file(path, "pass the path of a readable cluster.toml; see config/ for examples")
 }
 
-/// A file's whole path and its text.
+/// Returns the file's absolute path and its text.
 pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), SpecErrors> {
     let refuse = |reason: String| unreadable(path, reason, remedy.to_owned());
     let source = std::path::absolute(path)
@@ -85,10 +82,11 @@ pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), 
     Ok((source, text))
 }
 
-/// Reads the text of a spec that lies, or would lie, at `source`; its relative paths are against that file's folder.
+/// Parses the text of a spec. Relative paths are resolved against the directory of `source`, which
+/// need not exist.
 ///
 /// # Errors
-/// Everything that is wrong with it.
+/// Every error in the text.
 pub fn parse(source: &Path, text: &str) -> Result<Loaded, SpecErrors> {
     parse_as(source, source, text)
 }
@@ -111,7 +109,8 @@ fn parse_as(shown: &Path, source: &Path, text: &str) -> Result<Loaded, SpecError
     }
 }
 
-/// The file by its folder's real path, so that a relative path means the same from wherever it is named.
+/// Resolves links in the file's directory, so that relative paths do not depend on how the file was
+/// named.
 fn with_real_folder(path: &Path) -> std::io::Result<PathBuf> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(std::io::Error::other("not a file"));

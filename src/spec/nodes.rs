@@ -1,4 +1,5 @@
-//! One `[[node]]` into a [`NodeSpec`], with the places of what collides with other nodes.
+//! Builds a [`NodeSpec`] from one `[[node]]`, and keeps the source spans that collision checks
+//! need.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -14,7 +15,7 @@ use crate::{
     tls::{self, Tls},
 };
 
-/// The life of a member whose node names none.
+/// The default `incarnation`.
 pub const INCARNATION_FIRST: u64 = 1;
 pub(crate) const CLIENT: Side = Side {
     name: "client",
@@ -31,7 +32,7 @@ pub(crate) const PEER: Side = Side {
     port_default: 2380,
 };
 
-/// A node in the making.
+/// A node that has been read but not yet checked against the others.
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(crate) spec: NodeSpec,
@@ -41,11 +42,11 @@ pub(crate) struct Draft {
     pub(crate) peer: Urls,
     pub(crate) data_dir: Spot<PathBuf>,
     pub(crate) wal_dir: Option<Spot<PathBuf>>,
-    /// Place of each flag that the node itself gives.
+    /// The flags in the node's own table, with their spans.
     pub(crate) flag_spans: Vec<Spot<String>>,
 }
 
-/// Client or peer.
+/// The keys and default port for clients or for peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Side {
     pub(crate) name: &'static str,
@@ -55,7 +56,8 @@ pub(crate) struct Side {
     port_default: u16,
 }
 
-/// Reads one node; what cannot be made out is reported and left empty. `broken`: parts of the file may be missing.
+/// Reads one node. Invalid values are reported and left empty. If the file is `broken` by syntax
+/// errors, missing keys are not reported.
 pub(crate) fn draft(
     section: &Section,
     context: &Context<'_>,
@@ -172,8 +174,8 @@ fn port(side: Side, section: &Section, defaults: &Section) -> u16 {
         .unwrap_or(side.port_default)
 }
 
-/// etcd binds to IP addresses only, so for a name it is all of the machine's. Clients on the machine itself are served
-/// on loopback too.
+/// etcd binds only to IP addresses, so a host name becomes 0.0.0.0. Clients are also served on
+/// loopback.
 fn default_listen(side: Side, host: &Host, port: u16) -> Vec<Address> {
     let all = Host::Ip(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let local = Host::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -207,10 +209,10 @@ fn addresses(
     read
 }
 
-/// What the sections of nodes need to know of the rest.
+/// The cluster-wide settings that are needed to read a node.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
-    /// Folder of the spec file.
+    /// The directory of the spec file.
     pub(crate) base: &'a Path,
     /// `[cluster] dir`
     pub(crate) dir: &'a Path,

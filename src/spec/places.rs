@@ -1,4 +1,4 @@
-//! Values that several sections have: paths made whole, programs, names, the address of metrics.
+//! Readers for values that several sections share: paths, binaries, names and the metrics address.
 
 use std::{
     net::SocketAddr,
@@ -14,10 +14,10 @@ use crate::{
 /// Longest path of a unix socket, without its final NUL.
 const SOCKET_PATH_MAX: usize = 107;
 const NAME_BYTES_MAX: usize = 63;
-/// Beside etcd's 2379 and 2380.
+/// The agents' default port, next to etcd's 2379 and 2380.
 pub const AGENT_PORT: u16 = 2378;
 
-/// A path of the spec against the folder of its file, without `.` and `..`.
+/// Resolves a path against `base`, and removes `.` and `..` lexically.
 pub(crate) fn resolve(base: &Path, path: &str) -> PathBuf {
     let mut whole = PathBuf::new();
     for part in base.join(path).components() {
@@ -35,7 +35,7 @@ pub(crate) fn resolve(base: &Path, path: &str) -> PathBuf {
     whole
 }
 
-/// Reports a state dir whose socket the system could not bind.
+/// Reports a state directory whose socket path would be too long to bind.
 pub(crate) fn check_socket(state_dir: &Spot<PathBuf>, report: &mut Report<'_>) {
     let socket = state_dir.value.join("agent.sock");
     let length = socket.as_os_str().len();
@@ -49,7 +49,7 @@ pub(crate) fn check_socket(state_dir: &Spot<PathBuf>, report: &mut Report<'_>) {
     }
 }
 
-/// A name that is safe in flags, member lists, file names and tables.
+/// Validates a name for use in flags, member lists, file names and tables.
 pub(crate) fn legal_name(key: &str, name: &Spot<&str>, report: &mut Report<'_>) -> Option<String> {
     let text = name.value;
     let legal = text.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -66,12 +66,12 @@ pub(crate) fn legal_name(key: &str, name: &Spot<&str>, report: &mut Report<'_>) 
     None
 }
 
-/// A path of a section, whole.
+/// Reads a path key and resolves it against `base`.
 pub(crate) fn path(section: &Section, key: &str, base: &Path) -> Option<Spot<PathBuf>> {
     section.text(key).map(|path| Spot::new(resolve(base, path.value), path.span))
 }
 
-/// The program of a section.
+/// Reads the `binary` key.
 pub(crate) fn binary(section: &Section, base: &Path) -> Option<Binary> {
     section.text("binary").map(|binary| match binary.value {
         "in-tree" => Binary::InTree,
@@ -79,7 +79,7 @@ pub(crate) fn binary(section: &Section, base: &Path) -> Option<Binary> {
     })
 }
 
-/// Where metrics are served.
+/// Reads the `metrics` key.
 pub(crate) fn metrics(section: &Section, report: &mut Report<'_>) -> Option<SocketAddr> {
     let given = section.text("metrics")?;
     if let Ok(address) = given.value.parse() {
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relative_paths_are_against_the_folder_and_come_out_clean() {
+    fn relative_paths_are_resolved_and_normalised() {
         let base = Path::new("/etc/etcd/config");
         for (path, whole) in [
             ("../.local", "/etc/etcd/.local"),

@@ -1,4 +1,5 @@
-//! The file read into sections of typed values, each with its place. Knows the keys' table and nothing of their meaning.
+//! Parses TOML into sections of typed values with source spans. It checks key names and types
+//! against `keys`, but does not interpret them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -13,7 +14,7 @@ use crate::{
     keys::{Key, Kind, Table},
 };
 
-/// A value and its place in the file.
+/// A value and its byte range in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Spot<T> {
     pub(crate) value: T,
@@ -29,7 +30,7 @@ impl<T> Spot<T> {
 /// A table of names and values as text: flags or environment variables.
 pub(crate) type Pairs = Vec<(Spot<String>, Spot<String>)>;
 
-/// A value of the kind that its key demands.
+/// A value of the type that its key requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     /// `Kind::Text`, `Kind::Path`
@@ -44,13 +45,14 @@ pub(crate) enum Value {
     Pairs(Pairs),
 }
 
-/// One table of the file: what was given and is of the right type.
+/// One table of the file, with its correctly typed values.
 #[derive(Debug, Default)]
 pub(crate) struct Section {
-    /// Its header.
+    /// The span of the table's header.
     pub(crate) span: Range<usize>,
     values: BTreeMap<&'static str, Spot<Value>>,
-    /// Keys that were given, of whatever type: not to be called missing.
+    /// All keys that are present, including those of the wrong type, which must not also be
+    /// reported as missing.
     given: BTreeMap<&'static str, Range<usize>>,
 }
 
@@ -75,7 +77,7 @@ impl Section {
     getter!(urls, Urls, [Spot<String>]);
     getter!(pairs, Pairs, [(Spot<String>, Spot<String>)]);
 
-    /// The place of a key that was given, rightly or wrongly.
+    /// The span of a key if it is present, whatever its type.
     pub(crate) fn given(&self, key: &str) -> Option<&Range<usize>> {
         self.given.get(key)
     }
@@ -92,29 +94,29 @@ pub(crate) struct RawSpec {
 }
 
 impl RawSpec {
-    /// A section; empty if the file has none.
+    /// Returns an empty section if the file lacks the table.
     pub(crate) fn section(&self, table: Table) -> &Section {
         self.sections.get(&table).unwrap_or(&self.none)
     }
 
-    /// Whether the file has the table, be it empty.
+    /// Whether the file has the table, even an empty one.
     pub(crate) fn has(&self, table: Table) -> bool {
         self.sections.contains_key(&table)
     }
 }
 
-/// Reads what can be read of a spec and reports all else.
+/// Parses as much of a spec as possible, and reports the rest.
 pub(crate) fn read(text: &str, report: &mut Report<'_>) -> RawSpec {
     read_tables(text, &Table::ALL, report)
 }
 
-/// The same for a file with these tables.
+/// Like [`read`], for a file with these tables.
 pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>) -> RawSpec {
     let (document, errors) = DeTable::parse_recoverable(text);
     let mut spec = RawSpec { broken: !errors.is_empty(), ..RawSpec::default() };
     for error in errors {
         let (message, span) = (error.message(), error.span().unwrap_or(0..0));
-        // The parser takes all that follows for values of the array: one error is enough.
+        // The parser treats the rest of the file as array elements, so report only this error.
         if is_array_error(message)
             && let Some(array) = array_before(text, span.start)
         {
@@ -148,7 +150,7 @@ fn is_array_error(message: &str) -> bool {
     message.contains("array") && !message.contains("array table")
 }
 
-/// The bracket that opens the last array before this place.
+/// The span of the opening bracket of the last array before offset `at`.
 fn array_before(text: &str, at: usize) -> Option<Range<usize>> {
     let (mut start, mut last) = (0, None);
     for line in text.get(..at)?.split_inclusive('\n') {
@@ -185,7 +187,7 @@ fn unknown_table(
 
 fn read_nodes(value: &Spanned<DeValue<'_>>, spec: &mut RawSpec, report: &mut Report<'_>) {
     let Some(items) = value.get_ref().as_array() else {
-        // After a syntax error this may be what is left of a header.
+        // After a syntax error, this may be the remains of a header.
         if spec.broken {
             return;
         }
@@ -351,7 +353,7 @@ fn read_url(
     printable(key.name, text, &span, report).map(|text| Spot::new(text, span))
 }
 
-/// A value of a table as text, or what it should have been.
+/// Converts a table value to text, or describes the expected type.
 type Scalar = fn(&DeValue<'_>) -> Result<String, &'static str>;
 
 fn read_pairs(entries: &DeTable<'_>, scalar: Scalar, report: &mut Report<'_>) -> Pairs {
@@ -392,7 +394,7 @@ fn variable_text(value: &DeValue<'_>) -> Result<String, &'static str> {
     value.as_str().map(ToOwned::to_owned).ok_or("a string, in quotes")
 }
 
-/// Text without control characters: they would break URLs, paths, environment files and log lines.
+/// Rejects control characters, which would break URLs, paths, environment files and log lines.
 fn printable(
     name: &str,
     text: &str,

@@ -1,4 +1,5 @@
-//! The tables of docs/spec.md, made from the tables that the reader works by; a test says when the page is stale.
+//! Generates the key tables of docs/spec.md and docs/agent-toml.md. Tests fail if those pages are
+//! stale.
 
 use crate::{flags::PRODUCT_DEFAULTS, keys::Table};
 

@@ -1,4 +1,5 @@
-//! Cron expressions: their next time in a time zone, and advice for dialects that are not read.
+//! Computes the next time of a cron expression in a time zone, and gives advice for unsupported
+//! dialects.
 
 use std::time::SystemTime;
 
@@ -21,7 +22,7 @@ const SHORT: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
-/// Why an expression is no schedule.
+/// Why a schedule is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScheduleError {
     #[error("the time zone goes after the fields, as in {0:?}")]
@@ -50,7 +51,7 @@ pub(crate) enum ScheduleError {
     Never,
 }
 
-/// Replaces a short word such as `@daily` by its five fields.
+/// Expands a shorthand such as `@daily` to its five fields.
 pub(crate) fn spelled_out(expression: &str) -> String {
     let (first, rest) = expression.split_once(' ').unwrap_or((expression, ""));
     let found = SHORT.iter().find(|(short, _)| *short == first);
@@ -105,7 +106,8 @@ pub(crate) fn next_time(
     next().map(SystemTime::from).ok_or(ScheduleError::Never)
 }
 
-/// Other dialects are named and not translated: agents of an earlier build must read the same spec.
+/// Other dialects are rejected with advice instead of translated, because older agents must read
+/// the same spec.
 fn fields_and_zone<'a>(words: &'a [&'a str]) -> Result<(&'a [&'a str], TimeZone), ScheduleError> {
     let first = words.first().copied().unwrap_or_default();
     if let Some(zone) = first.strip_prefix("CRON_TZ=").or_else(|| first.strip_prefix("TZ=")) {

@@ -1,14 +1,15 @@
-//! Hides secrets that were pasted into a spec from the lines that errors show: those end up in logs and in bug reports.
+//! Masks secrets that were pasted into a spec. Diagnostics quote source lines, and end up in logs
+//! and bug reports.
 
 use std::ops::Range;
 
-/// How a private key of age begins.
+/// The prefix of an age private key.
 pub(crate) const AGE_KEY: &str = "AGE-SECRET-KEY-";
-/// Keys whose names end so hold a secret, not the name of its file.
+/// A key with one of these suffixes holds a secret, not a file name.
 const NAMES: [&str; 7] =
     ["password", "secret", "secret-key", "access-key", "account-key", "sas-token", "session-token"];
 
-/// The text with `*` for the letters and digits of each secret. All offsets stay as they are.
+/// Replaces the letters and digits of each secret with `*`. Byte offsets are preserved.
 pub(crate) fn masked(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {

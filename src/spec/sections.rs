@@ -1,4 +1,5 @@
-//! Sections into a [`ClusterSpec`]: meaning, defaults and everything that concerns the cluster as a whole.
+//! Builds a [`ClusterSpec`] from the parsed sections: applies defaults and validates the
+//! cluster-wide settings.
 
 mod backup;
 
@@ -23,23 +24,24 @@ use crate::{
     tls,
 };
 
-/// More members than anyone runs: etcd itself advises seven at most.
+/// A hard limit. etcd recommends at most seven members.
 const NODES_MAX: usize = 31;
 const NODES_ADVISED: usize = 7;
-/// What a hook may take, unless it is told.
+/// The default time limit of a hook.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_MODES: [(&str, RecoveryMode); 3] =
     [("off", RecoveryMode::Off), ("ask", RecoveryMode::Ask), ("auto", RecoveryMode::Auto)];
 const RECOVERY_AFTER: Duration = Duration::from_secs(2 * 60);
-/// What a node reserves ahead of its acknowledgements: with less the loss of most disks is hardly ever recovered.
+/// The entries that a node reserves ahead of its acknowledgements. A lower limit would rarely allow
+/// recovery after most disks are lost.
 const RECOVERY_LOSS_MAX: u64 = base::limits::RESERVED_ENTRIES;
 const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_COOL_DOWN: Duration = Duration::from_secs(60 * 60);
 
-/// Enough for some segments of a log, which take 64 MiB each.
+/// Enough for several WAL segments of 64 MiB.
 const BALLAST: u64 = 256 << 20;
 
-/// The spec, as far as it can be made out; none if it lacks what everything else hangs on.
+/// Builds as much of the spec as possible. Returns `None` without a valid cluster name and token.
 pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Option<ClusterSpec> {
     let base = source.parent().unwrap_or_else(|| Path::new("."));
     let cluster = raw.section(Table::Cluster);
@@ -96,7 +98,8 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     })
 }
 
-/// By what is written, not by what it means: a build that does not know a table refuses an empty one too.
+/// The entry version needed to parse the file. It depends on which tables are present, because an
+/// older build rejects an unknown table even if it is empty.
 fn entry_version(raw: &RawSpec) -> u32 {
     let added = [
         (4, raw.has(Table::Auth)),
@@ -252,7 +255,7 @@ fn read_update(section: &Section) -> Update {
     }
 }
 
-/// The canary is one of the nodes.
+/// Checks that the canary is one of the nodes.
 fn check_update(section: &Section, raw: &RawSpec, nodes: &[&NodeSpec], report: &mut Report<'_>) {
     let Some(canary) = section.text("canary") else { return };
     if raw.broken || nodes.iter().any(|node| node.name == canary.value) {
@@ -286,7 +289,7 @@ fn read_recovery(section: &Section, base: &Path, report: &mut Report<'_>) -> Rec
 }
 
 fn recovery_mode(section: &Section, report: &mut Report<'_>) -> RecoveryMode {
-    // What loses acknowledged writes is for the operator to allow.
+    // Automatic recovery can lose acknowledged writes, so it must be enabled explicitly.
     let Some(given) = section.text("mode") else { return RecoveryMode::Ask };
     if let Some((_, mode)) = RECOVERY_MODES.iter().find(|(word, _)| *word == given.value) {
         return *mode;
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_is_none_is_named_with_its_place() {
+    fn an_invalid_window_is_reported_with_its_line() {
         let text = format!("{SPEC}[maintenance]\nwindows = \"weekends\"\n");
         let errors = parse("/c/cluster.toml".as_ref(), &text).unwrap_err();
         let found = &errors.diagnostics[0];

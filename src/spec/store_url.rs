@@ -1,11 +1,11 @@
-//! The URL of a place in an object store.
+//! The URL of a bucket and prefix in an object store.
 
 use std::{fmt, str::FromStr};
 
-/// Which API an object store has.
+/// The API of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreService {
-    /// Amazon S3, and all that are compatible with it.
+    /// Amazon S3 and compatible services.
     S3,
     /// Google Cloud Storage.
     Google,
@@ -16,28 +16,27 @@ pub enum StoreService {
 /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoreUrl {
-    /// By its scheme.
     pub service: StoreService,
     /// The bucket, or Azure's container.
     pub bucket: String,
-    /// Empty, or with a slash at its end.
+    /// Empty, or ends with a slash.
     pub prefix: String,
 }
 
 impl StoreUrl {
-    /// Whether a text is meant as a URL, and not as a path.
+    /// Whether the text is intended as a URL rather than a path.
     #[must_use]
     pub fn is_meant(text: &str) -> bool {
         text.contains("://")
     }
 
-    /// One level further down.
+    /// Appends one path segment.
     #[must_use]
     pub fn join(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
     }
 
-    /// Whether the other is the same place, or below it.
+    /// Whether `other` is at or under this URL.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         (self.service, &self.bucket) == (other.service, &other.bucket)
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_has_one_spelling_and_no_secret() {
+    fn urls_are_normalised_and_reject_credentials() {
         let url = |text: &str| text.parse::<StoreUrl>();
         for (text, shown) in
             [("S3://b//x/y/", "s3://b/x/y"), ("gcs://b", "gs://b"), ("az://b/", "az://b")]

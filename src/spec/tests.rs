@@ -1,4 +1,5 @@
-//! Good specs, bad specs with their full diagnostics, anything at all; and what nodes are started with.
+//! Tests of valid specs, snapshots of the diagnostics for invalid ones, arbitrary input, and node
+//! launch settings.
 
 use std::{
     collections::BTreeSet,
@@ -36,7 +37,7 @@ fn diagnostics(name: &str, text: &str) -> Vec<Diagnostic> {
 }
 
 #[test]
-fn every_mistake_of_a_bad_spec_is_shown_at_its_line_with_a_remedy() {
+fn diagnostics_match_their_snapshots_and_suggest_a_fix() {
     let found = bad_specs();
     assert!(found.len() >= 15, "{found:?}");
     for path in found {
@@ -139,7 +140,7 @@ fn the_local_example_has_the_ports_of_etcds_own_example() {
 }
 
 #[test]
-fn the_example_of_three_hosts_is_what_they_run_by_hand_today() {
+fn the_three_host_example_has_the_expected_settings() {
     let loaded = load(&root().join("config/three-hosts.toml")).expect("config/three-hosts.toml");
     assert_eq!(loaded.warnings, []);
     let spec = loaded.spec;
@@ -200,7 +201,7 @@ fn the_reference_of_all_keys_is_in_the_documentation() {
     same_as_kept("../../docs/spec.md", &format!("{before}{begin}\n{}\n{end}{after}", reference()));
 }
 
-/// What the reference calls a default is what a spec without the key has.
+/// A spec that sets each documented default equals one that omits them all.
 #[test]
 fn the_documented_defaults_are_the_real_ones() {
     let node = "[[node]]\nname = \"n1\"\nhost = \"10.0.0.1\"\n";
@@ -229,7 +230,7 @@ fn the_documented_defaults_are_the_real_ones() {
     let bare = parse(Path::new("/etc/c.toml"), &bare);
     let spelled = parse(Path::new("/etc/c.toml"), &(spelled + node)).expect("a good spec");
     let (bare, mut spelled) = (bare.expect("a good spec").spec, spelled.spec);
-    // That alone depends on which tables are written.
+    // Only this field depends on which tables are present.
     spelled.entry_version = bare.entry_version;
     assert_eq!(bare, spelled);
     assert!(count >= 13, "{count} defaults are literals");
@@ -251,7 +252,7 @@ fn a_table_needs_the_build_that_knows_it_even_if_it_is_empty() {
     }
 }
 
-/// Lines of which specs, good and bad, may be made.
+/// Lines from which valid and invalid specs can be assembled.
 fn lines() -> impl Strategy<Value = String> {
     let known = prop::sample::select(vec![
         "[cluster]",
@@ -300,7 +301,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_text_is_read_or_refused_with_places(lines in prop::collection::vec(lines(), 0..25)) {
+    fn any_text_parses_or_fails_with_positions(lines in prop::collection::vec(lines(), 0..25)) {
         let text = lines.join("\n");
         let found = diagnostics("any.toml", &text);
         for mistake in &found {
@@ -313,9 +314,9 @@ proptest! {
         }
     }
 
-    /// What a legal spec says comes out as it went in.
+    /// The parsed spec has the values that were written.
     #[test]
-    fn what_is_written_is_what_is_read(
+    fn valid_values_round_trip(
         name in "[a-z][a-z0-9._-]{0,20}",
         nodes in prop::collection::btree_map("[a-z][a-z0-9]{0,8}", (1..=255_u8, any::<bool>()), 1..8),
         ports in (1_u16..30000, 30000_u16..60000),
@@ -460,7 +461,7 @@ fn a_changed_flag_is_named_with_both_values() {
     assert_ne!(before.digest(), after.digest());
 }
 
-/// The digest is recorded with each process: a new build must find the same one.
+/// The digest is stored with each process, so every build must compute the same one.
 #[test]
 fn the_digest_of_a_launch_never_changes() {
     let launch = Launch {
@@ -471,8 +472,8 @@ fn the_digest_of_a_launch_never_changes() {
     assert_eq!(launch.digest(), "800e0941d6c013ebe7dc8f0464afb27792786ac37f0b7f1139039749ea4cc871");
 }
 
-/// The member ids that the three machines of the example have had since their bootstrap by hand, and ids that real etcd
-/// 3.4.23 and 3.5.1 gave a single node.
+/// The expected IDs come from the three-host example, bootstrapped by hand, and from single nodes
+/// of etcd 3.4.23 and 3.5.1.
 #[test]
 fn ids_are_those_that_etcd_gives() {
     let spec = three_hosts();

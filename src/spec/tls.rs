@@ -1,5 +1,5 @@
-//! `[tls]`: which files nodes show and trust, as flags of each node. Without it whatever asks for TLS is refused, and with
-//! it whatever would be plain text. And the names that a host's certificates must have.
+//! Translates `[tls]` into each node's flags, and rejects URLs and flags that contradict it. Also
+//! lists the names that a host's certificates need.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,31 +14,31 @@ use crate::{
     raw::{Section, Spot},
 };
 
-/// Variable of a node's process: the bundle by which the manager knows it where clients show no certificate. etcd itself
-/// has no flag for that.
+/// The node variable that holds the manager's CA bundle when clients need no certificate. etcd has
+/// no flag for that.
 pub const MANAGER_TRUSTS: &str = "EM_TRUSTED_CA_FILE";
-/// The same for the certificate and the key that the manager shows to it. etcd's own flags for a client's pair would give
-/// them to the node, too.
+/// The node variables that hold the manager's client certificate and key. etcd's flags for a client
+/// key pair would make the node use them too.
 pub const MANAGER_SHOWS: [&str; 2] = ["EM_CLIENT_CERT_FILE", "EM_CLIENT_KEY_FILE"];
-/// One folder per host, to be carried there.
+/// The subdirectory of the PKI directory that has one directory per host.
 pub const HOSTS_DIR: &str = "hosts";
-/// Whom to trust, in each folder that is carried.
+/// The CA bundle in each host's and user's directory.
 pub const BUNDLE_FILE: &str = "ca.pem";
 
-/// What `[tls]` says.
+/// The parsed `[tls]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tls {
-    /// Flags with paths in which `{node}` stands for the node's name and `{host}` for its host; none without TLS.
+    /// The flags to set, with `{node}` and `{host}` unexpanded. `None` without TLS.
     flags: Option<BTreeMap<&'static str, String>>,
-    /// The authority by which the manager knows nodes that ask for no certificate.
+    /// The manager's CA bundle for nodes that do not require client certificates.
     manager_trusts: Option<String>,
-    /// What the manager shows to nodes, where it is not what nodes show themselves: certificate and key.
+    /// The manager's client certificate and key, if they differ from the node's own.
     manager_shows: Option<[String; 2]>,
-    /// The folder that `etcd-manager pki` fills.
+    /// The PKI directory, in `managed` mode.
     pub(crate) managed: Option<PathBuf>,
 }
 
-/// Key of `[tls]`, its flag, and the key whose file is used where it is not given.
+/// Each key of `[tls]`, its flag, and the key that supplies its default.
 pub(crate) const FILES: &[(&str, &str, Option<&str>)] = &[
     ("cert-file", "cert-file", None),
     ("key-file", "key-file", None),
@@ -48,11 +48,11 @@ pub(crate) const FILES: &[(&str, &str, Option<&str>)] = &[
     ("peer-trusted-ca-file", "peer-trusted-ca-file", Some("trusted-ca-file")),
 ];
 
-/// Pairs of keys of which neither is given without the other.
+/// Keys that must be set together.
 const PAIRS: &[(&str, &str)] =
     &[("peer-cert-file", "peer-key-file"), ("client-cert-file", "client-key-file")];
 
-/// Flags that `[tls]` sets, or that go against it.
+/// Flags that `[tls]` sets or that conflict with it.
 pub(crate) const CLIENT_FLAGS: &[&str] = &[
     "auto-tls",
     "cert-file",
@@ -71,24 +71,23 @@ pub(crate) const PEER_FLAGS: &[&str] = &[
     "peer-key-file",
     "peer-trusted-ca-file",
 ];
-/// Flags that have a meaning with `[tls]` only.
+/// Flags that require `[tls]`.
 const CLIENT_LISTS: &[&str] = &["client-cert-allowed-hostname", "client-crl-file"];
 const PEER_LISTS: &[&str] =
     &["peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"];
 
 impl Tls {
-    /// Whether nodes use TLS.
     pub(crate) fn is_on(&self) -> bool {
         self.flags.is_some()
     }
 
-    /// The flags of a node.
+    /// The TLS flags of one node.
     pub(crate) fn flags_of(&self, node: &str, host: &str) -> BTreeMap<String, String> {
         let flags = self.flags.iter().flatten();
         flags.map(|(flag, value)| ((*flag).to_owned(), placed(value, node, host))).collect()
     }
 
-    /// What the manager finds in a node's environment besides.
+    /// The variables that the manager reads from a node's environment.
     pub(crate) fn environment_of(&self, node: &str, host: &str) -> BTreeMap<String, String> {
         let trusts = self.manager_trusts.iter().map(|file| (MANAGER_TRUSTS, file));
         let shows =
@@ -98,12 +97,11 @@ impl Tls {
     }
 }
 
-/// A path for one node. A host's folder is named without the brackets of an IPv6 address.
+/// Expands `{node}` and `{host}` in a path. IPv6 hosts lose their brackets.
 fn placed(path: &str, node: &str, host: &str) -> String {
     path.replace("{node}", node).replace("{host}", bare(host))
 }
 
-/// Reads the section.
 pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
     let Some(mode) = section.text("mode") else { return Tls::default() };
     match mode.value {
@@ -146,7 +144,7 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
     if demanded {
         flags.insert("client-cert-auth", "true".to_owned());
     } else {
-        // etcd demands certificates wherever it has an authority for them.
+        // etcd requires client certificates whenever a trusted CA file is set.
         manager_trusts = flags.remove("trusted-ca-file");
     }
     flags.insert("peer-client-cert-auth", "true".to_owned());
@@ -157,7 +155,7 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
     Tls { flags: Some(flags), manager_trusts, ..Tls::default() }
 }
 
-/// Files where `etcd-manager pki` puts them.
+/// Reads `managed` mode, which uses the layout of `etcd-manager pki`.
 fn managed(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
     let named = FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"]);
     for key in named {
@@ -193,8 +191,8 @@ fn managed(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
     }
 }
 
-/// Reports what asks for TLS without `[tls]`, and for something else with it. Peers of another etcd than ours may use TLS
-/// among themselves by flags of their own.
+/// Reports URLs and flags that contradict `[tls]`. Without `[tls]`, upstream etcd may still
+/// configure peer TLS through flags.
 pub(crate) fn check(
     tls: &Tls,
     sections: [&Section; 2],
@@ -264,12 +262,13 @@ fn report_flag(tls: &Tls, name: &Spot<String>, report: &mut Report<'_>) {
     report.error(Code::NoTls, &name.span, reason, remedy);
 }
 
-/// A host without the brackets of an IPv6 address: as certificates and folders name it.
+/// Strips the brackets from an IPv6 host, for certificates and directory names.
 pub fn bare(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Everything that certificates of this host must be valid for; none if no node of the spec is there.
+/// The names that a host's certificates must be valid for. `None` if the spec has no node on that
+/// host.
 #[must_use]
 pub fn names_of_host(spec: &ClusterSpec, host: &str) -> Option<Vec<String>> {
     let mut names = BTreeSet::new();
@@ -285,12 +284,12 @@ pub fn names_of_host(spec: &ClusterSpec, host: &str) -> Option<Vec<String>> {
     (!names.is_empty()).then(|| names.into_iter().collect())
 }
 
-/// The hosts by which clients and the manager itself dial a node.
+/// The host names that clients and the manager use to reach a node.
 pub fn client_hosts(node: &NodeSpec) -> BTreeSet<String> {
     hosts(&[&node.advertise_client_urls, node.listen_client_urls.get(..1).unwrap_or_default()])
 }
 
-/// The hosts by which peers dial a node.
+/// The host names that peers use to reach a node.
 pub fn peer_hosts(node: &NodeSpec) -> BTreeSet<String> {
     hosts(&[&node.advertise_peer_urls])
 }

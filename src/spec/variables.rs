@@ -1,5 +1,6 @@
-//! Environment variables of a spec: which names may stand there. What the loader, the C library, a shell or an interpreter
-//! obeys can run other code in the node, so the spec's reader is warned of it; `agent.toml` can forbid it.
+//! Validates a spec's environment variables. Variables that the loader, the C library, a shell or
+//! an interpreter reads can run other code in the node, so they cause a warning. `agent.toml` can
+//! forbid them.
 
 use crate::{
     diagnostic::{Code, Report},
@@ -7,14 +8,14 @@ use crate::{
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS},
 };
 
-/// Variables by who obeys them. A name that ends in `*` stands for all that begin like it.
+/// Variables grouped by the component that reads them. A trailing `*` matches any suffix.
 struct Obeyed {
     by: &'static str,
     names: &'static [&'static str],
 }
 
-/// Variables that lead a process elsewhere. The loader's and the C library's are those that glibc itself takes from
-/// programs with other rights than their caller (sysdeps/generic/unsecvars.h), without mere sizes of the allocator.
+/// Variables that can inject code. The loader and C library entries are those that glibc removes
+/// for setuid programs (sysdeps/generic/unsecvars.h), except the allocator's size settings.
 const OBEYED: &[Obeyed] = &[
     Obeyed { by: "the dynamic loader", names: &["LD_*", "GLIBC_TUNABLES"] },
     Obeyed {
@@ -70,11 +71,11 @@ const OBEYED: &[Obeyed] = &[
     Obeyed { by: "TLS libraries", names: &["OPENSSL_*", "SSLKEYLOGFILE"] },
 ];
 
-/// Variables that a host with an `agent.toml` takes without being told: sizes and words that name no file and no address.
+/// Variables that every host allows. Their values name no file or address.
 const HARMLESS: &[&str] =
     &["GOGC", "GOMAXPROCS", "GOMEMLIMIT", "GOTRACEBACK", "LANG", "RUST_BACKTRACE"];
 
-/// Who obeys this variable, as far as that is known.
+/// The component that reads this variable, if it is a risky one.
 fn obeyed_by(name: &str) -> Option<&'static str> {
     let is_meant = |pattern: &&str| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
@@ -83,17 +84,17 @@ fn obeyed_by(name: &str) -> Option<&'static str> {
     OBEYED.iter().find(|obeyed| obeyed.names.iter().any(is_meant)).map(|it| it.by)
 }
 
-/// Whether every host takes it.
+/// Whether every host allows this variable.
 pub(crate) fn is_harmless(name: &str) -> bool {
     HARMLESS.contains(&name)
 }
 
-/// Whether it is one of etcd's own or of the manager's own: made from checked keys and flags, never given as it is.
+/// Whether the manager generates this variable from validated keys and flags.
 pub(crate) fn is_generated(name: &str) -> bool {
     name.starts_with("ETCD_") || name == base::flags::AWAITS_RESTORE || is_managers(name)
 }
 
-/// Whether the manager finds its own files by it in a node's environment.
+/// Whether this variable holds one of the manager's TLS files.
 pub(crate) fn is_managers(name: &str) -> bool {
     name == MANAGER_TRUSTS || MANAGER_SHOWS.contains(&name)
 }
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_leads_a_process_elsewhere_is_known_by_name_or_beginning() {
+    fn risky_variables_are_matched_by_name_or_prefix() {
         for (name, by) in [
             ("LD_PRELOAD", "the dynamic loader"),
             ("LD_SOMETHING_NEW", "the dynamic loader"),
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_that_sets_one_is_warned_of_with_its_place() {
+    fn a_risky_variable_causes_a_warning_at_its_line() {
         let spec = "[cluster]\nname = \"c\"\n[defaults.environment]\nLD_PRELOAD = \"/tmp/x.so\"\nGOGC = \"50\"\n\
             [[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n[node.environment]\nBASH_ENV = \"/x\"\n";
         let parse = |text: &str| crate::load::parse("/c/cluster.toml".as_ref(), text);

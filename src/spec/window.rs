@@ -1,4 +1,4 @@
-//! One maintenance window: days of the week, and from when to when in UTC.
+//! Maintenance windows: days of the week and a time range in UTC.
 
 use std::{
     str::FromStr,
@@ -14,23 +14,22 @@ const FIRST_DAY: u64 = 3;
 /// A window that opens on some days of each week.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
-    /// On which days it opens, Monday first.
+    /// The days on which it opens, Monday first.
     days: [bool; 7],
-    /// Minutes after midnight, UTC.
+    /// The opening time, in minutes after midnight UTC.
     from: u64,
-    /// How long it is open, in minutes: one day at most.
+    /// The duration, at most one day.
     minutes: u64,
 }
 
 impl Window {
-    /// Whether a disruptive step may begin.
     #[must_use]
     pub(crate) fn is_open(&self, now: SystemTime) -> bool {
         let at = minute_of_week(now);
         self.openings().any(|opening| (at + WEEK_MINUTES - opening) % WEEK_MINUTES < self.minutes)
     }
 
-    /// When it opens next; `now` if it opens in this very minute.
+    /// The next opening time. If it opens in the current minute, the start of that minute.
     #[must_use]
     pub(crate) fn next_opening(&self, now: SystemTime) -> SystemTime {
         let at = minute_of_week(now);
@@ -97,7 +96,7 @@ fn read_days(text: &str) -> Result<[bool; 7], String> {
     Ok(days)
 }
 
-/// Minutes after midnight.
+/// Parses `HH:MM` into minutes after midnight.
 fn read_time(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a time of day such as `02:00`");
     let (hours, minutes) = text.split_once(':').ok_or_else(wrong)?;
@@ -118,7 +117,7 @@ fn minute_of_week(now: SystemTime) -> u64 {
     (seconds(now) / 60 + FIRST_DAY * DAY_MINUTES) % WEEK_MINUTES
 }
 
-/// Until when disruptive steps wait; nothing if one may begin now.
+/// The next opening of any window, or `None` if disruptive steps may start now.
 pub fn closed_until(windows: &[Window], now: SystemTime) -> Option<SystemTime> {
     if windows.is_empty() || windows.iter().any(|window| window.is_open(now)) {
         return None;
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_opening_is_told_from_any_time_of_the_week() {
+    fn the_next_opening_is_found_from_any_time_of_the_week() {
         let next = |text: &str, now: &str| window(text).next_opening(at(now));
         let saturday = "Sat 02:00-04:00 UTC";
         assert_eq!(next(saturday, "2026-11-23T14:00:30Z"), at("2026-11-28T02:00:00Z"));
@@ -174,7 +173,7 @@ mod tests {
         );
     }
 
-    /// Time that a test moves.
+    /// A clock that only the test advances.
     #[derive(Debug)]
     struct HeldClock(parking_lot::Mutex<SystemTime>);
 
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_window_is_refused_with_a_reason() {
+    fn invalid_windows_are_refused_with_a_reason() {
         for (text, words) in [
             ("Sat 02:00-04:00", "DAYS HH:MM-HH:MM UTC"),
             ("Sat 02:00-04:00 CET", "UTC"),

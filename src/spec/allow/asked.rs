@@ -1,5 +1,5 @@
-//! What a node asks of its host, be it in a spec or in an order to start it: its program, user, variables, and every path
-//! among etcd's flags, by whether it is written or read.
+//! Collects the resources that a node needs from its host: binary, user, variables, and every path
+//! in its flags, grouped into read and written paths.
 
 use std::{
     collections::BTreeMap,
@@ -14,14 +14,14 @@ use crate::{
     variables,
 };
 
-/// Flags that name a dir of the node's own.
+/// Flags that name a directory that the node owns.
 pub(crate) const DIRS: &[&str] = &["data-dir", "wal-dir"];
-/// Flags by which it listens: a unix socket is a file, and what was there before is removed.
+/// Listen flags. A Unix socket URL writes a file, and removes any existing one.
 pub(crate) const LISTEN: &[&str] =
     &["listen-client-http-urls", "listen-client-urls", "listen-metrics-urls", "listen-peer-urls"];
-/// Flags with a list of files that are appended to, among other words.
+/// The flag that lists log files and streams.
 pub(crate) const OUTPUTS: &str = "log-outputs";
-/// What of it is no file.
+/// The values of [`OUTPUTS`] that are not files.
 const STREAMS: &[&str] = &["", "default", "stderr", "stdout", "systemd/journal"];
 /// Flags that name a file that is read.
 pub(crate) const READ: &[&str] = &[
@@ -39,24 +39,23 @@ pub(crate) const READ: &[&str] = &[
     "peer-trusted-ca-file",
     "trusted-ca-file",
 ];
-/// The flag whose value may have files as options: `jwt,pub-key=FILE,priv-key=FILE`.
+/// The flag whose options may name files: `jwt,pub-key=FILE,priv-key=FILE`.
 pub(crate) const TOKEN: &str = "auth-token";
 const TOKEN_FILES: &[&str] = &["priv-key", "pub-key"];
 
-/// All of it.
+/// The resources that one node needs.
 #[derive(Debug, Default)]
 pub(crate) struct Asked {
-    /// None is the in-tree node.
+    /// `None` for `etcd-node`.
     pub(crate) binary: Option<PathBuf>,
-    /// None is the agent's own.
+    /// `None` for the agent's user.
     pub(crate) user: Option<String>,
-    /// Names of variables that are neither etcd's nor the manager's.
+    /// The names of variables that the manager did not generate.
     pub(crate) variables: Vec<String>,
-    /// Dirs of its own.
+    /// The directories that the node owns.
     pub(crate) dirs: Vec<PathBuf>,
-    /// What else is written; an error is a value that names no place for certain.
+    /// Other written paths. An error describes a value whose path cannot be determined.
     pub(crate) written: Vec<Result<PathBuf, String>>,
-    /// What is read.
     pub(crate) read: Vec<PathBuf>,
 }
 
@@ -130,7 +129,7 @@ impl Asked {
     }
 }
 
-/// etcd's logger takes an output for a URL where it can, and decodes it: only a plain path is what it seems.
+/// Accepts only plain absolute paths, because etcd's logger decodes anything that parses as a URL.
 fn output(output: &str) -> Result<PathBuf, String> {
     let is_plain = output.starts_with('/') && !output.contains(['%', '?', '#']);
     if is_plain {

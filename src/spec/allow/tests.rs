@@ -1,4 +1,4 @@
-//! A spec, and an order to start a node, against what a host allows.
+//! Tests of `[allow]` against specs and start requests.
 
 use std::os::unix::fs::symlink;
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{Binary, Lineage, launch::launch, parse};
 
-/// A host with `root/srv` for data, `root/pki` for files and `root/agent` for itself.
+/// A host that allows data in `root/srv` and files in `root/pki`, with its agent in `root/agent`.
 struct Host {
     root: TempDir,
     allow: Allow,
@@ -52,7 +52,8 @@ impl Host {
         (spec, node)
     }
 
-    /// What it says to the spec of such a node, and to the order that is made of it: always the same.
+    /// Checks a modified node both as a spec and as a start request, and asserts that the results
+    /// agree.
     fn says(&self, change: impl Fn(&mut ClusterSpec, &mut NodeSpec)) -> Result<(), String> {
         let (mut spec, mut node) = self.spec();
         change(&mut spec, &mut node);
@@ -125,7 +126,7 @@ fn outputs_of_the_log_are_streams_or_plain_paths_below_the_roots() {
 }
 
 #[test]
-fn a_link_counts_as_what_it_leads_to() {
+fn links_are_checked_by_their_targets() {
     let host = Host::new();
     symlink(host.at("else"), host.at("srv/out")).unwrap();
     symlink(host.at("srv/in"), host.at("in")).unwrap();
@@ -142,7 +143,7 @@ fn a_link_counts_as_what_it_leads_to() {
 }
 
 #[test]
-fn what_was_swapped_for_a_link_is_not_put_away() {
+fn a_directory_replaced_by_a_link_is_not_archived() {
     let host = Host::new();
     let dir = host.at("srv/n1");
     fs::create_dir_all(&dir).unwrap();
@@ -156,7 +157,7 @@ fn what_was_swapped_for_a_link_is_not_put_away() {
 }
 
 #[test]
-fn files_to_read_are_named_and_the_agents_own_are_nobodys() {
+fn reads_are_limited_and_the_agents_paths_are_reserved() {
     let host = Host::new();
     assert_eq!(host.says_to_flag("client-crl-file", &host.text("pki/crl.pem")), Ok(()));
     assert!(host.says_to_flag("client-crl-file", "/etc/shadow").is_err());
@@ -218,9 +219,9 @@ fn a_hook_is_run_only_if_it_is_allowed() {
     assert!(allow.permits_hook(Path::new("/hx/b"), "h1").is_err());
 }
 
-/// A flag that is added to the table is thought of here too.
+/// Fails if a new path flag is added to the flag table but not to `asked`.
 #[test]
-fn every_flag_that_can_name_a_path_is_judged() {
+fn every_path_flag_is_checked() {
     for flag in ALL {
         let judged = asked::DIRS.contains(&flag.name)
             || asked::READ.contains(&flag.name)
@@ -233,7 +234,7 @@ fn every_flag_that_can_name_a_path_is_judged() {
 }
 
 #[test]
-fn archive_folders_are_those_of_data_roots() {
+fn archive_directories_must_be_under_data_roots() {
     let host = Host::new();
     let says = |folder: &str| host.allow.permits_archive_folder(&host.at(folder), "h1");
     says("srv/archive").unwrap();

@@ -1,4 +1,4 @@
-//! What an edit leaves as it was: kept files of whole specs.
+//! Snapshot tests showing that edits preserve comments and layout.
 
 use std::path::Path;
 
@@ -39,7 +39,7 @@ fn a_new_node_stands_after_the_others_and_all_comments_stay() {
 }
 
 #[test]
-fn a_node_goes_with_its_own_comment_and_no_other() {
+fn removing_a_node_removes_only_its_own_comment() {
     for name in ["n1", "n2", "n3"] {
         let after = changed(COMMENTED, &remove(name)).unwrap();
         same_as_kept(&format!("edit/tests/removed_{name}.toml"), &after);
@@ -61,7 +61,7 @@ fn a_changed_value_keeps_the_comment_behind_it() {
 }
 
 #[test]
-fn what_is_added_and_removed_again_leaves_the_text_as_it_was() {
+fn adding_and_removing_a_node_restores_the_text() {
     for file in ["local", "three-hosts"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../config/{file}.toml"));
         let text = std::fs::read_to_string(path).unwrap();
@@ -92,7 +92,7 @@ fn line_ends_of_windows_and_a_byte_order_mark_stay() {
 }
 
 #[test]
-fn a_result_that_is_no_spec_is_refused_with_the_loaders_words() {
+fn an_invalid_result_is_refused_with_diagnostics() {
     let keys = vec![("host", text("10.0.0.2"))];
     let clash = changed(COMMENTED, &Edit::Add { name: "n4".to_owned(), keys });
     let Err(EditError::Spec(errors)) = clash else { panic!("{clash:?}") };
@@ -105,7 +105,7 @@ fn a_result_that_is_no_spec_is_refused_with_the_loaders_words() {
 }
 
 #[test]
-fn a_name_that_is_there_or_is_not_is_told() {
+fn duplicate_and_unknown_names_are_refused() {
     assert!(matches!(changed(COMMENTED, &add("n1")), Err(EditError::Name(_))));
     let Err(EditError::Name(said)) = changed(COMMENTED, &remove("n7")) else { panic!("refused") };
     assert_eq!(said, "node \"n7\" not found; the nodes are n1, n2, n3");

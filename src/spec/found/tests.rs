@@ -1,4 +1,4 @@
-//! What a spec says of processes that were found.
+//! Tests of generating a spec from running processes.
 
 use kept::same_as_kept;
 
@@ -47,7 +47,7 @@ fn spec_of(nodes: &[ListedNode], around: &Surroundings) -> ClusterSpec {
         .spec
 }
 
-/// What a later apply would restart nodes for.
+/// The differences that would make a later apply restart nodes.
 fn changes(nodes: &[ListedNode], spec: &ClusterSpec) -> Vec<String> {
     let nodes: Vec<&FoundNode> = nodes.iter().map(|node| &node.found).collect();
     let changes = differences(&nodes, spec, MANAGER.as_ref());
@@ -55,7 +55,7 @@ fn changes(nodes: &[ListedNode], spec: &ClusterSpec) -> Vec<String> {
 }
 
 #[test]
-fn a_spec_says_what_the_processes_run_with_and_changes_none_of_it() {
+fn a_generated_spec_matches_the_processes() {
     let nodes = [node(1, &[]), node(2, &[("snapshot-count", "5000")]), node(3, &[])];
     let text =
         describe(&nodes, &Surroundings { dir: Some("/var/lib/etcd-manager".into()), ..around() });
@@ -68,7 +68,7 @@ fn a_spec_says_what_the_processes_run_with_and_changes_none_of_it() {
 }
 
 #[test]
-fn what_an_operator_changes_in_that_spec_is_a_reason_to_restart() {
+fn edits_of_a_generated_spec_are_reasons_to_restart() {
     let nodes = [node(1, &[("max-wals", "7"), ("debug-not-a-flag", "1")])];
     let text = describe(&[node(1, &[])], &around()).unwrap();
     let text = text.replace("pre-vote = \"false\"", "pre-vote = \"true\"");
@@ -79,7 +79,7 @@ fn what_an_operator_changes_in_that_spec_is_a_reason_to_restart() {
     );
 }
 
-/// One that serves clients and peers with TLS.
+/// A node that uses TLS for clients and peers.
 fn secured(number: u8, folder: &str) -> ListedNode {
     let mut node = node(number, &[("client-cert-auth", "true"), ("peer-client-cert-auth", "true")]);
     for (flag, file) in
@@ -96,7 +96,7 @@ fn secured(number: u8, folder: &str) -> ListedNode {
 }
 
 #[test]
-fn certificates_lie_at_one_path_or_at_one_with_the_nodes_name() {
+fn certificate_paths_must_fit_one_template() {
     let nodes = [secured(1, "etcd_conf1"), secured(2, "etcd_conf2")];
     let spec = spec_of(&nodes, &around());
     assert_eq!(spec.nodes[1].flags["peer-key-file"], "/pki/etcd_conf2/server.key");
@@ -117,7 +117,7 @@ fn certificates_lie_at_one_path_or_at_one_with_the_nodes_name() {
 }
 
 #[test]
-fn tls_of_peers_that_no_spec_can_say_is_told_beside_that_of_clients() {
+fn peer_auto_tls_differs_from_a_spec_with_client_tls() {
     let automatic = |mut node: ListedNode| {
         node.found.flags.retain(|flag, _| !flag.starts_with("peer-"));
         node.found.flags.insert("peer-auto-tls".to_owned(), "true".to_owned());

@@ -1,4 +1,4 @@
-//! `[backup]` into a [`BackupSpec`].
+//! Builds a [`BackupSpec`] from `[backup]`.
 
 use std::{
     ops::Range,
@@ -16,14 +16,14 @@ use crate::{
     store_url::StoreUrl,
 };
 
-/// Below the cluster's folder, where `to` names object stores alone.
+/// The staging directory under `[cluster] dir`, used if `to` names only object stores.
 const STAGING: &str = "backups";
 const SCRATCH: &str = "backup-scratch";
 const EVERY: Duration = Duration::from_secs(60 * 60);
 const DELTA_EVERY: Duration = Duration::from_secs(10);
 const KEEP_DELTAS: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Reads the table, and tells the folders that must be no node's; none if the file has none.
+/// Reads the table, if there is one. Also returns its directories, for the collision check.
 pub(crate) fn read(
     section: &Section,
     cluster: &str,
@@ -50,7 +50,7 @@ pub(crate) fn read(
     let count = |key: &str, default: u32| {
         whole(key).and_then(|given| u32::try_from(given).ok()).unwrap_or(default)
     };
-    // Snapshots are in the clear there, so it must not be where encrypted backups go.
+    // Scratch files are unencrypted, so they must not be in a destination of encrypted backups.
     let local = section.given("key-file").map(|span| Spot::new(dir.join(SCRATCH), span.clone()));
     let scratch = path(section, "scratch", base).or(local);
     let spec = BackupSpec {
@@ -86,13 +86,13 @@ pub(crate) fn read(
     Some((spec, folders))
 }
 
-/// Whether the table says anything of object stores or encryption.
+/// Whether the table uses object stores or encryption.
 pub(crate) fn has_stores_or_keys(section: &Section) -> bool {
     let keys = ["credentials-file", "key-file", "recipients"];
     store_span(section).is_some() || keys.iter().any(|key| section.given(key).is_some())
 }
 
-/// Where the first object store is named.
+/// The span of the first object store.
 fn store_span(section: &Section) -> Option<Range<usize>> {
     let store = section.urls("to")?.value.iter().find(|it| StoreUrl::is_meant(&it.value))?;
     Some(store.span.clone())
@@ -128,7 +128,7 @@ fn destinations(
     (folders, stores)
 }
 
-/// Their form only: whoever encrypts checks the rest.
+/// Reads `recipients` and checks their prefix. The encryption code validates them fully.
 fn recipients(section: &Section, report: &mut Report<'_>) -> Vec<String> {
     let given = section.urls("recipients").map_or(&[][..], |given| given.value);
     for wrong in given.iter().filter(|it| !it.value.starts_with("age1")) {
@@ -158,7 +158,7 @@ fn recipients(section: &Section, report: &mut Report<'_>) -> Vec<String> {
     given.iter().map(|it| it.value.clone()).collect()
 }
 
-/// Of a cluster: another one's is another.
+/// A stable hash of the cluster's name, for jitter and cron's `H`.
 fn own_number(cluster: &str) -> u64 {
     let add = |hash: u64, byte| hash.wrapping_mul(31).wrapping_add(u64::from(byte));
     cluster.bytes().fold(0, add)
@@ -189,7 +189,7 @@ mod tests {
     const SPEC: &str = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n";
 
     #[test]
-    fn backups_go_where_the_file_says_and_an_earlier_build_does_not_know_them() {
+    fn backup_settings_are_read_and_need_entry_version_9() {
         let text = format!(
             "{SPEC}[backup]\nto = [\"backups\", \"/mnt/nas\"]\nevery = \"6h\"\nkeep-last = 9\n"
         );
@@ -207,8 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn object_stores_alone_get_a_folder_for_staging_and_earlier_builds_know_neither_them_nor_keys()
-    {
+    fn object_stores_get_a_staging_directory_and_need_entry_version_11() {
         let read = |lines: &str| {
             let text = format!("{SPEC}[backup]\n{lines}\n");
             let spec = parse("/c/cluster.toml".as_ref(), &text).unwrap().spec;
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_is_as_cron_has_it_in_its_time_zone() {
+    fn a_schedule_follows_cron_in_its_time_zone() {
         let times = |schedule: &str| {
             let text = format!("{SPEC}[backup]\nto = \"b\"\n{schedule}\n");
             parse("/c/cluster.toml".as_ref(), &text)
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_is_the_clusters_own_and_another_each_time() {
+    fn jitter_varies_by_cluster_and_by_run() {
         let next = |cluster: &str, hour: u64| {
             let text = SPEC.replace("\"c\"", &format!("\"{cluster}\""))
                 + "[backup]\nto = \"b\"\nschedule = \"0 * * * *\"\njitter = \"20m\"\n";
@@ -277,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_a_folder_and_a_folder_of_others_are_refused() {
+    fn missing_invalid_and_overlapping_destinations_are_refused() {
         for (lines, code) in [
             ("every = \"1h\"", Code::MissingKey),
             ("", Code::MissingKey),
