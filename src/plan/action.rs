@@ -1,5 +1,5 @@
-//! The plan itself: actions, which whoever carries them out matches on and decides nothing, and notes on what cannot or need
-//! not be done.
+//! The types of a plan: steps for the agent to execute, and notes on anything that is refused,
+//! blocked or waiting.
 
 use std::fmt;
 
@@ -8,112 +8,84 @@ use spec::{LaunchChange, Relocation};
 
 use crate::observation::{Fact, Health, Observation};
 
-/// One thing to do. An action is over when its effect is there; only `AwaitHealthy`, `RestartNode`,
-/// `MoveLeader`, `Promote` and `Archive` wait.
+/// One operation of a plan. It is complete once it has taken effect. Only `AwaitHealthy`,
+/// `RestartNode`, `MoveData`, `MoveLeader`, `Promote` and `Archive` wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Action {
-    /// Start the local agent, detached.
+    /// Starts the local agent in the background.
     StartAgent,
-    /// Record a prepared lineage with exactly these nodes, their peer URLs and a new token, and start them all as `new`.
-    /// A lineage that is still prepared is given up for the new one first (R2).
+    /// Records a prepared lineage with exactly these nodes and a new token, and starts them all as
+    /// `new`. Any lineage that is still only prepared is abandoned first (R2).
     Bootstrap {
         /// All nodes of the spec.
         nodes: Vec<String>,
     },
-    /// Record that the cluster is formed: from here on nothing is started as `new` (R2).
+    /// Records that the cluster is formed. No node is started as `new` afterwards (R2).
     SealBootstrap,
-    /// Start the process. Does not wait.
-    StartNode {
-        /// The node.
-        node: String,
-    },
-    /// Wait until these nodes are healthy and caught up.
-    AwaitHealthy {
-        /// The nodes.
-        nodes: Vec<String>,
-    },
-    /// Hand leadership over, before the leader is stopped (R11). Bounded: a failure is reported and the plan goes on.
+    /// Starts the process without waiting for it.
+    StartNode { node: String },
+    /// Waits until these nodes are healthy and have caught up.
+    AwaitHealthy { nodes: Vec<String> },
+    /// Transfers leadership before the leader is stopped (R11). A failure or timeout is reported,
+    /// and the plan continues.
     MoveLeader {
-        /// The leader.
         from: String,
         /// The most caught-up healthy voter that stays up.
         to: String,
     },
-    /// Stop the process, start it with what the spec wants, and wait until it is healthy and caught up. If that fails,
-    /// it is started again with what ran before, and the step has failed.
+    /// Restarts the node with the spec's settings and waits until it has caught up. On failure,
+    /// rolls back to the previous settings and fails the step.
     RestartNode {
-        /// The node.
         node: String,
-        /// What differs; empty if the operator just asked for it.
+        /// The changed settings. Empty for a plain `restart` command.
         changes: Vec<LaunchChange>,
-        /// How long it must then stay up and healthy before the step is over, in milliseconds.
+        /// How long the node must then stay healthy before the step completes.
         #[serde(skip_serializing_if = "Option::is_none")]
         soak_ms: Option<u64>,
     },
-    /// Stop the process if it runs, move its data (R4: nothing of it is deleted), start it there, and wait until it is
-    /// healthy and caught up. If that fails, its data goes back and it is started where it was, and the step has failed.
+    /// Stops the node, moves its data without deleting any (R4), starts it and waits until it has
+    /// caught up. On failure, moves the data back, restarts the node there and fails the step.
     MoveData {
-        /// The node.
         node: String,
-        /// From where to where.
         relocation: Relocation,
-        /// What else differs, as for a restart.
+        /// Other changed settings, as for a restart.
         changes: Vec<LaunchChange>,
         /// As for a restart.
         #[serde(skip_serializing_if = "Option::is_none")]
         soak_ms: Option<u64>,
     },
-    /// Stop the process. Changes neither membership nor data (R10).
-    StopNode {
-        /// The node.
-        node: String,
-    },
-    /// Take the node into the cluster without a vote (R6: never with one).
-    AddLearner {
-        /// The node.
-        node: String,
-        /// Where its peers find it.
-        peer_urls: Vec<String>,
-    },
-    /// Give a learner its vote, once it has kept up for a while. One that has not within the spec's `learner-limit` is
-    /// taken out, and the step has failed.
-    Promote {
-        /// The node.
-        node: String,
-    },
-    /// Take a member out of the cluster for good.
+    /// Stops the process. Membership and data are unchanged (R10).
+    StopNode { node: String },
+    /// Adds the node as a learner. A node is never added as a voter (R6).
+    AddLearner { node: String, peer_urls: Vec<String> },
+    /// Promotes a learner once it has kept up with the leader for a while. If it does not within
+    /// `learner-limit`, removes it and fails the step.
+    Promote { node: String },
+    /// Removes a member permanently.
     RemoveMember {
-        /// Its node.
         node: String,
-        /// Its id.
+        /// The member ID in hexadecimal.
         member: String,
     },
-    /// Tell the cluster where a member's peers find it from now on.
+    /// Changes a member's peer URLs in the cluster's member list.
     UpdateMember {
-        /// The node.
         node: String,
-        /// Its id.
+        /// The member ID in hexadecimal.
         member: String,
-        /// The new peer URLs.
         peer_urls: Vec<String>,
     },
-    /// Put the data dir of a node into the archive (R4): its cluster is destroyed, and nothing of it runs.
-    PutAway {
-        /// The node.
-        node: String,
-    },
-    /// Record that the lineage is over: its cluster is destroyed, and all of it is put away.
+    /// Archives a node's data directory during `destroy`, after all nodes have stopped (R4).
+    PutAway { node: String },
+    /// Records that the cluster is destroyed, after all its data has been archived.
     EndLineage,
-    /// Put the data dir of a node that is no member into the archive (R4), after its process has ended.
-    Archive {
-        /// The node.
-        node: String,
-    },
+    /// Archives the data directory of a node that is no longer a member, after its process has
+    /// exited (R4).
+    Archive { node: String },
 }
 
 impl Action {
-    /// The node that is stopped and started again by it.
+    /// The node that this action restarts, if any.
     #[must_use]
     pub(crate) fn restarted(&self) -> Option<&str> {
         match self {
@@ -122,7 +94,7 @@ impl Action {
         }
     }
 
-    /// Kind of a step, and its node; nothing for steps that change nothing.
+    /// The action's kind and node. `None` for actions that change no node or member.
     #[must_use]
     pub fn subject(&self) -> Option<(&'static str, &str)> {
         Some(match self {
@@ -143,8 +115,8 @@ impl Action {
         })
     }
 
-    /// Whether the agent that leads does it itself, by a call to the cluster; all else are orders to the
-    /// agents of the nodes' hosts.
+    /// Whether the leader agent executes this with a call to etcd. All other actions are tasks for
+    /// the agent on the node's host.
     #[must_use]
     pub const fn is_direct(&self) -> bool {
         matches!(
@@ -156,11 +128,12 @@ impl Action {
         )
     }
 
-    /// Whether a step takes something away from a cluster that serves: a restart or removal of a healthy node, a move of
-    /// leadership or of URLs. First starts, nodes that are down and lost redundancy are put right at any time.
+    /// Whether the action must wait for a maintenance window: it restarts, stops, removes or
+    /// readdresses a node that may be serving, or moves leadership. First starts and repairs may
+    /// run at any time.
     #[must_use]
     pub fn is_disruptive(&self, observation: &Observation) -> bool {
-        // What is not known to be ill may serve.
+        // A node that is not known to be unhealthy may be serving.
         let serves = |node: &str| {
             let health = observation.node(node).map(|node| &node.health);
             !matches!(health, Some(Fact::Known(Health::Unhealthy(_))) | None)
@@ -186,7 +159,8 @@ impl Action {
     }
 }
 
-/// Member failures that the cluster survives: healthy voters beyond the quorum. Negative: so many are missing for one.
+/// The number of member failures that the cluster survives: healthy voters minus the quorum. A
+/// negative value is the number missing for a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Tolerance {
     /// Before the step.
@@ -202,45 +176,41 @@ pub struct Tolerance {
 /// One step of a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// What to do.
     pub action: Action,
-    /// Why: one sentence.
+    /// One sentence that explains the step.
     pub reason: String,
-    /// What the cluster survives around it.
+    /// The failure tolerance around the step.
     pub tolerance: Tolerance,
 }
 
-/// What to do, in order, and what cannot or need not be done. Only the first step is meant to be carried out before the
-/// facts are looked at again.
+/// Ordered steps, and notes. Execute only the first step, then observe the cluster and plan again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Plan {
-    /// In order.
     pub steps: Vec<Step>,
-    /// The rest of the story, the worst first.
+    /// Everything else that the operator should know, most severe first.
     pub notes: Vec<Note>,
 }
 
 impl Plan {
-    /// Whether nothing of it may be carried out.
+    /// Whether no step of the plan may be executed.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.has(NoteKind::Refused)
     }
 
-    /// Whether the goal is reached: nothing to do, to wait for or in the way. Drift may remain.
+    /// Whether the goal is reached: there are no steps, and no notes other than drift.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         self.steps.is_empty() && self.notes.iter().all(|note| note.kind == NoteKind::Drift)
     }
 
-    /// All notes of a kind in one line.
+    /// Joins all notes of one kind into a line.
     #[must_use]
     pub fn notes_of(&self, kind: NoteKind) -> String {
         let notes = self.notes.iter().filter(|note| note.kind == kind);
         notes.map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
-    /// Whether it has a note of this kind.
     #[must_use]
     pub fn has(&self, kind: NoteKind) -> bool {
         self.notes.iter().any(|note| note.kind == kind)
@@ -265,32 +235,30 @@ impl fmt::Display for Tolerance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Rule(pub u8);
 
-/// What a note means for the plan.
+/// How a note affects the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NoteKind {
-    /// Nothing of the plan is carried out until the spec or the cluster is put right.
+    /// No step is executed until the spec or the cluster is fixed.
     Refused,
-    /// This node cannot become what the spec says until a human helps; the other steps go on.
+    /// This node needs an operator's help. Other steps continue.
     Blocked,
-    /// Not now: look again later.
+    /// A temporary obstacle: plan again later.
     Wait,
-    /// Differs from the spec and is only reported.
+    /// A difference from the spec that is reported but not corrected.
     Drift,
 }
 
-/// What a plan says besides its steps.
+/// A finding that is not a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Note {
-    /// What it means.
     pub kind: NoteKind,
-    /// The safety rule behind it, if one is.
+    /// The safety rule behind the note. `Display` omits it.
     pub rule: Option<Rule>,
-    /// The node it concerns, if one.
     pub node: Option<String>,
-    /// What was found: one sentence.
+    /// The finding, in one sentence.
     pub text: String,
-    /// What to do: one sentence; empty for a wait that ends by itself.
+    /// The next step for the operator. Empty if none is needed.
     pub remedy: String,
 }
 
@@ -300,7 +268,7 @@ mod tests {
     use crate::fixture::Scene;
 
     #[test]
-    fn only_what_takes_from_a_cluster_that_serves_is_disruptive() {
+    fn only_steps_that_affect_a_serving_node_are_disruptive() {
         let mut scene = Scene::healthy(3);
         let restart = Action::RestartNode { node: "n1".into(), changes: Vec::new(), soak_ms: None };
         let remove = Action::RemoveMember { node: "n1".into(), member: "1".into() };

@@ -1,5 +1,5 @@
-//! One look at every node of the spec: its decision by the start table, what goals need to know besides, and the notes on
-//! nodes that wait or are blocked.
+//! Assesses every node of the spec: its decision from the start table, the other facts that goals
+//! need, and the notes for waiting or blocked nodes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
     table::{self, BlockReason, NodeDecision, WaitReason},
 };
 
-/// The facts and what they mean for each node.
+/// The inputs of a plan, with a decision for each node.
 #[derive(Debug)]
 pub(crate) struct Assessment<'a> {
     pub(crate) spec: &'a ClusterSpec,
@@ -30,7 +30,7 @@ struct AssessedNode {
     condition: NodeCondition,
     decision: NodeDecision,
     wanted: Option<Launch>,
-    /// Whether the spec counts its incarnation up.
+    /// Whether the spec has a higher incarnation than the record.
     is_renewed: bool,
 }
 
@@ -66,12 +66,12 @@ impl<'a> Assessment<'a> {
         self.nodes.get(node).map(|node| node.decision)
     }
 
-    /// Whether the spec gives its member up for a new one.
+    /// Whether the spec increments the node's incarnation, which replaces its member.
     pub(crate) fn is_renewed(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|node| node.is_renewed)
     }
 
-    /// Whether its next member is to begin on another host, and the one that it is on does not answer.
+    /// Whether the node is being replaced on another host while its old host is unreachable.
     pub(crate) fn is_left_behind(&self, node: &NodeSpec) -> bool {
         let is_silent = self.seen(&node.name).is_some_and(|seen| {
             matches!((&seen.process, &seen.data_dir), (Fact::Unknown(_), Fact::Unknown(_)))
@@ -79,7 +79,7 @@ impl<'a> Assessment<'a> {
         self.is_renewed(&node.name) && self.is_recorded_elsewhere(node) && is_silent
     }
 
-    /// Whether its host is the same machine as before, and has another name in the spec.
+    /// Whether the spec gives the node's machine a different name or address.
     pub(crate) fn has_new_host_name(&self, node: &NodeSpec) -> bool {
         !self.is_renewed(&node.name) && self.is_recorded_elsewhere(node)
     }
@@ -93,13 +93,13 @@ impl<'a> Assessment<'a> {
         self.observation.node(node)
     }
 
-    /// Nodes of the spec with such an decision, in its order.
+    /// The nodes whose decision matches, in spec order.
     pub(crate) fn with(&self, wanted: impl Fn(NodeDecision) -> bool) -> Vec<&'a NodeSpec> {
         let is = |node: &&NodeSpec| self.decision(&node.name).is_some_and(&wanted);
         self.spec.nodes.iter().filter(is).collect()
     }
 
-    /// The cluster as it is now.
+    /// A forecast that starts from the current state.
     pub(crate) fn forecast(&self) -> Forecast {
         let health_state = |name: &str| match self.seen(name).map(|seen| &seen.health) {
             Some(Fact::Known(Health::Healthy)) => HealthState::Healthy,
@@ -109,14 +109,14 @@ impl<'a> Assessment<'a> {
         Forecast::now(self.spec, self.observation, self.history, health_state)
     }
 
-    /// Whether somebody else has kept a node until now.
+    /// Whether the node was adopted and this manager has not started it yet.
     pub(crate) fn is_newly_adopted(&self, node: &NodeSpec) -> bool {
         let lineage = self.history.lineage.known().and_then(Option::as_ref);
         lineage.is_some_and(|lineage| lineage.adopted.is_some())
             && !self.history.nodes.contains_key(&node.name)
     }
 
-    /// Why a node is started.
+    /// The reason shown for starting a node.
     pub(crate) fn start_reason(&self, node: &NodeSpec) -> String {
         let ended = ended(self.seen(&node.name));
         if self.is_newly_adopted(node) {
@@ -136,7 +136,7 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    /// What differs between the node's process and the spec.
+    /// The differences between the node's process and the spec.
     pub(crate) fn changes(&self, node: &str) -> Vec<LaunchChange> {
         let process = self.seen(node).and_then(|seen| seen.process.known());
         let wanted = self.nodes.get(node).and_then(|node| node.wanted.as_ref());
@@ -155,22 +155,20 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    /// Where its data goes, if it is not where the spec wants it, or a move was begun.
+    /// The pending move of the node's data, if any.
     pub(crate) fn relocation(&self, node: &NodeSpec) -> Option<Relocation> {
         table::wanted_relocation(node, self.seen(&node.name), self.history)
     }
 
-    /// The record, once a cluster was formed by it.
+    /// The lineage record, if it exists and is readable.
     pub(crate) fn lineage(&self) -> Option<&'a Lineage> {
         self.history.lineage.known().and_then(Option::as_ref)
     }
 
-    /// The id of a node's member.
     pub(crate) fn member_id(&self, node: &str) -> Option<MemberId> {
         condition::own_member(node, self.lineage(), self.history).map(|(_, id)| id)
     }
 
-    /// The pid of its process.
     pub(crate) fn pid(&self, node: &str) -> Option<u32> {
         match self.seen(node)?.process.known()? {
             Process::Running(running) | Process::Starting(running) => Some(running.pid),
@@ -182,7 +180,8 @@ impl<'a> Assessment<'a> {
         self.seen(node).and_then(|seen| seen.status.known())
     }
 
-    /// The node that leads: by its own word in the highest term, else by what others say.
+    /// The node that reports itself as leader in the highest term, or else the healthy node that
+    /// others report as leader.
     pub(crate) fn leader(&self) -> Option<&'a str> {
         let statuses = || {
             let nodes = self.observation.nodes.iter();
@@ -200,7 +199,8 @@ impl<'a> Assessment<'a> {
         own.map(|(name, _)| name).or_else(said)
     }
 
-    /// The most caught-up of these, all of them voters by then; the first of the file among equals.
+    /// The candidate with the highest applied index. Ties go to the first in the spec. All
+    /// candidates must be voters by then.
     pub(crate) fn best_successor<'n>(
         &self,
         candidates: impl Iterator<Item = &'n str>,
@@ -211,7 +211,7 @@ impl<'a> Assessment<'a> {
     }
 }
 
-/// The note of a node whose host is off for good.
+/// The note for a node whose host was confirmed lost.
 pub(crate) fn lost_host_note(node: &NodeSpec) -> Note {
     let (name, host) = (&node.name, &node.host);
     Note {
@@ -225,7 +225,7 @@ pub(crate) fn lost_host_note(node: &NodeSpec) -> Note {
     }
 }
 
-/// The note of a node that has to wait.
+/// The note for a waiting node.
 pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObservation>) -> Note {
     let reason = |fact: Option<&str>| fact.unwrap_or("it has not been checked yet").to_owned();
     let (text, remedy) = match why {
@@ -277,7 +277,7 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
     note(NoteKind::Wait, rule, node, text, remedy)
 }
 
-/// The note of a node that needs a human.
+/// The note for a node that needs an operator's help.
 pub(crate) fn block_note(
     why: BlockReason,
     node: &NodeSpec,
@@ -374,7 +374,7 @@ fn ill(seen: Option<&NodeObservation>) -> &str {
     }
 }
 
-/// How its last process ended.
+/// Describes how the node's last process exited.
 pub(crate) fn ended(seen: Option<&NodeObservation>) -> &str {
     match seen.and_then(|seen| seen.process.known()) {
         Some(Process::BackingOff { ended, .. } | Process::CrashLoop { ended, .. }) => ended,
@@ -420,7 +420,7 @@ fn lost_disk(node: &NodeSpec, history: &History) -> String {
     }
 }
 
-/// Where the data was last time, if that is not where the spec looks.
+/// Names the previous data directory if it differs from the spec's.
 fn elsewhere(node: &NodeSpec, history: &History) -> String {
     match history.nodes.get(&node.name) {
         Some(record) if record.data_dir != node.data_dir => {

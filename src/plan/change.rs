@@ -1,5 +1,6 @@
-//! Changes of membership, one at a time and only beside healthy voters (R5): what is ill leaves first, then lost members
-//! are replaced, new ones join as learners, URLs move, and what the spec dropped leaves, the leader last.
+//! Plans membership changes, one at a time and only while the other voters are healthy (R5). The
+//! order is: remove unhealthy members, replace lost ones, add learners, change peer URLs, and
+//! remove healthy members, the leader last.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +22,15 @@ const LOST: &str = "its data is lost or damaged, and the other members are healt
 const DIVERGENT: &str = "its data differs from that of the majority";
 const RENEWED: &str = "the spec increments its incarnation, so the member is replaced";
 
-/// Plans them. Stops at the first that has to wait.
+/// Plans all membership changes, stopping at the first that must wait.
 pub(crate) fn changes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
-    // The first that has to wait has said so: nothing after it is planned.
+    // A change that must wait has already added its note.
     let _: Option<()> = in_order(assessment, forecast);
 }
 
-/// Refuses a spec that would replace most voters at once: more likely the wrong file than what is wanted. Judged before its first
-/// step and not after: what is left may look like most of fewer voters, while a member is given up for a new one.
+/// Refuses a spec that replaces most voters at once, which probably means that it is the wrong
+/// file. Checked only before the first step: halfway through, the remaining removals can be a
+/// majority of a temporarily smaller cluster.
 pub(crate) fn refuse_mass_replacement(assessment: &Assessment<'_>) -> Option<Note> {
     if assessment.history.is_begun {
         return None;
@@ -68,7 +70,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
         put_away(assessment, forecast, gone.node, "it is no longer in the member list or the spec");
     }
     let healthy = |forecast: &Forecast, it: &DroppedMember<'_>| forecast.is_healthy(it.node);
-    // Learners have left already.
+    // `in_flight` has already removed the learners.
     let votes = |it: &&DroppedMember<'_>| it.listed.is_some_and(|member| !member.learner);
     let mut leaving: Vec<&DroppedMember<'_>> = dropped.iter().filter(votes).collect();
     let leader = assessment.leader();
@@ -97,7 +99,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
         archive(forecast, &node.name, "its data belongs to a member that has been removed");
         join(assessment, forecast, node)?;
     }
-    // A node that takes the place of one that leaves has to wait for its URLs.
+    // A node that reuses a departing member's peer URLs must wait for its removal.
     let (mut early, mut late): (Vec<_>, Vec<_>) = (Vec::new(), well);
     let joins = assessment.with(|decision| decision == NodeDecision::Join);
     for node in growth_order(assessment, joins) {
@@ -109,7 +111,8 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
         }
         join(assessment, forecast, node)?;
     }
-    // What is well is given up only when all others are there: two that are given up one after the other need each other.
+    // Replace healthy members last and one at a time, so that each replacement has all the others
+    // available.
     for node in renewed {
         replace(assessment, forecast, &[node])?;
     }
@@ -121,8 +124,8 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     Some(())
 }
 
-/// What is well leaves only when the cluster is as large as the spec wants it without it: a node that is kept from
-/// joining must not cost what the cluster survives.
+/// A healthy member is removed only if the cluster keeps the size that the spec asks for. Otherwise
+/// a node that cannot join would reduce the failure tolerance.
 fn not_below_the_spec(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -144,7 +147,8 @@ fn shares_url(member: &crate::observation::Member, node: &NodeSpec) -> bool {
     member.peer_urls.iter().any(|url| node.advertise_peer_urls.contains(url))
 }
 
-/// Without a quorum's word nothing is changed; it is said only where something would be.
+/// Without a member list from a quorum, nothing is changed. Adds a note only if a change is
+/// pending.
 fn unknown(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
     if !membership::may_change_members(assessment) {
         return None;
@@ -154,7 +158,7 @@ fn unknown(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
         let text = "it is no longer in the spec, but cannot be removed without a quorum".to_owned();
         forecast.notes.push(change_waits(Some(named.node), text));
     }
-    // Whether that was begun is not known either: it is not as the spec says.
+    // Whether the replacement has started is unknown, so the goal is not reached.
     let mut renewed = assessment.spec.nodes.iter().filter(|node| assessment.is_renewed(&node.name));
     if let Some(node) = renewed.next() {
         let text = "it must be replaced, which is not possible without a quorum".to_owned();
@@ -163,7 +167,7 @@ fn unknown(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
     None
 }
 
-/// R5: what was begun is finished before anything else is.
+/// R5: completes a membership change in progress before any other starts.
 fn in_flight(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -197,7 +201,7 @@ fn in_flight(
             NodeDecision::StartJoin,
         ];
         let is_coming = assessment.decision(&node.name).is_some_and(|decision| {
-            // One that runs and does not keep up has its limit in the step.
+            // The promotion step has its own time limit for a learner that lags.
             let pending = [WaitReason::Starting, WaitReason::NotHealthy, WaitReason::HealthUnknown];
             runs.contains(&decision) || pending.map(NodeDecision::Wait).contains(&decision)
         });
@@ -218,7 +222,7 @@ fn promote(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec
     Some(())
 }
 
-/// Learner, first start, vote.
+/// Adds a node as a learner, starts it and promotes it.
 fn join(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) -> Option<()> {
     permitted(assessment, forecast, &node.name)?;
     preconditions::can_join(assessment, forecast, &node.name)?;
@@ -234,8 +238,8 @@ fn join(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) -
     promote(assessment, forecast, node)
 }
 
-/// R17: a member that lost what it had acknowledged must not vote again under its id. All of them leave before the first comes
-/// back: a voter that is ill would bar its way.
+/// R17: a member that lost acknowledged entries must not vote again under its ID. All such members
+/// are removed before any rejoins, because an unhealthy voter blocks additions.
 fn replace(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -259,7 +263,7 @@ fn replace(
     nodes.iter().try_for_each(|node| join(assessment, forecast, node))
 }
 
-/// The member that a node is to be given up as, if another one can take its place.
+/// The node's current member, if a new one can replace it.
 fn replaceable<'a>(
     assessment: &Assessment<'a>,
     forecast: &mut Forecast,
@@ -278,8 +282,9 @@ fn replaceable<'a>(
     Some(DroppedMember { node: &node.name, id: member.id, listed: Some(member) })
 }
 
-/// The host that a node goes away from is silent: its member leaves as that of a dropped node does, and the next one joins once that
-/// host is not waited for any more. Before, no other member is touched: the cluster survives less.
+/// Removes the member of a node that is moving away from an unreachable host. Its replacement joins
+/// once that host is no longer awaited. Until then the failure tolerance is reduced, so no other
+/// member is changed.
 fn leave_behind(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -314,7 +319,7 @@ fn remove(
     Some(())
 }
 
-/// R6: what is left has its quorum; a leader hands over first (R11).
+/// Removes a member if the rest keep a quorum (R6). A leader transfers leadership first (R11).
 fn leave(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -337,7 +342,8 @@ fn leave(
     Some(())
 }
 
-/// What is known of a silent host's process and dirs is nothing: that waits, and nothing waits for it.
+/// Archives a former member's data. If its host is unreachable, this waits without blocking other
+/// steps.
 fn put_away(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str, why: &str) {
     let unknown = match assessment.observation.node(node).map(|seen| &seen.process) {
         Some(Fact::Known(_)) => {
@@ -357,7 +363,8 @@ fn archive(forecast: &mut Forecast, node: &str, why: &str) {
     forecast.step(Action::Archive { node: node.to_owned() }, why);
 }
 
-/// Newcomers: always the next of the zone that has the fewest members by then; in the order of the file among equals.
+/// Orders new nodes so that each joins the zone with the fewest members at that point. Ties follow
+/// the spec's order.
 fn growth_order<'a>(assessment: &Assessment<'_>, joins: Vec<&'a NodeSpec>) -> Vec<&'a NodeSpec> {
     let mut members: BTreeMap<&str, usize> = BTreeMap::new();
     for node in &assessment.spec.nodes {
@@ -371,7 +378,6 @@ fn growth_order<'a>(assessment: &Assessment<'_>, joins: Vec<&'a NodeSpec>) -> Ve
         let crowd = |node: &NodeSpec| {
             node.zone.as_deref().and_then(|zone| members.get(zone)).copied().unwrap_or(0)
         };
-        // The first of those with the fewest.
         let at = (0..left.len()).min_by_key(|at| (crowd(left[*at]), *at)).unwrap_or(0);
         let next = left.remove(at);
         if let Some(zone) = &next.zone {

@@ -1,5 +1,5 @@
-//! Judges a plan by the safety rules before anything of it is carried out. One function per rule; none decides what to
-//! do, and none believes what the planner assumed: each looks at the facts again.
+//! Checks a plan against the safety rules before any step runs. There is one function per rule.
+//! Each re-examines the facts instead of trusting the planner's conclusions.
 
 mod upgrades;
 mod versions;
@@ -19,7 +19,7 @@ use crate::{
     observation::{Fact, History, MoveTarget, Observation, Process, Role},
 };
 
-/// All rules, in the order of their numbers; those of etcd's versions have none.
+/// All rules in numerical order, followed by the unnumbered rules about etcd versions.
 const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     r1_no_new_cluster_beside_one_that_answers,
     r2_new_only_before_the_cluster_was_formed,
@@ -58,7 +58,7 @@ struct Case<'a> {
     history: &'a History,
 }
 
-/// The verdicts: any of them refuses the plan as a whole. Empty if it keeps all rules.
+/// Returns one note per violation. Any violation refuses the whole plan.
 #[must_use]
 pub(crate) fn check(
     plan: &Plan,
@@ -71,7 +71,7 @@ pub(crate) fn check(
 }
 
 impl<'a> Case<'a> {
-    /// A verdict.
+    /// A violation of a numbered rule, which indicates a bug in the planner.
     fn refuse(rule: u8, node: Option<&str>, text: impl Into<String>) -> Note {
         Note {
             kind: NoteKind::Refused,
@@ -87,7 +87,7 @@ impl<'a> Case<'a> {
         self.plan.steps.iter().map(|step| &step.action)
     }
 
-    /// Nodes that some step of the plan starts on what is there now.
+    /// The nodes that the plan starts on their existing data directories.
     fn started(&self) -> BTreeSet<&'a str> {
         let mut nodes = BTreeSet::new();
         let mut emptied = BTreeSet::new();
@@ -100,7 +100,7 @@ impl<'a> Case<'a> {
                 Action::StartNode { node } | Action::RestartNode { node, .. } => {
                     nodes.insert(node.as_str());
                 }
-                // In the middle of a move neither place says what it will be.
+                // During a move, neither directory shows the final state.
                 Action::MoveData { node, .. } if !self.is_moving(node) => {
                     nodes.insert(node.as_str());
                 }
@@ -111,7 +111,7 @@ impl<'a> Case<'a> {
         nodes
     }
 
-    /// Whether a move of its data was begun, and it does not run.
+    /// Whether the node is stopped with an unfinished data move.
     fn is_moving(&self, node: &str) -> bool {
         let process = self.observation.node(node).and_then(|seen| seen.process.known());
         let begun = self.history.nodes.get(node).is_some_and(|it| it.moving.is_some());
@@ -129,19 +129,19 @@ impl<'a> Case<'a> {
         nodes.filter(|node| node.is_healthy()).map(|node| node.name.as_str()).collect()
     }
 
-    /// The member of a node, by the records.
+    /// The node's member ID according to the records.
     fn member_of(&self, node: &str) -> Option<MemberId> {
         let lineage = self.history.lineage.known().and_then(Option::as_ref);
         own_member(node, lineage, self.history).map(|(_, id)| id)
     }
 
-    /// The node of a member.
     fn node_of(&self, member: MemberId) -> Option<&'a str> {
         let mut nodes = self.observation.nodes.iter().map(|node| node.name.as_str());
         nodes.find(|node| self.member_of(node) == Some(member))
     }
 
-    /// By its own word; of one that is well and tells nothing, by that of the others.
+    /// Whether the node reports itself as leader. For a healthy node without a status, uses the
+    /// other members' reports.
     fn leads(&self, node: &str) -> bool {
         let Some(seen) = self.observation.node(node) else { return false };
         if let Some(status) = seen.status.known() {
@@ -159,7 +159,7 @@ fn bootstraps<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a [String]> {
     })
 }
 
-/// Nodes that are put away, and whether the lineage ends.
+/// For a `destroy` plan: the nodes that it archives, and whether it ends the lineage.
 fn put_away<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
     let nodes: BTreeSet<&str> = case
         .actions()
@@ -172,7 +172,7 @@ fn put_away<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
     (ends || !nodes.is_empty()).then_some((nodes, ends))
 }
 
-/// Where a node's data is by the facts, if that is not where the spec wants it.
+/// The observed location of a node's data, if it differs from the spec.
 fn elsewhere(case: &Case<'_>, node: &str) -> Option<DataPlace> {
     let wanted = DataPlace::of(case.spec.node(node)?);
     let seen = case.observation.node(node)?;
@@ -188,7 +188,7 @@ fn elsewhere(case: &Case<'_>, node: &str) -> Option<DataPlace> {
     (place != wanted).then_some(place)
 }
 
-/// R1: no new cluster while one answers.
+/// R1: no cluster is created while one answers.
 fn r1_no_new_cluster_beside_one_that_answers(case: &Case<'_>) -> Vec<Note> {
     let answers = case.observation.members.known().is_some() || !case.healthy().is_empty();
     bootstraps(case)
@@ -199,7 +199,7 @@ fn r1_no_new_cluster_beside_one_that_answers(case: &Case<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// R2: `new` is over once the cluster was formed.
+/// R2: no node starts as `new` once the cluster has been formed.
 fn r2_new_only_before_the_cluster_was_formed(case: &Case<'_>) -> Vec<Note> {
     let open = match case.history.lineage.known() {
         None => false,
@@ -214,7 +214,7 @@ fn r2_new_only_before_the_cluster_was_formed(case: &Case<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// R2: all nodes of the spec, each known to be empty and without a process.
+/// R2: a bootstrap includes all nodes of the spec, each known to be empty and stopped.
 fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note> {
     let mut notes = Vec::new();
     for nodes in bootstraps(case) {
@@ -242,7 +242,8 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
     notes
 }
 
-/// R2: a lineage ends last, alone, and with every node of it put away: what is left could be started beside a new cluster.
+/// R2: ending a lineage is the last step, and follows the archiving of every node. Any remaining
+/// data could be started alongside a new cluster.
 fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     let Some((nodes, ends)) = put_away(case) else { return Vec::new() };
     let is_end = |action: &Action| {
@@ -273,7 +274,8 @@ fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     notes
 }
 
-/// R3: a directory of another cluster, lineage or member, or a broken one, is not started.
+/// R3: a data directory that is damaged or belongs to another cluster, lineage or member is never
+/// started.
 fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
     let alien = |node: &&str| {
         matches!(
@@ -299,7 +301,8 @@ fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// R4, R12: nothing of a cluster is put away while anything of it runs or answers, or what is put away is another's.
+/// R4, R12: `destroy` archives nothing while any node runs or answers, and never archives foreign
+/// data.
 fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
     let Some((nodes, _)) = put_away(case) else { return Vec::new() };
     let mut notes = Vec::new();
@@ -325,7 +328,7 @@ fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
     notes
 }
 
-/// R4: nothing is moved onto what is there, or from where the node's own data is not.
+/// R4: data is moved only from its actual location, and never onto existing files.
 fn r4_data_moves_from_where_it_is_onto_nothing(case: &Case<'_>) -> Vec<Note> {
     let judge = |action: &Action| {
         let Action::MoveData { node, relocation, .. } = action else { return None };
@@ -354,7 +357,7 @@ fn r4_data_moves_from_where_it_is_onto_nothing(case: &Case<'_>) -> Vec<Note> {
     case.actions().filter_map(judge).collect()
 }
 
-/// R10: a plan that stops nodes for good does nothing else to the cluster.
+/// R10: a plan that stops nodes changes nothing else.
 fn r10_stopping_does_nothing_else(case: &Case<'_>) -> Vec<Note> {
     if !case.actions().any(|action| matches!(action, Action::StopNode { .. })) {
         return Vec::new();
@@ -366,7 +369,7 @@ fn r10_stopping_does_nothing_else(case: &Case<'_>) -> Vec<Note> {
     others.map(|action| Case::refuse(10, None, format!("a stop would also: {action}"))).collect()
 }
 
-/// R13: unreadable is not fresh.
+/// R13: an unreadable record is not treated as an absent one.
 fn r13_an_unreadable_record_starts_nothing(case: &Case<'_>) -> Vec<Note> {
     if case.history.lineage.known().is_some() {
         return Vec::new();
@@ -379,7 +382,7 @@ fn r13_an_unreadable_record_starts_nothing(case: &Case<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// R14: not to know is no reason to stop something.
+/// R14: a process in an unknown state is not stopped.
 fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
     let unknown = |node: &str| {
         let seen = case.observation.node(node);
@@ -403,7 +406,8 @@ fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// R17: a member whose disk is empty, or older than what it acknowledged, must not vote again under its old id.
+/// R17: a member whose disk is empty or lacks acknowledged entries must not vote again under its
+/// old ID.
 fn r17_a_lost_disk_is_not_started(case: &Case<'_>) -> Vec<Note> {
     let lost = |node: &&str| matches!(case.dir(node), Some(DirState::Lost | DirState::Stale));
     let lost = case.started().into_iter().filter(lost);
@@ -414,7 +418,7 @@ fn r17_a_lost_disk_is_not_started(case: &Case<'_>) -> Vec<Note> {
     .collect()
 }
 
-/// R17: never without its data because that lies elsewhere.
+/// R17: a node is never started on an empty directory while its data is elsewhere.
 fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
     let mut archived = BTreeSet::new();
     let mut notes = Vec::new();

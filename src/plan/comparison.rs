@@ -14,11 +14,10 @@ pub struct Digest {
 /// A voter's answer to the request for its hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Its hash.
     Hash(Digest),
     /// It has applied everything that was committed, and still lacks the revision.
     Behind,
-    /// It gave no hash, for this reason.
+    /// It returned no hash, for this reason.
     Unavailable(String),
 }
 
@@ -90,7 +89,6 @@ impl Verdict {
         verdict
     }
 
-    /// The majority, if there is one.
     #[must_use]
     pub const fn majority(&self) -> Option<&Majority> {
         match self {

@@ -1,4 +1,4 @@
-//! The facts about one node reduced to the states that the start table tells apart.
+//! Reduces the facts about one node to the states that the start table distinguishes.
 
 use base::{ClusterId, MemberId};
 use spec::{InitialState, Launch, Lineage, NodeSpec};
@@ -14,7 +14,7 @@ macro_rules! states {
         pub(crate) enum $name { $($(#[$about])* $variant),* }
 
         impl $name {
-            /// Every state: for rows that do not care.
+            /// Every state, for rows that match any value.
             pub(crate) const ALL: &[Self] = &[$(Self::$variant),*];
         }
     };
@@ -25,66 +25,62 @@ states!(
     LineageState {
         /// It cannot be read (R13).
         Unknown,
-        /// No cluster was ever prepared.
+        /// No bootstrap has been prepared.
         Absent,
         /// A bootstrap is prepared: `new` is allowed.
         Prepared,
-        /// The cluster was formed: `new` never again (R2).
+        /// The cluster is formed: `new` is never allowed again (R2).
         Formed,
     }
 );
 
-/// The process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProcessState {
     Unknown,
-    /// Something that is not ours holds its place.
+    /// An unmanaged process holds its data directory or a port.
     Foreign,
-    /// It left because the cluster removed it.
+    /// It exited because the cluster removed its member.
     Removed,
-    /// It runs with what the spec wants, and was not ready yet.
+    /// It runs with the spec's settings and is not ready yet.
     Starting,
-    /// It runs with what the spec wants.
+    /// It runs with the spec's settings.
     Current,
-    /// It runs with something else, ready or not.
+    /// It runs with other settings, whether ready or not.
     Changed,
-    /// It does not run, or its supervisor would start it with something else than the spec wants.
+    /// It is stopped, or its supervisor would restart it with outdated settings.
     Stopped,
-    /// Its supervisor will start it again.
+    /// Its supervisor will restart it after a backoff.
     Pausing,
-    /// Its supervisor gave up.
+    /// It is in a crash loop, and its supervisor has stopped restarting it.
     Looping,
 }
 
-states!(
-    /// The data directory.
-    DirState {
-        Unknown,
-        /// Nothing there, and nothing was ever seen there.
-        Empty,
-        /// Nothing there, though it held a member before (R17).
-        Lost,
-        /// It holds this node's member of this lineage.
-        Own,
-        /// It holds a member of another cluster or lineage, or another member (R3).
-        Other,
-        /// It holds something else than a member.
-        Foreign,
-        /// It holds a member whose log is broken.
-        Damaged,
-        /// It holds this node's member, older than what it acknowledged (R17).
-        Stale,
-        /// A recovery was promised here (R3).
-        Fenced,
-    }
-);
+states!(DirState {
+    Unknown,
+    /// Empty, and never seen to hold a member.
+    Empty,
+    /// Empty, but it held a member before (R17).
+    Lost,
+    /// It holds this node's member of this lineage.
+    Own,
+    /// It holds a member of another cluster or lineage, or another member (R3).
+    Other,
+    /// It holds files that are not etcd's.
+    Foreign,
+    /// It holds a member with a damaged WAL.
+    Damaged,
+    /// It holds this node's member, but lacks acknowledged entries (R17).
+    Stale,
+    /// It is fenced by a recovery (R3).
+    Fenced,
+});
 
 states!(
-    /// The node in the member list of a live quorum.
+    /// The node's entry in the member list of a live quorum.
     Listed {
         Unknown,
         In,
-        /// It is in, and has never published itself.
+        /// It has been added but has never started.
         Unstarted,
         Out,
     }
@@ -99,7 +95,7 @@ states!(
     }
 );
 
-/// Everything about one node that the start table asks for.
+/// The inputs of the start table for one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NodeCondition {
     pub(crate) record: LineageState,
@@ -160,7 +156,7 @@ fn run(seen: &NodeObservation, wanted: Option<&Launch>) -> ProcessState {
         {
             ProcessState::Current
         }
-        // One that is starting may be in a crash loop, which the new launch may end.
+        // A starting process may be crashing repeatedly, which the new settings may fix.
         Fact::Known(Process::Running(_) | Process::Starting(_)) => ProcessState::Changed,
         Fact::Known(Process::BackingOff { launch, .. }) if same(launch) => ProcessState::Pausing,
         Fact::Known(Process::CrashLoop { launch, .. }) if same(launch) => ProcessState::Looping,
@@ -170,7 +166,8 @@ fn run(seen: &NodeObservation, wanted: Option<&Launch>) -> ProcessState {
     }
 }
 
-/// The member that a node's data directory must hold: as recorded, else as the cluster took it in.
+/// The member that a node's data directory must hold: the one last seen there, or else the one in
+/// the lineage record.
 pub(crate) fn own_member(
     name: &str,
     lineage: Option<&Lineage>,
@@ -205,9 +202,10 @@ fn dir(
     }
 }
 
-/// By id where the id is known. Under a record that knows of no membership of the node, a member that has started with
-/// its name or URLs holds its place; one that waits with its URLs for a first start may be its own (`AddLearner` finds it),
-/// and one that is another node's is not: a renamed node has its URLs, and leaves first.
+/// Finds the node in the member list, by ID if that is known. Otherwise a started member with the
+/// same name or peer URLs counts as occupying its slot. An unstarted member does not, because
+/// `AddLearner` reuses it. Neither does another node's member: after a rename, that member has the
+/// same URLs and is removed first.
 fn listed(
     node: &NodeSpec,
     own: Option<(ClusterId, MemberId)>,
@@ -216,7 +214,7 @@ fn listed(
 ) -> Listed {
     let lineage = history.lineage.known().and_then(Option::as_ref);
     if lineage.is_some_and(|it| it.initial_state == InitialState::New) && own.is_none() {
-        // R2: the bootstrap that is prepared is of others.
+        // R2: the prepared bootstrap does not include this node.
         return Listed::Out;
     }
     let Fact::Known(members) = members else { return Listed::Unknown };

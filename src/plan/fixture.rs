@@ -1,4 +1,4 @@
-//! Tests only: a cluster of loopback nodes, healthy unless a test says otherwise.
+//! Test fixture: a cluster of loopback nodes, healthy unless a test changes it.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 pub(crate) const MANAGER: &str = "/opt/etcd-manager";
 
-/// Spec, facts and history of one moment.
+/// The inputs of one plan.
 #[derive(Debug, Clone)]
 pub(crate) struct Scene {
     pub(crate) spec: ClusterSpec,
@@ -20,7 +20,7 @@ pub(crate) struct Scene {
     pub(crate) history: History,
 }
 
-/// A spec of `count` nodes n1, n2 …; `extra` goes in front of the nodes.
+/// A spec with nodes n1 to n`count`. `extra` is inserted before the nodes.
 pub(crate) fn spec(count: usize, extra: &str) -> ClusterSpec {
     let mut text = format!("[cluster]\nname = \"c\"\ndir = \"/srv\"\n{extra}\n");
     for at in 1..=count {
@@ -32,7 +32,7 @@ pub(crate) fn spec(count: usize, extra: &str) -> ClusterSpec {
 }
 
 impl Scene {
-    /// Nothing was ever started.
+    /// A cluster that has never been started.
     pub(crate) fn virgin(count: usize) -> Self {
         let spec = spec(count, "");
         let nodes = spec.nodes.iter().map(|node| NodeObservation {
@@ -70,7 +70,7 @@ impl Scene {
         Self { spec, observation, history }
     }
 
-    /// A formed cluster, all healthy; n1 leads.
+    /// A formed, healthy cluster led by n1.
     pub(crate) fn healthy(count: usize) -> Self {
         let mut scene = Self::virgin(count);
         let lineage = Lineage::first(&scene.spec, Uuid::nil()).sealed();
@@ -82,7 +82,7 @@ impl Scene {
         scene
     }
 
-    /// Nodes were just started as `new`: nothing is formed or answers yet.
+    /// A prepared bootstrap in which no node has data or answers yet.
     pub(crate) fn prepared(count: usize) -> Self {
         let mut scene = Self::virgin(count);
         let lineage = Lineage::first(&scene.spec, Uuid::nil());
@@ -102,13 +102,13 @@ impl Scene {
         self.lineage().bootstrap_member(name).expect("a recorded node")
     }
 
-    /// What the node would be started with by this scene's spec.
+    /// The node's launch settings under this scene's spec.
     pub(crate) fn launch(&self, name: &str) -> Launch {
         let node = self.spec.node(name).expect("a node");
         spec::launch(&self.spec, node, &self.lineage(), Path::new(MANAGER))
     }
 
-    /// Makes a node run with what its spec wants, formed, recorded and healthy.
+    /// Makes a node a healthy, recorded member that runs with the spec's settings.
     pub(crate) fn run(&mut self, name: &str) {
         let (cluster, member) = self.identity(name);
         let position = self.spec.nodes.iter().position(|node| node.name == name).expect("a node");
@@ -152,7 +152,7 @@ impl Scene {
         seen.expect("an observed node")
     }
 
-    /// Its process ended; its data is there.
+    /// Stops a node and keeps its data.
     pub(crate) fn down(&mut self, name: &str, ended: &str) {
         let seen = self.see(name);
         seen.process = Fact::Known(Process::Stopped { ended: Some(ended.to_owned()) });
@@ -171,7 +171,7 @@ impl Scene {
         }
     }
 
-    /// Another leader.
+    /// Makes this node the leader.
     pub(crate) fn lead(&mut self, leader: &str) {
         let id = self.identity(leader).1;
         for name in self.names() {
@@ -181,7 +181,7 @@ impl Scene {
         }
     }
 
-    /// The operator edits a flag of all nodes.
+    /// Sets a flag for all nodes in the spec.
     pub(crate) fn edit(&mut self, flag: &str, value: &str) {
         for node in &mut self.spec.nodes {
             node.flags.insert(flag.to_owned(), value.to_owned());
@@ -199,7 +199,7 @@ impl Scene {
         self.spec.nodes.iter().map(member).collect()
     }
 
-    /// The plan for a goal, with the verdicts of all rules.
+    /// Plans a goal, including the safety checks.
     pub(crate) fn plan(&self, goal: &Goal) -> Plan {
         plan::plan(goal, &self.spec, &self.observation, &self.history)
     }
@@ -209,7 +209,7 @@ impl Scene {
     }
 }
 
-/// Its steps, one line each.
+/// The description of each step.
 pub(crate) fn steps(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(|step| step.action.to_string()).collect()
 }

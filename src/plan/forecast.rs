@@ -1,4 +1,5 @@
-//! The cluster as it will be while a plan is carried out: counts what it survives before, during and after each step.
+//! Simulates the cluster while a plan is built, to compute the failure tolerance before, during and
+//! after each step.
 
 use std::collections::BTreeSet;
 
@@ -10,21 +11,21 @@ use crate::{
     observation::{History, NodeObservation, Observation, Role},
 };
 
-/// Collects steps; each moves the projected health on.
+/// Collects steps and notes, and updates the projected membership and health after each step.
 #[derive(Debug)]
 pub(crate) struct Forecast {
     voters: i64,
     healthy: BTreeSet<String>,
-    /// Nodes that have no vote.
     learners: BTreeSet<String>,
-    /// Ill voters that leave in this plan: none of them waits for another.
+    /// Unhealthy voters that this plan removes. They do not block each other's removal.
     leaving: BTreeSet<String>,
     pub(crate) steps: Vec<Step>,
     pub(crate) notes: Vec<Note>,
 }
 
 impl Forecast {
-    /// As it is now. Voters by the member list, else by the record, else by the spec.
+    /// Starts from the current state. Counts voters from the member list, else the lineage record,
+    /// else the spec.
     pub(crate) fn now(
         spec: &ClusterSpec,
         observation: &Observation,
@@ -39,7 +40,7 @@ impl Forecast {
         };
         let learners = learners(observation, lineage);
         let nodes = observation.nodes.iter().map(|node| &node.name);
-        // What answers and is no voter of this cluster does not count.
+        // A healthy node counts only if it is a voter of this cluster.
         let votes = |name: &str| {
             let own = condition::own_member(name, lineage, history).map(|(_, id)| id);
             match (observation.members.known(), lineage) {
@@ -75,12 +76,12 @@ impl Forecast {
         self.voters
     }
 
-    /// Says which ill voters leave.
+    /// Declares the unhealthy voters that the plan removes.
     pub(crate) fn leave_together(&mut self, nodes: impl Iterator<Item = String>) {
         self.leaving = nodes.filter(|node| !self.healthy.contains(node)).collect();
     }
 
-    /// How many others leave with this one, if it does.
+    /// How many other unhealthy voters are removed together with this one.
     pub(crate) fn leaving_with(&self, node: &str) -> i64 {
         if !self.leaving.contains(node) {
             return 0;
@@ -104,13 +105,13 @@ impl Forecast {
         self.steps.push(Step { action, reason: reason.into(), tolerance });
     }
 
-    /// The worst moment of a step.
+    /// Applies the effect that a step has at its worst moment.
     fn begin(&mut self, action: &Action) {
         match action {
             Action::RestartNode { node, .. }
             | Action::MoveData { node, .. }
             | Action::StopNode { node }
-            // Its peers cannot reach it before it serves its new URLs.
+            // Peers cannot reach it until it listens on its new URLs.
             | Action::UpdateMember { node, .. } => {
                 self.healthy.remove(node);
             }
@@ -161,7 +162,7 @@ impl Forecast {
         }
     }
 
-    /// Only voters count.
+    /// Marks a node as healthy, unless it is a learner.
     fn recover(&mut self, node: &str) {
         if !self.learners.contains(node) {
             self.healthy.insert(node.to_owned());
@@ -169,7 +170,7 @@ impl Forecast {
     }
 }
 
-/// Nodes without a vote: by their own word, or by the member list.
+/// The learners, according to their own status or the member list.
 fn learners(observation: &Observation, lineage: Option<&Lineage>) -> BTreeSet<String> {
     let listed = observation.members.known().into_iter().flatten();
     let ids: Vec<_> = listed.filter(|member| member.learner).map(|member| member.id).collect();

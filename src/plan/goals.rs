@@ -1,5 +1,5 @@
-//! One function for each goal: `apply`, by which the cluster becomes what the spec says (bootstrap, else start what is down,
-//! then restart what differs, one node at a time and the leader last), `start`, `stop`, `restart` and `destroy`.
+//! One planning function per goal: `converge` (for `apply`), `start`, `stop`, `restart` and
+//! `destroy`.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,8 @@ use crate::{
 
 const AWAITED: &str = "each node must answer a linearizable read and catch up";
 
-/// The cluster becomes what the spec says.
+/// Makes the cluster match the spec: bootstraps it, or else starts stopped nodes, changes
+/// membership and restarts outdated nodes.
 pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     let mut forecast = assessment.forecast();
     if must_bootstrap_anew(assessment) {
@@ -55,7 +56,8 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     forecast
 }
 
-/// A prepared bootstrap that nothing came of and that the spec has outgrown: given up for a new one (R2).
+/// Whether a prepared bootstrap produced no data and no longer matches the spec. It is then
+/// replaced (R2).
 fn must_bootstrap_anew(assessment: &Assessment<'_>) -> bool {
     let Some(lineage) = assessment.history.lineage.known().and_then(Option::as_ref) else {
         return false;
@@ -96,7 +98,7 @@ fn bootstrap(assessment: &Assessment<'_>, forecast: &mut Forecast, reason: &str)
     );
 }
 
-/// R2: not all nodes are known to be empty, so none starts as `new`.
+/// R2: no node starts as `new` unless all are known to be empty.
 fn not_alone(node: &NodeSpec) -> Note {
     Note {
         kind: NoteKind::Wait,
@@ -107,7 +109,7 @@ fn not_alone(node: &NodeSpec) -> Note {
     }
 }
 
-/// As soon as one member answers, the cluster is formed (R2).
+/// The cluster is formed as soon as one member answers (R2).
 fn seal(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let answers = |node: &NodeSpec| {
         assessment.condition(&node.name).is_some_and(|condition| {
@@ -124,7 +126,8 @@ fn seal(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     }
 }
 
-/// Starts those of these nodes that are down and can be started, and waits for them and for any that is starting.
+/// Starts those of `nodes` that are stopped and can start. Waits for them and for any that are
+/// already starting.
 fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: &[&NodeSpec]) {
     let mut awaited = Vec::new();
     for node in nodes {
@@ -158,14 +161,14 @@ fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: 
                 let action = Action::StartNode { node: node.name.clone() };
                 forecast.step(action, "it is running, but is recorded under its host's old name");
             }
-            // Its process has a shim already, from when this manager kept it before.
+            // The process still has a shim from when it was last managed.
             Some(NodeDecision::Keep | NodeDecision::Restart)
                 if assessment.is_newly_adopted(node) =>
             {
                 let action = Action::StartNode { node: node.name.clone() };
                 forecast.step(action, assessment.start_reason(node));
             }
-            // One that nobody can reach by its certificates is not waited for.
+            // Do not wait for a node whose certificates make it unreachable.
             Some(NodeDecision::Wait(WaitReason::Starting))
                 if !restart::cannot_start(assessment, forecast, node) =>
             {
@@ -190,7 +193,7 @@ fn stopped(node: &NodeSpec) -> Note {
     }
 }
 
-/// What is in the way of nodes, save those that are only starting: they are waited for.
+/// Adds notes for waiting and blocked nodes. Starting nodes are awaited by a step instead.
 fn notes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let starting = NodeDecision::Wait(WaitReason::Starting);
     let said = assessment.with(|decision| decision != starting).into_iter();
@@ -204,7 +207,8 @@ fn notes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     forecast.notes.extend(rest.filter_map(|node| waiting_note(assessment, node)));
 }
 
-/// Stops nodes: the leader last, after handing over if others stay up. Changes neither membership nor data (R10).
+/// Stops nodes, the leader last. Transfers leadership first if other voters keep running.
+/// Membership and data are unchanged (R10).
 pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> Forecast {
     let mut forecast = assessment.forecast();
     let leader = assessment.leader();
@@ -243,7 +247,7 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
     forecast
 }
 
-/// Starts nodes that are down, with what the spec wants now. Changes nothing that runs.
+/// Starts stopped nodes with the spec's current settings. Running nodes are unchanged.
 pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Forecast {
     let mut forecast = assessment.forecast();
     let nodes: Vec<&NodeSpec> =
@@ -267,7 +271,8 @@ pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Fo
     forecast
 }
 
-/// Restarts the process that had this pid when it was asked for; starts the node if it is down.
+/// Restarts the node if it still has the PID from the time of the request. Starts it if it is
+/// stopped.
 pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>) -> Forecast {
     let only: BTreeSet<String> = [name.to_owned()].into();
     let running = assessment.pid(name);
@@ -309,12 +314,12 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
     forecast
 }
 
-/// A crash loop is over when the operator says so, if nothing else is in the way.
+/// An operator's restart overrides a crash loop, unless a data move is pending.
 fn may_try_again(assessment: &Assessment<'_>, node: &NodeSpec, decision: NodeDecision) -> bool {
     decision == NodeDecision::Block(BlockReason::CrashLoop) && assessment.relocation(node).is_none()
 }
 
-/// A process is only stopped for a restart if it may be started again after it (R14).
+/// A process is stopped for a restart only if it can be started again (R14).
 fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let seen = assessment.seen(&node.name);
     let condition = assessment.condition(&node.name)?;
@@ -337,7 +342,7 @@ fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note
     }
 }
 
-/// A change of membership is no start.
+/// The note for a node that needs a membership change, which `start` never makes.
 fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
     if assessment.is_renewed(&node.name) {
         let text = "the spec increments its incarnation, so the member must be replaced".to_owned();
@@ -371,7 +376,7 @@ fn about(node: &str, kind: NoteKind, text: String, remedy: &str) -> Note {
     Note { kind, rule: None, node: Some(node.to_owned()), text, remedy: remedy.to_owned() }
 }
 
-/// All nodes are stopped, all data is put away, and the lineage ends.
+/// Stops all nodes, archives their data and ends the lineage.
 pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
     let mut forecast = assessment.forecast();
     match &assessment.history.lineage {
@@ -392,7 +397,7 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
     let all: BTreeSet<String> =
         assessment.observation.nodes.iter().map(|node| node.name.clone()).collect();
     for node in &all {
-        // Every one that is in the way is told.
+        // Continue after a failure, so that every blocked node gets a note.
         let _: Option<()> = preconditions::can_leave(assessment, &mut forecast, node);
     }
     if !forecast.notes.is_empty() {
@@ -421,7 +426,7 @@ fn put_away(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
     forecast
 }
 
-/// What is not certainly the node's own is not put away.
+/// Refuses to archive a directory that is not known to be the node's own.
 fn in_the_way(assessment: &Assessment<'_>, name: &str) -> Option<Note> {
     let (kind, text, remedy) = match assessment.condition(name)?.dir {
         DirState::Foreign => (
@@ -447,7 +452,7 @@ fn in_the_way(assessment: &Assessment<'_>, name: &str) -> Option<Note> {
     Some(not_ended(Some(name), kind, text.to_owned(), remedy))
 }
 
-/// Why the lineage does not end.
+/// A note that explains why `destroy` cannot finish.
 fn not_ended(node: Option<&str>, kind: NoteKind, text: String, remedy: &str) -> Note {
     Note {
         kind,
@@ -458,7 +463,7 @@ fn not_ended(node: Option<&str>, kind: NoteKind, text: String, remedy: &str) -> 
     }
 }
 
-/// The note of a node that waits or is blocked.
+/// The note for a waiting or blocked node.
 fn waiting_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let seen = assessment.seen(&node.name);
     match assessment.decision(&node.name)? {

@@ -40,6 +40,7 @@ pub use observation::{
 };
 pub use planner::plan;
 
-// Tests of the crates above include `fixture.rs` too, where this crate has its name.
+// Tests of other crates also include `fixture.rs`, which must therefore refer to this crate by
+// name.
 #[cfg(test)]
 extern crate self as plan;

@@ -1,4 +1,5 @@
-//! Who is in the cluster, beside who should be: the facts that changes are planned from, and what is only reported.
+//! Compares the member list with the spec and the lineage record. Provides the facts for membership
+//! changes, and notes on drift.
 
 use base::MemberId;
 use spec::{InitialState, NodeSpec};
@@ -10,12 +11,12 @@ use crate::{
     observation::Member,
 };
 
-/// A member whose node the spec does not name, and that the record knows.
+/// A recorded member whose node is no longer in the spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DroppedMember<'a> {
     pub(crate) node: &'a str,
     pub(crate) id: MemberId,
-    /// As the cluster lists it; none if it does not.
+    /// Its member list entry, if it still has one.
     pub(crate) listed: Option<&'a Member>,
 }
 
@@ -25,7 +26,7 @@ pub(crate) fn listed<'a>(assessment: &Assessment<'a>, node: &str) -> Option<&'a 
     assessment.observation.members.known()?.iter().find(|member| member.id == id)
 }
 
-/// What the spec no longer names.
+/// The recorded members that are no longer in the spec.
 pub(crate) fn dropped<'a>(assessment: &Assessment<'a>) -> Vec<DroppedMember<'a>> {
     let Some(record) = assessment.lineage() else { return Vec::new() };
     record
@@ -38,7 +39,7 @@ pub(crate) fn dropped<'a>(assessment: &Assessment<'a>) -> Vec<DroppedMember<'a>>
         .collect()
 }
 
-/// Members that neither the spec nor the record names: somebody else's doing.
+/// Members that are in neither the spec nor the record, and so were added outside the manager.
 pub(crate) fn unknown_members<'a>(assessment: &Assessment<'a>) -> Vec<&'a Member> {
     let Some(record) = assessment.lineage() else { return Vec::new() };
     let recorded: Vec<MemberId> = record
@@ -46,7 +47,7 @@ pub(crate) fn unknown_members<'a>(assessment: &Assessment<'a>) -> Vec<&'a Member
         .chain(assessment.spec.nodes.iter().map(|node| node.name.as_str()))
         .filter_map(|node| assessment.member_id(node))
         .collect();
-    // One that waits for its first start at a node's URLs is that node's: `AddLearner` takes it over.
+    // An unstarted member with a node's peer URLs belongs to that node: `AddLearner` reuses it.
     let awaited = |member: &Member| {
         let same = |node: &NodeSpec| same_set(&member.peer_urls, &node.advertise_peer_urls);
         member.client_urls.is_empty() && assessment.spec.nodes.iter().any(same)
@@ -55,7 +56,7 @@ pub(crate) fn unknown_members<'a>(assessment: &Assessment<'a>) -> Vec<&'a Member
     members.iter().filter(|it| !recorded.contains(&it.id) && !awaited(it)).collect()
 }
 
-/// Drift that nobody asked for.
+/// A drift note for each unknown member.
 pub(crate) fn drift(assessment: &Assessment<'_>) -> Vec<Note> {
     let note = |member: &Member| Note {
         kind: NoteKind::Drift,
@@ -75,7 +76,7 @@ pub(crate) fn drift(assessment: &Assessment<'_>) -> Vec<Note> {
     unknown_members(assessment).into_iter().map(note).collect()
 }
 
-/// A spec with other members than the bootstrap that is under way.
+/// Refuses a spec whose members differ from those of the bootstrap in progress.
 pub(crate) fn outgrown(assessment: &Assessment<'_>) -> Vec<Note> {
     let Some(record) = assessment.lineage().filter(|it| it.initial_state == InitialState::New)
     else {
@@ -108,7 +109,8 @@ pub(crate) fn outgrown(assessment: &Assessment<'_>) -> Vec<Note> {
     changed.chain(dropped).collect()
 }
 
-/// Incarnations that cannot be: one that was given up before, or of the only voter.
+/// Refuses an incarnation that is lower than the recorded one, or that would replace the only
+/// voter.
 pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
     let Some(record) = assessment.lineage() else { return Vec::new() };
     let members = assessment.observation.members.known().map_or(&[][..], Vec::as_slice);
@@ -143,13 +145,14 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
     assessment.spec.nodes.iter().filter_map(judge).collect()
 }
 
-/// Whether the cluster certainly lists other peer URLs of a member than the spec wants.
+/// Whether the member list is known and has different peer URLs for this node from the spec.
 pub(crate) fn is_untold(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
     listed(assessment, &node.name)
         .is_some_and(|member| !same_set(&member.peer_urls, &node.advertise_peer_urls))
 }
 
-/// R5: all voters but the one that it is about are healthy, or leave as well as it does. Of missing rights it was told before.
+/// R5: permits a change only if every voter other than `target` is healthy or is being removed with
+/// it. Otherwise adds a note. Missing permissions have been reported earlier.
 pub(crate) fn permitted(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -169,12 +172,12 @@ pub(crate) fn permitted(
     None
 }
 
-/// The same, without a word about it.
+/// Like [`permitted`], but adds no note.
 pub(crate) fn is_permitted(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> bool {
     may_change_members(assessment) && ill_beside(assessment, forecast, target) <= 0
 }
 
-/// Voters that are not healthy, without the one that it is about.
+/// The number of unhealthy voters that block a change to `target`.
 fn ill_beside(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> i64 {
     let healthy = i64::try_from(forecast.healthy().len()).unwrap_or(i64::MAX);
     let is_voter = listed(assessment, target).is_some_and(|member| !member.learner);
@@ -182,7 +185,7 @@ fn ill_beside(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) ->
     forecast.voters() - healthy - excused - forecast.leaving_with(target)
 }
 
-/// A change of members that waits (R5).
+/// The note for a postponed membership change (R5).
 pub(crate) fn change_waits(node: Option<&str>, text: String) -> Note {
     Note {
         kind: NoteKind::Wait,
@@ -193,7 +196,7 @@ pub(crate) fn change_waits(node: Option<&str>, text: String) -> Note {
     }
 }
 
-/// Whether the manager may change members, as far as rights go.
+/// Whether the manager's etcd user has permission to change members.
 pub(crate) fn may_change_members(assessment: &Assessment<'_>) -> bool {
     assessment.observation.missing_rights.is_none()
 }

@@ -1,5 +1,5 @@
-//! What is known when a plan is made. Each fact is `Known` or `Unknown` with the reason; unknown is neither an error nor
-//! a default.
+//! The inputs of the planner. Each fact is `Known`, or `Unknown` with a reason. An unknown fact is
+//! never replaced by a default.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,18 +10,16 @@ use base::{ClusterId, Index, MemberId, Revision, Term};
 use serde::{Deserialize, Serialize};
 use spec::{DataPlace, Launch, Lineage, Relocation};
 
-/// Something that was looked at.
+/// The result of observing one thing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fact<T> {
-    /// It is so.
     Known(T),
-    /// It could not be found out, and why.
+    /// It could not be determined, for this reason.
     Unknown(String),
 }
 
 impl<T> Fact<T> {
-    /// The value, if it is known.
     pub const fn known(&self) -> Option<&T> {
         match self {
             Self::Known(value) => Some(value),
@@ -30,30 +28,29 @@ impl<T> Fact<T> {
     }
 }
 
-/// All facts of one look at the cluster.
+/// One observation of the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
     /// The agent that would carry out the plan.
     pub agent: Fact<AgentState>,
-    /// Path of the running `etcd-manager`: the in-tree node lies beside it.
+    /// The path of the running `etcd-manager`. `etcd-node` is in the same directory.
     pub manager: PathBuf,
-    /// The nodes of the spec and any other that this agent has a record of, in any order.
+    /// The nodes of the spec and any other recorded nodes, in any order.
     pub nodes: Vec<NodeObservation>,
-    /// The members by a linearizable member list of a live quorum.
+    /// The result of a linearizable member list request.
     pub members: Fact<Vec<Member>>,
-    /// Why the agent that would carry out the plan could not change the members.
+    /// Set if the executing agent lacks, or may lack, permission to change members.
     pub missing_rights: Option<Fact<String>>,
 }
 
 impl Observation {
-    /// The leader, by the newest word of any member.
+    /// The leader reported by the member with the highest term.
     #[must_use]
     pub(crate) fn leader(&self) -> Option<MemberId> {
         let statuses = self.nodes.iter().filter_map(|node| node.status.known());
         statuses.filter(|status| status.leader.is_some()).max_by_key(|status| status.term)?.leader
     }
 
-    /// What is known about a node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeObservation> {
         self.nodes.iter().find(|node| node.name == name)
@@ -63,73 +60,72 @@ impl Observation {
 /// Whether an agent answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentState {
-    /// It answers.
     Running,
-    /// None runs for this state dir.
+    /// No agent is running for this state directory.
     Absent,
 }
 
 /// All facts about one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeObservation {
-    /// The node.
     pub name: String,
-    /// Its process, by its shim's record.
+    /// Its process, according to its shim's record.
     pub process: Fact<Process>,
-    /// Its data directory. While the process runs, what was found when it was last read.
+    /// Its data directory. For a running process, this is the result of the last inspection.
     pub data_dir: Fact<DataDir>,
-    /// The place where the spec wants its data, if that is another than the one that `data_dir` is about.
+    /// The spec's data directory, if it differs from the one that `data_dir` describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Fact<MoveTarget>>,
-    /// What its disk allows; absent if its agent is of a build that does not say.
+    /// The state of its disk. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Why it could not listen where the spec wants it; also absent if its agent is of a build that does not say.
+    /// Why it cannot listen on the spec's addresses. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_listen: Option<String>,
-    /// Why it could not be started with the certificates that the spec names for it; the same.
+    /// Why it cannot start with the spec's certificates. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bad_certificates: Option<String>,
-    /// Why the cluster would not let the manager change its members, while authentication is on; unknown until a new user was
-    /// tried.
+    /// Why authentication would prevent the manager from changing members. Unknown until a new user
+    /// has been tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_rights: Option<Fact<String>>,
-    /// Why the password of the manager's user cannot be had on its host, also while nobody asks for it.
+    /// Why the manager's password cannot be read on this host. Reported even while authentication
+    /// is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bad_password: Option<String>,
-    /// Whether authentication is on, or was when that last showed. Agents of earlier builds do not say.
+    /// Whether authentication was enabled when last observed. Older agents omit this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_auth: bool,
-    /// By a linearizable read through this node. A node whose process does not run is `Known(Unhealthy)`.
+    /// The result of a linearizable read through this node. A stopped node is `Known(Unhealthy)`.
     pub health: Fact<Health>,
-    /// By the node's own answer to Maintenance.Status.
+    /// The node's response to `Maintenance.Status`.
     pub status: Fact<MemberStatus>,
-    /// The version that it last said it is, also while it does not run.
+    /// The last version that it reported, kept while it is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_version: Option<String>,
-    /// Version of the program that the spec wants, by its own word; not asked while it runs already.
+    /// The version reported by the spec's binary. Not queried if that binary is already running.
     #[serde(default = "program_not_asked")]
     pub program: Fact<String>,
-    /// Whether that program is our own node.
+    /// Whether that binary is `etcd-node`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_program_ours: bool,
 }
 
 impl NodeObservation {
-    /// Why it could not be started as the spec wants it, apart from its dirs.
+    /// Why the node cannot start with the spec's addresses or certificates.
     #[must_use]
     pub(crate) fn cannot_start(&self) -> Option<&String> {
         self.cannot_listen.as_ref().or(self.bad_certificates.as_ref())
     }
 
-    /// Whether it is known to be healthy.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.health == Fact::Known(Health::Healthy)
     }
 }
 
-/// Nobody has asked a program for its version.
+/// The fact for a binary whose version was not queried. Older agents send and compare this exact
+/// text.
 pub fn program_not_asked() -> Fact<String> {
     Fact::Unknown("it was not asked".to_owned())
 }
@@ -138,62 +134,59 @@ pub fn program_not_asked() -> Fact<String> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Process {
-    /// None runs: never started, ended on request, or ended and not to be restarted by itself.
+    /// Not running: never started, stopped on request, or exited with no automatic restart.
     Stopped {
-        /// How the last one ended, in words; absent if there was none.
+        /// How the last process exited, if there was one.
         ended: Option<String>,
     },
-    /// It runs and has not been ready since it was started, still within its ready timeout.
+    /// Running, not yet ready, and within its ready timeout.
     Starting(RunningProcess),
-    /// It runs and was ready at least once, or its ready timeout is over.
+    /// Running, and either has been ready or has exceeded its ready timeout.
     Running(RunningProcess),
-    /// It ended and its supervisor starts it again by itself after a pause.
+    /// Exited. Its supervisor restarts it after a backoff.
     BackingOff {
-        /// What it was started with.
         launch: Launch,
-        /// How it ended.
+        /// How it exited.
         ended: String,
     },
-    /// It ended too often; its supervisor gave up.
+    /// Exited too often, so its supervisor has stopped restarting it.
     CrashLoop {
-        /// What it was started with.
         launch: Launch,
-        /// How it ended and why, as far as is known.
+        /// How it exited and, if known, why.
         ended: String,
     },
-    /// It left because it was removed from the cluster. It is never started again as that member.
+    /// Exited because it was removed from the cluster. It is never started as that member again.
     Removed,
-    /// Its data directory or a port of it is held by a process that is not ours.
+    /// An unmanaged process holds its data directory or one of its ports.
     Foreign {
-        /// The owner, in words: pid and program.
+        /// That process's PID and program.
         owner: String,
     },
 }
 
 impl Process {
-    /// Whether something runs there.
+    /// Whether any process, managed or not, is running.
     #[must_use]
     pub const fn is_alive(&self) -> bool {
         matches!(self, Self::Starting(_) | Self::Running(_) | Self::Foreign { .. })
     }
 }
 
-/// A process of ours that is alive.
+/// A running managed process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningProcess {
-    /// Its process id.
     pub pid: u32,
-    /// What it was started with.
     pub launch: Launch,
-    /// Whether another file lies at its binary's path since it was started.
+    /// Whether its binary has been replaced since it started.
     pub is_binary_replaced: bool,
-    /// Whether its bundles of authorities hold something else since it was started, and it reads them only at its start.
+    /// Whether its CA bundles have changed since it started, for a binary that reads them only at
+    /// startup.
     #[serde(default)]
     pub is_trust_replaced: bool,
 }
 
 impl RunningProcess {
-    /// Where its data is.
+    /// The data and WAL directories that it was started with.
     #[must_use]
     pub(crate) fn place(&self) -> Option<DataPlace> {
         let dir = |name: &str| self.launch.environment.get(name).map(Into::into);
@@ -201,58 +194,58 @@ impl RunningProcess {
     }
 }
 
-/// A data directory as found. One that cannot be read is `Fact::Unknown`.
+/// The contents of a data directory. An unreadable one is `Fact::Unknown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "holds", rename_all = "kebab-case")]
 pub enum DataDir {
-    /// It does not exist or holds nothing.
+    /// Missing or empty.
     Empty,
     /// It holds a member.
     Formed {
-        /// The cluster, by the metadata of its log.
+        /// The cluster ID from the WAL's metadata.
         #[serde(with = "number")]
         cluster: ClusterId,
-        /// The member.
         #[serde(with = "number")]
         member: MemberId,
     },
-    /// It holds something else than a member (files that are not etcd's).
+    /// It holds files that are not etcd's.
     Foreign,
-    /// It holds a member whose log cannot be read or fails its checks.
+    /// It holds a member whose WAL is unreadable or fails its checks.
     Damaged,
-    /// It holds nothing, and its host's record knows of a log (R17).
+    /// It is empty, but the host's member record shows that it had a WAL (R17).
     Emptied,
-    /// It holds the member's own log, older than what its host's record says it acknowledged (R17).
+    /// It holds the member's WAL, but lacks entries that the member record shows were acknowledged
+    /// (R17).
     Stale,
-    /// A recovery was promised that is neither opened nor given up: it is not run (R3).
+    /// It is fenced by an unfinished recovery and must not be started (R3).
     Fenced,
 }
 
-/// What the disk of a node's data allows.
+/// The state of the disk that holds a node's data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Storage {
-    /// Why its data cannot be put away.
+    /// Why the data directory cannot be archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hindrance: Option<String>,
-    /// Where a file system is mounted in it, which would go along.
+    /// A mount point inside the data directory, which archiving would move too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounted_inside: Option<PathBuf>,
-    /// Why no member could begin there.
+    /// Why a new member cannot be created there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfit: Option<String>,
-    /// Bytes free there; absent if that cannot be told.
+    /// The free space, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
 }
 
-/// A place that data is to go to.
+/// The destination of a data move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MoveTarget {
-    /// Nothing is there, and there is room.
+    /// It is unused and has enough space.
     Free,
-    /// It cannot go there, and why.
+    /// It cannot be used, for this reason.
     Taken(String),
 }
 
@@ -260,110 +253,100 @@ pub enum MoveTarget {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Health {
-    /// It answered, is caught up, and has no alarm that stops it serving.
+    /// The node answered, has caught up, and has no alarm that stops it from serving.
     Healthy,
-    /// It did not answer, or answered with an error, or lags; in words.
+    /// The node did not answer, returned an error or lags, as described.
     Unhealthy(String),
 }
 
-/// What a member does in raft.
+/// A member's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Leads.
     Leader,
     /// A voter that does not lead.
     Follower,
-    /// Has no vote.
     Learner,
 }
 
-/// A member's own account of itself.
+/// A member's status, as it reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its id.
     #[serde(with = "number")]
     pub member: MemberId,
-    /// Its cluster.
     #[serde(with = "number")]
     pub cluster: ClusterId,
-    /// Its role.
     pub role: Role,
-    /// The leader it knows.
+    /// The leader according to this member.
     #[serde(default, with = "number_or_none")]
     pub leader: Option<MemberId>,
-    /// Its raft term.
     pub term: Term,
     /// Its last raft index.
     pub index: Index,
-    /// Its applied index.
     pub applied: Index,
     /// Revision of its store.
     pub revision: Revision,
     /// Size of its backend, in bytes.
     pub db_bytes: u64,
-    /// Its version.
     pub version: String,
 }
 
 /// One entry of the member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
     #[serde(with = "number")]
     pub id: MemberId,
     /// Its name; empty if it was added and never started.
     pub name: String,
-    /// Its peer URLs.
     pub peer_urls: Vec<String>,
-    /// Its client URLs; empty until it has published itself, that is until it was started once.
+    /// Empty until the member has started once.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
     pub learner: bool,
 }
 
-/// What the control group's log says about the past.
+/// The facts recorded in the control group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
-    /// The lineage: `Known(None)` only if the records are readable and say that no cluster was ever prepared (R13).
+    /// `Known(None)` only if the records are readable and show that no bootstrap was ever prepared
+    /// (R13).
     pub lineage: Fact<Option<Lineage>>,
-    /// What is recorded of each node.
     pub nodes: BTreeMap<String, PastNode>,
     /// Nodes that the operator stopped; `apply` and `start` clear them first.
     pub stopped: BTreeSet<String>,
-    /// Nodes on hosts that were confirmed to be off for good, and those hosts: nothing waits for them.
+    /// The nodes on hosts confirmed lost, mapped to those hosts. No step waits for them.
     pub lost: BTreeMap<String, String>,
     /// Nodes whose member was outvoted in a comparison of hashes. The next apply replaces them (R5).
     pub divergent: BTreeSet<String>,
-    /// Whether a step was done for this very spec: it was judged as a whole before, and is not refused half-way.
+    /// Whether a step has already run for this spec. The spec was checked as a whole before that,
+    /// and is not refused halfway.
     pub is_begun: bool,
 }
 
-/// What is recorded of a node.
+/// The control group's record of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PastNode {
-    /// The member that its data directory was seen to hold, recorded when first seen. `Some` and an empty directory is a
-    /// lost disk.
+    /// The member first seen in its data directory. If this is set and the directory is empty, the
+    /// disk was lost.
     pub formed: Option<(ClusterId, MemberId)>,
-    /// The host it was last started on; none where all are on this machine.
+    /// The host that it was last started on. `None` in a single-machine cluster.
     pub host: Option<String>,
     /// The data directory it was last started with.
     pub data_dir: PathBuf,
     /// The WAL directory it was last started with.
     pub wal_dir: Option<PathBuf>,
-    /// That its data is being moved, and was not found to be there yet.
+    /// A data move that has started and is not confirmed complete.
     pub moving: Option<Relocation>,
 }
 
 impl PastNode {
-    /// Where its data was last.
+    /// The directories that it was last started with.
     #[must_use]
     pub(crate) fn place(&self) -> DataPlace {
         DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
     }
 }
 
-/// Ids as agents tell them to each other: plain numbers, where people and the control log have hexadecimal text.
+/// Serializes IDs as numbers between agents. The control log and the CLI use hexadecimal strings.
 mod number {
     use serde::{Deserialize, Deserializer, Serializer};
 

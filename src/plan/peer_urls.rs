@@ -1,6 +1,6 @@
-//! Other peer URLs of a member, one member at a time: the cluster is told first, then the node is restarted with them. In
-//! between the others cannot dial it, so no other move begins before it has been restarted. Of a node that was down when they
-//! changed the cluster is told when it starts, or once a quorum answers.
+//! Changes peer URLs, one member at a time: updates the member list, then restarts the node. Peers
+//! cannot reach it in between, so no other change starts until then. A node that was stopped is
+//! updated when it starts, or once a quorum answers.
 
 use spec::NodeSpec;
 
@@ -14,10 +14,11 @@ use crate::{
 };
 
 const SERVES: &str = "it must restart to listen on its new peer URLs";
-/// Flag of the peer URLs that a node tells others.
+/// The flag that holds a node's advertised peer URLs.
 const FLAG: &str = "initial-advertise-peer-urls";
 
-/// Restarts the nodes that the cluster looks for where they do not serve yet. Whether none is left.
+/// Restarts the nodes whose member list entry has already been updated. Returns whether all of them
+/// could be planned.
 pub(crate) fn finish(assessment: &Assessment<'_>, forecast: &mut Forecast) -> bool {
     let mut is_done = true;
     for node in assessment.with(|decision| decision == NodeDecision::Restart) {
@@ -39,8 +40,8 @@ pub(crate) fn finish(assessment: &Assessment<'_>, forecast: &mut Forecast) -> bo
     is_done
 }
 
-/// Tells the cluster of a node's new URLs and restarts it, for each that the spec moves, the leader last. What is well
-/// stays where it is while another move is not `finished`.
+/// Updates and restarts each node whose peer URLs differ from the spec, the leader last. Healthy
+/// nodes are skipped unless earlier changes are `finished`.
 pub(crate) fn begin(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -73,7 +74,7 @@ pub(crate) fn begin(
     Some(())
 }
 
-/// Before a node starts that was down when its peer URLs changed: the others find it then.
+/// Updates a stopped node's peer URLs before it starts, so that its peers can reach it.
 pub(crate) fn before_start(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
     if is_untold(assessment, node) && is_permitted(assessment, forecast, &node.name) {
         tell(assessment, forecast, node);

@@ -1,4 +1,4 @@
-//! A goal and the facts into a plan, with the verdicts of the safety rules among its notes.
+//! The planner's entry point: drafts a plan for a goal and adds the results of the safety checks.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,10 @@ use crate::{
     observation::{AgentState, Fact, History, Observation},
 };
 
-/// What to do to reach the goal, in order, by what is known now, and what the safety rules say to it.
+/// Returns the steps that reach the goal from the observed state, checked against the safety rules.
 ///
-/// A goal that concerns some nodes only is planned with all facts, and judged without the rest, which is not done.
+/// A goal that is limited to some nodes is planned for the whole cluster. The steps for other nodes
+/// are then dropped before the check.
 #[must_use]
 pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history: &History) -> Plan {
     let mut plan = draft(goal, spec, observation, history);
@@ -26,7 +27,7 @@ pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history:
     plan
 }
 
-/// The plan as the planner wants it.
+/// The plan before the safety checks.
 pub(crate) fn draft(
     goal: &Goal,
     spec: &ClusterSpec,
@@ -47,7 +48,7 @@ pub(crate) fn draft(
     plan
 }
 
-/// Leaves only what concerns these nodes.
+/// Drops the steps and notes for all other nodes.
 fn confine(plan: &mut Plan, only: &BTreeSet<String>) {
     let is_theirs = |node: &str| only.contains(node);
     plan.steps.retain(|step| match &step.action {
@@ -57,7 +58,7 @@ fn confine(plan: &mut Plan, only: &BTreeSet<String>) {
     plan.notes.retain(|note| note.node.as_deref().is_none_or(is_theirs));
 }
 
-/// Nothing happens without an agent: it comes first.
+/// Makes starting the agent the first step if none is running.
 fn add_agent(plan: &mut Plan, observation: &Observation, assessment: &Assessment<'_>) {
     match &observation.agent {
         Fact::Known(AgentState::Running) => {}

@@ -1,5 +1,5 @@
-//! What must be so before a step is begun: the manager has the rights for it where the cluster's authentication is on, and a
-//! member's data can be put away and copied.
+//! Preconditions of membership changes: the manager has the necessary etcd permissions, the old
+//! data can be archived, and a new member has disk space.
 
 use spec::NodeSpec;
 
@@ -12,15 +12,16 @@ use crate::{
     table::NodeDecision,
 };
 
-/// What a member writes besides the others' data, at least: one segment of its log.
+/// The minimum space that a member needs in addition to its database: one WAL segment.
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
 const OUTSIDE: &str = "stop the node, mount that file system outside the data directory, set `wal-dir` to it, then apply again";
 const MAKE_ROOM: &str =
     "free disk space (`etcd-manager archives list` shows archived data), then apply again";
 const MIB: u64 = 1024 * 1024;
 
-/// Notes that authentication is on and the manager lacks rights, unless a node's note says it already. It is a fault only where the spec names a user, who is
-/// then the wrong one, or has no good password on some host.
+/// Notes that the manager lacks etcd permissions, unless another note already covers it. This
+/// blocks the plan only if the spec names a user, who is then unsuitable or lacks a valid password
+/// on some host.
 pub(crate) fn note_missing(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let healthy = assessment.observation.nodes.iter().filter(|node| node.is_healthy());
     let on_host = || {
@@ -52,7 +53,7 @@ pub(crate) fn note_missing(assessment: &Assessment<'_>, forecast: &mut Forecast)
     }
 }
 
-/// A password that is not needed yet, or not at the moment.
+/// A drift note for an unusable password that is not needed at the moment.
 fn bad_password(assessment: &Assessment<'_>) -> Option<Note> {
     let mut nodes = assessment.observation.nodes.iter();
     let (node, why) = nodes.find_map(|node| Some((&node.name, node.bad_password.as_ref()?)))?;
@@ -60,7 +61,7 @@ fn bad_password(assessment: &Assessment<'_>) -> Option<Note> {
     Some(Note { kind: NoteKind::Drift, rule: None, node, text, remedy: String::new() })
 }
 
-/// Notes each node whose member is to join, leave or move, and cannot for want of rights.
+/// Adds a note for each node whose membership change is blocked by missing permissions.
 pub(crate) fn note_changes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let what = "its membership cannot be changed";
     let is_changed = |node: &&NodeSpec| {
@@ -79,15 +80,15 @@ pub(crate) fn note_changes(assessment: &Assessment<'_>, forecast: &mut Forecast)
     forecast.notes.extend(changed.filter_map(|node| note(assessment, node, what)));
 }
 
-/// What is said of a node of which something cannot be seen for want of rights: later builds of etcd tell only users who leads
-/// and who is a member.
+/// The note for a fact that is unknown because of missing permissions. Newer etcd versions report
+/// the leader and the members only to authenticated users.
 pub(crate) fn unseen(assessment: &Assessment<'_>, node: &str, what: &str) -> Option<Note> {
     let mut healthy = assessment.observation.nodes.iter().filter(|node| node.is_healthy());
     let is_hidden = healthy.all(|node| node.status.known().is_none());
     note(assessment, node, what).filter(|_| is_hidden)
 }
 
-/// A leader is not stopped while the user of its host's agent, who has to ask it, may not do so (R11).
+/// A leader is not stopped while its host's agent lacks permission to transfer leadership (R11).
 pub(crate) fn cannot_hand_over(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
     if assessment.spec.auth.is_none() || assessment.leader() != Some(node) {
         return None;
@@ -108,7 +109,8 @@ fn note_of(missing: &Fact<String>, node: &str, what: &str) -> Note {
     Note { kind, rule: None, node: Some(node.to_owned()), text, remedy: String::new() }
 }
 
-/// Whether the data of a node could be put away; if not, that is noted. Of a host that says nothing it is not known.
+/// Checks that the node's data can be archived, and adds a note if not. Passes if its host reports
+/// nothing.
 pub(crate) fn can_leave(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -122,7 +124,7 @@ pub(crate) fn can_leave(
     None
 }
 
-/// Whether a new member could take the place of one that is given up.
+/// Checks that a member can be archived and a new one created in its directory.
 pub(crate) fn can_return(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -140,13 +142,13 @@ pub(crate) fn can_return(
     can_join(assessment, forecast, node)
 }
 
-/// Why no member could begin where the spec wants one.
+/// The reason why a new member cannot be created for this node, if any.
 pub(crate) fn unfit(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
     if let Some(why) = assessment.seen(node)?.cannot_start() {
         let text = format!("cannot create the member: {why}");
         return Some(Note { rule: None, ..blocked(node, text, "") });
     }
-    // Its agent could not log in, and so not tell when the member has caught up.
+    // Without the password, its agent could not check that the member has caught up.
     let has_auth = assessment.observation.nodes.iter().any(|seen| seen.has_auth);
     if let Some(why) = assessment.seen(node)?.bad_password.as_ref().filter(|_| has_auth) {
         let text = format!("cannot create the member on {}: {why}", host(assessment, node));
@@ -157,7 +159,7 @@ pub(crate) fn unfit(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
     Some(blocked(node, text, "fix the directory or change `data-dir`, then apply again"))
 }
 
-/// Whether a new member could begin there, and would find room for what the others have.
+/// Checks that a new member can be created and has space for the largest existing database.
 pub(crate) fn can_join(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,

@@ -1,5 +1,5 @@
-//! Moves of a node's data to where the spec wants it: one node at a time, as a restart with more in the middle. What was
-//! begun is brought to its end before anything else is done with the node.
+//! Moves a node's data to the directories in the spec, as part of a restart. An interrupted move is
+//! completed before anything else happens to the node.
 
 use spec::{NodeSpec, Relocation};
 
@@ -11,7 +11,7 @@ use crate::{
     table::is_move_begun,
 };
 
-/// Moves the data of a node that does not run, and starts it.
+/// Moves a stopped node's data and starts it.
 pub(crate) fn resting(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -29,7 +29,7 @@ pub(crate) fn resting(
     forecast.step(action, reason);
 }
 
-/// Why a node's data cannot be moved now; nothing if it can, or need not be.
+/// The reason why a pending data move cannot start, if any.
 fn hindrance(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let relocation = assessment.relocation(node)?;
     let seen = assessment.seen(&node.name);
@@ -56,7 +56,7 @@ fn hindrance(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     })
 }
 
-/// Whether a move that is wanted cannot be now, which is then noted.
+/// Whether a pending data move cannot start. If so, adds a note.
 pub(crate) fn is_hindered(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -70,7 +70,7 @@ pub(crate) fn is_hindered(
     true
 }
 
-/// Moves that cannot be: of a spec with such a one nothing is carried out.
+/// Refuses the whole spec if any of its data moves is impossible.
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     let notes = assessment.spec.nodes.iter().filter_map(|node| hindrance(assessment, node));
     let refused = notes.filter(|note| note.kind == NoteKind::Blocked);

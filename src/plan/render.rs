@@ -1,10 +1,10 @@
-//! A plan as text for people and as JSON for programs.
+//! Formats a plan as text or JSON.
 
 use std::{fmt, time::Duration};
 
 use crate::action::{Action, Note, NoteKind, Plan};
 
-/// For people: numbered steps with reason and tolerance, then the notes.
+/// The numbered steps with their reasons and failure tolerance, followed by the notes.
 #[must_use]
 pub fn text(plan: &Plan) -> String {
     let mut page = String::new();
@@ -48,14 +48,14 @@ pub fn text(plan: &Plan) -> String {
     page
 }
 
-/// For programs; docs/spec.md does not cover it, `Plan` does: `steps[]` with `action`, `reason`, `tolerance`; `notes[]`.
+/// The [`Plan`] as JSON: `steps` with `action`, `reason` and `tolerance`, and `notes`.
 #[must_use]
 pub fn json(plan: &Plan) -> String {
     let text = serde_json::to_string_pretty(plan);
     text.expect("a plan of texts and numbers is always JSON") + "\n"
 }
 
-/// As in a diff: what comes, goes, changes.
+/// Marks a step as an addition, removal or change, as in a diff.
 const fn sign(action: &Action) -> char {
     match action {
         Action::StartAgent

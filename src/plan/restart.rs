@@ -1,4 +1,5 @@
-//! Restarts: one node at a time, only beside healthy others, the leader last and after it was asked to hand over (R11).
+//! Plans restarts: one node at a time, only while the others are healthy, and the leader last,
+//! after a leadership transfer (R11).
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use crate::{
     table::NodeDecision,
 };
 
-/// Restarts every node that runs with something else than the spec wants; where the cluster has to be told first, that
-/// is a change of its own.
+/// Restarts every node whose settings differ from the spec. Nodes with new peer URLs are handled by
+/// `peer_urls` instead.
 pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let done = |name: &str| forecast.steps.iter().any(|step| step.action.restarted() == Some(name));
     let mut nodes = assessment.with(|decision| decision == NodeDecision::Restart);
@@ -31,7 +32,8 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     }
 }
 
-/// The node that is watched before others follow: the canary, else the first, unless one runs with what is wanted already.
+/// The node to watch for the soak time: the canary, or else the first node, unless another already
+/// runs the new settings.
 fn soaked<'a>(assessment: &Assessment<'_>, nodes: &[&'a NodeSpec]) -> Option<&'a str> {
     let canary = assessment.spec.update.canary.as_deref();
     let named = nodes.iter().find(|node| Some(node.name.as_str()) == canary);
@@ -40,16 +42,15 @@ fn soaked<'a>(assessment: &Assessment<'_>, nodes: &[&'a NodeSpec]) -> Option<&'a
     named.or(first).map(|node| node.name.as_str())
 }
 
-/// Why and how a node is restarted.
+/// The details of one restart.
 #[derive(Debug)]
 pub(crate) struct RestartStep {
-    /// What differs.
     pub(crate) changes: Vec<LaunchChange>,
     pub(crate) reason: String,
     pub(crate) soak_ms: Option<u64>,
 }
 
-/// Restarts one node, or says why not now.
+/// Plans one restart, or adds a note that explains why it must wait.
 pub(crate) fn one(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -72,8 +73,8 @@ pub(crate) fn one(
     forecast.step(again(assessment, node, changes, soak_ms), reason);
 }
 
-/// New certificates that one node could not be started with, while none has them yet: the whole spec is refused, or the others would
-/// have them.
+/// Refuses the whole spec if any node cannot use its new certificates and no node has them yet.
+/// Otherwise only the other nodes would switch.
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     let is_certificate = |change: &LaunchChange| {
         let what = change.what.to_lowercase().replace('_', "-");
@@ -98,7 +99,7 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     restarted.into_iter().filter_map(note).collect()
 }
 
-/// Whether something keeps it from starting as the spec wants it; then that is noted.
+/// Whether the node cannot start with the spec's addresses or certificates. If so, adds a note.
 pub(crate) fn cannot_start(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -115,7 +116,7 @@ pub(crate) fn cannot_start(
     why.is_some()
 }
 
-/// Its restart: where the spec wants its data, or with that moved there.
+/// The action that restarts a node, including a data move if one is pending.
 pub(crate) fn again(
     assessment: &Assessment<'_>,
     node: &NodeSpec,
@@ -129,7 +130,8 @@ pub(crate) fn again(
     }
 }
 
-/// Asks a leader that is about to be stopped to hand over to the best of the healthy voters that stay.
+/// If `node` is the leader, transfers leadership to the most up-to-date healthy voter that keeps
+/// running.
 pub(crate) fn hand_over(
     assessment: &Assessment<'_>,
     forecast: &mut Forecast,
@@ -139,7 +141,7 @@ pub(crate) fn hand_over(
     if assessment.leader() != Some(node) {
         return;
     }
-    // With files that it could not be started with it may be cut off from the next one that is restarted.
+    // A node with unusable certificates may be unable to reach the next node that restarts.
     let is_fit =
         |other: &&str| assessment.seen(other).is_none_or(|seen| seen.cannot_start().is_none());
     let staying = forecast.healthy().iter().map(String::as_str).filter(|other| stays(other));
@@ -153,8 +155,8 @@ pub(crate) fn hand_over(
     }
 }
 
-/// R5, R11: a healthy node is restarted only while all others are healthy; an unhealthy one only where it cannot cost
-/// the quorum, or where there is none to lose.
+/// R5, R11: a healthy node is restarted only while all others are healthy. An unhealthy one is
+/// restarted only if the others have a quorum or none of them is healthy.
 fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) -> Option<Note> {
     let many = assessment.spec.nodes.len() > 1;
     let is_leader_wanted = many && forecast.is_healthy(&node.name);
@@ -167,7 +169,8 @@ fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) 
     if let Some(note) = unseen().or_else(unasked) {
         return Some(note);
     }
-    // What is certainly no member yet is not waited for: it may be kept from joining for long.
+    // Do not wait for a node that is not a member yet, because it may be unable to join for a long
+    // time.
     let may_be_member = |other: &NodeSpec| {
         assessment.observation.members.known().is_none()
             || membership::listed(assessment, &other.name).is_some()
@@ -209,7 +212,8 @@ fn whose(ill: &[&str]) -> String {
     }
 }
 
-/// Sorts restarts: unhealthy nodes first, their restart costs nothing; then the canary; the zone of the leader last, and in it the leader.
+/// Sorts restarts: unhealthy nodes first, then the canary, then zone by zone. The leader's zone
+/// comes last, and the leader last within it.
 fn restart_order(
     assessment: &Assessment<'_>,
     nodes: &mut [&NodeSpec],
@@ -217,7 +221,7 @@ fn restart_order(
 ) {
     let leader = assessment.leader();
     let leading = leader.and_then(|leader| assessment.spec.node(leader)).and_then(zone);
-    // A zone that is half through goes on: those that wait for their restart are fewer than its nodes.
+    // A zone that is partly restarted is finished first.
     let begun = |node: &NodeSpec, waiting: &[&NodeSpec]| {
         let of_zone = |other: &NodeSpec| zone(other).is_some() && zone(other) == zone(node);
         let all = assessment.spec.nodes.iter().filter(|other| of_zone(other)).count();

@@ -1,6 +1,6 @@
-//! What is to become of one node, for every combination of facts. Of a node whose process does not run the member-start
-//! table of `lineage` decides, and a move of its data that was begun goes on first; the rows here are for the others. A test
-//! enumerates all combinations.
+//! The start table: one decision for every combination of a node's states. The rows here cover
+//! nodes that are, or may be, running. For stopped nodes, an unfinished data move comes first, and
+//! otherwise `lineage::start` decides. A test enumerates all combinations.
 
 use lineage::start::{self, Bootstrap, Facts, Held, Spec};
 use spec::{DataPlace, NodeSpec, Relocation};
@@ -10,34 +10,33 @@ use crate::{
     observation::{History, NodeObservation, Process},
 };
 
-/// What is to become of a node.
+/// The decision for one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeDecision {
-    /// It is what it should be.
+    /// It matches the spec.
     Keep,
-    /// It runs with something else than the spec wants.
+    /// It runs with settings that differ from the spec.
     Restart,
-    /// It has its data: start it.
+    /// Start it on its existing data.
     StartOwn,
-    /// It has never had data, and the prepared bootstrap names it: start it as `new`.
+    /// It has never had data and is part of the prepared bootstrap: start it as `new`.
     StartNew,
-    /// It has never had data, and the formed cluster waits for it: start it as `existing`.
+    /// It has never had data and has been added to the cluster: start it as `existing`.
     StartJoin,
-    /// It has nothing, and the formed cluster does not list it: it joins as a learner.
+    /// It has no data and is not a member: add it as a learner.
     Join,
-    /// What it has is of a member that the cluster no longer lists: into the archive with it, then it joins.
+    /// Its data belongs to a removed member: archive the data, then add it as a learner.
     Rejoin,
-    /// The cluster lists it, and its data is lost or broken: it leaves, and joins anew (R17).
+    /// It is a member whose data is lost or damaged: remove it and add it again (R17).
     Replace,
-    /// No cluster was ever prepared, and it has nothing: it may take part in the first bootstrap.
+    /// It has no data and no cluster exists: it can take part in the first bootstrap.
     Fresh,
-    /// Not now.
+    /// A temporary obstacle.
     Wait(WaitReason),
-    /// Not without a human.
+    /// It needs an operator's help.
     Block(BlockReason),
 }
 
-/// Why to wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitReason {
     ProcessUnknown,
@@ -48,13 +47,12 @@ pub(crate) enum WaitReason {
     Starting,
     NotHealthy,
     Pausing,
-    /// A recovery was promised (R3).
+    /// Fenced by a recovery (R3).
     Fenced,
-    /// No row of the table.
+    /// No row of the table matches.
     Unforeseen,
 }
 
-/// Why a human is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockReason {
     HeldByOther,
@@ -71,7 +69,6 @@ pub(crate) enum BlockReason {
     ClusterElsewhere,
 }
 
-/// The decision for these facts.
 pub(crate) fn decision(condition: NodeCondition) -> NodeDecision {
     if let Some(decision) = resting_decision(condition) {
         return decision;
@@ -80,13 +77,13 @@ pub(crate) fn decision(condition: NodeCondition) -> NodeDecision {
     row.map_or(NodeDecision::Wait(WaitReason::Unforeseen), |row| row.decision)
 }
 
-/// The decision for a member that the operator gives up: by the rows for it, else as for any other.
+/// The decision for a member that is being replaced. Falls back to [`decision`].
 pub(crate) fn decision_renewed(condition: NodeCondition) -> NodeDecision {
     let row = RENEWED.iter().find(|row| row.matches(condition));
     row.map_or_else(|| decision(condition), |row| row.decision)
 }
 
-/// One row; it matches if each fact is one of those listed.
+/// One row. It matches if each state is among those listed.
 #[derive(Debug)]
 pub(crate) struct Row {
     record: &'static [LineageState],
@@ -178,7 +175,7 @@ const NOT_HEALTHY: &[HealthState] = &[HealthState::Unknown, HealthState::Unhealt
 
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Row] = &[
-    // Whatever else is so.
+    // These take precedence over the other states.
     row(ANY_RECORD, &[ProcessState::Unknown], ANY_DIR, ANY_LISTED, ANY_HEALTH, wait(WaitReason::ProcessUnknown)),
     row(ANY_RECORD, &[ProcessState::Foreign], ANY_DIR, ANY_LISTED, ANY_HEALTH, block(BlockReason::HeldByOther)),
     row(UNFORMED, REMOVED, ANY_DIR, ANY_LISTED, ANY_HEALTH, block(BlockReason::Removed)),
@@ -186,13 +183,13 @@ pub(crate) const ROWS: &[Row] = &[
     row(FORMED, REMOVED, ALIEN, OUT, ANY_HEALTH, block(BlockReason::Removed)),
     row(FORMED, REMOVED, LEFTOVER, OUT, ANY_HEALTH, NodeDecision::Rejoin),
 
-    // It runs.
+    // The process is running.
     row(ANY_RECORD, ALIVE, OTHER, ANY_LISTED, ANY_HEALTH, block(BlockReason::OtherDir)), // R3
     row(ANY_RECORD, ALIVE, FOREIGN, ANY_LISTED, ANY_HEALTH, block(BlockReason::ForeignDir)),
     row(NO_RECORD, ALIVE, NOT_ALIEN, ANY_LISTED, ANY_HEALTH, block(BlockReason::NoRecord)),
     row(NOT_ABSENT, ALIVE, NOT_ALIEN, OUT, ANY_HEALTH, block(BlockReason::NotAMember)),
     row(NOT_ABSENT, STARTING, NOT_ALIEN, NOT_OUT, ANY_HEALTH, wait(WaitReason::Starting)),
-    // R14: an unreadable record or dir is no reason to touch what serves.
+    // R14: an unreadable record or directory is no reason to disturb a serving node.
     row(NOT_ABSENT, CURRENT, SERVING, NOT_OUT, HEALTHY, NodeDecision::Keep),
     row(NOT_ABSENT, CURRENT, LOST, NOT_OUT, ANY_HEALTH, block(BlockReason::DirGone)), // R17
     row(NOT_ABSENT, CURRENT, EMPTY, NOT_OUT, HEALTHY, block(BlockReason::DirGone)),
@@ -210,7 +207,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(FORMED, CHANGED, EMPTY, NOT_OUT, NOT_HEALTHY, block(BlockReason::DirGone)),
 ];
 
-/// States of a process that is ours to end, or of none.
+/// The states in which no process runs, or the manager may stop it.
 const OURS: &[ProcessState] = &[
     ProcessState::Starting,
     ProcessState::Current,
@@ -221,15 +218,15 @@ const OURS: &[ProcessState] = &[
     ProcessState::Looping,
 ];
 
-/// A member whose incarnation the spec counts up: it leaves with its data, whatever its health. Only on a quorum's word,
-/// and never for a dir that is not its own.
+/// The rows for a member that is being replaced, whatever its health. They require a member list
+/// from a quorum, and never match a foreign directory.
 #[rustfmt::skip]
 pub(crate) const RENEWED: &[Row] = &[
     row(FORMED, OURS, LEFTOVER, LISTED, ANY_HEALTH, NodeDecision::Replace),
     row(FORMED, OURS, LEFTOVER, OUT, ANY_HEALTH, NodeDecision::Rejoin),
 ];
 
-/// The decision; nothing for a node that runs, or may.
+/// The decision for a stopped node. `None` if the node is or may be running.
 pub(crate) fn resting_decision(condition: NodeCondition) -> Option<NodeDecision> {
     match condition.run {
         ProcessState::Stopped | ProcessState::Pausing | ProcessState::Looping => {}
@@ -240,7 +237,7 @@ pub(crate) fn resting_decision(condition: NodeCondition) -> Option<NodeDecision>
         | ProcessState::Current
         | ProcessState::Changed => return None,
     }
-    // A supervisor that works on what no record names.
+    // A supervisor is restarting a node that has no record.
     if condition.record == LineageState::Absent
         && condition.dir == DirState::Empty
         && condition.run != ProcessState::Stopped
@@ -276,7 +273,8 @@ pub(crate) fn resting_decision(condition: NodeCondition) -> Option<NodeDecision>
     })
 }
 
-/// The lineage of the control group is what the agents of all hosts have agreed on.
+/// Translates the states for `lineage::start`. The control group's record counts as the agreement
+/// of all hosts.
 fn facts(condition: NodeCondition) -> Facts {
     let (record, bootstrap) = match condition.record {
         LineageState::Unknown => (start::Record::Unreadable, Bootstrap::Silent),
@@ -293,7 +291,8 @@ fn facts(condition: NodeCondition) -> Facts {
             DirState::Own | DirState::Fenced => start::Dir::Own,
             DirState::Stale => start::Dir::Stale,
             DirState::Damaged => start::Dir::Corrupt,
-            // Without a lineage every member is another's: `adopt` would ask what it is.
+            // Without a lineage record, every member appears foreign. Treat it as a candidate for
+            // `adopt`.
             DirState::Other if condition.record == LineageState::Absent => start::Dir::Own,
             DirState::Other | DirState::Foreign => start::Dir::Foreign,
         },
@@ -309,7 +308,7 @@ fn facts(condition: NodeCondition) -> Facts {
     }
 }
 
-/// A start, unless the supervisor of the resting node is at it already.
+/// Starts the node unless its supervisor is backing off or has detected a crash loop.
 const fn start_unless_supervised(condition: NodeCondition, decision: NodeDecision) -> NodeDecision {
     match condition.run {
         ProcessState::Pausing => NodeDecision::Wait(WaitReason::Pausing),
@@ -318,7 +317,7 @@ const fn start_unless_supervised(condition: NodeCondition, decision: NodeDecisio
     }
 }
 
-/// A node that rests leaves, or joins: only once the cluster's formation is on record.
+/// A stopped node is removed or added only after the cluster is recorded as formed.
 fn membership_change(condition: NodeCondition) -> NodeDecision {
     let is_listed = condition.listed != Listed::Out;
     match (condition.record, condition.dir) {
@@ -335,7 +334,7 @@ fn membership_change(condition: NodeCondition) -> NodeDecision {
     }
 }
 
-/// Nobody says whether it is a member: what it has is evidence, to be kept as it is (R1).
+/// The node's membership is unknown, so its data is preserved as evidence for a recovery (R1).
 const fn kept_as_evidence(dir: DirState) -> NodeDecision {
     match dir {
         DirState::Damaged => NodeDecision::Block(BlockReason::Damaged),
@@ -345,8 +344,8 @@ const fn kept_as_evidence(dir: DirState) -> NodeDecision {
     }
 }
 
-/// Where a node's data goes: the end of a move that was begun, else from where it is to where the spec wants it. Nothing
-/// if it is there.
+/// The pending move of a node's data: an unfinished one, or else one from its current directories
+/// to the spec's.
 pub(crate) fn wanted_relocation(
     node: &NodeSpec,
     seen: Option<&NodeObservation>,
@@ -363,7 +362,7 @@ pub(crate) fn wanted_relocation(
             if let Some(moving) = &record.moving {
                 return Some(moving.clone());
             }
-            // An operator may have moved it.
+            // Without a target, an operator may already have moved the data.
             seen.target.as_ref()?;
             record.place()
         }
@@ -371,15 +370,15 @@ pub(crate) fn wanted_relocation(
     (from != to).then_some(Relocation { from, to })
 }
 
-/// Whether a move of a node that does not run was begun.
+/// Whether a stopped node has an unfinished data move.
 pub(crate) fn is_move_begun(node: &str, run: ProcessState, history: &History) -> bool {
     let rests =
         [ProcessState::Stopped, ProcessState::Pausing, ProcessState::Looping].contains(&run);
     rests && history.nodes.get(node).is_some_and(|record| record.moving.is_some())
 }
 
-/// What a dir looks like in the middle of a move says nothing of its member: the move goes on. Not on what nobody can
-/// read (R13), and not against a promise (R3).
+/// Resumes an unfinished move, because a half-moved directory says nothing about the member. Not if
+/// the state is unreadable (R13) or fenced (R3).
 pub(crate) fn decision_amid_move(
     node: &str,
     condition: NodeCondition,

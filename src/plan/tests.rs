@@ -1,4 +1,4 @@
-//! Plans: the start table by enumeration, and stories of a cluster as plans kept for review.
+//! Planner tests: an enumeration of the start table, property tests, and snapshots of plans.
 
 mod changes;
 mod comparison;

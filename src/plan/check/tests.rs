@@ -1,4 +1,4 @@
-//! For each rule a plan that breaks it.
+//! For each safety rule, a plan that violates it.
 
 use super::*;
 use crate::{
@@ -39,7 +39,7 @@ fn broken(scene: &Scene, actions: Vec<Action>) -> Vec<u8> {
 }
 
 #[test]
-fn a_lawful_plan_breaks_none() {
+fn a_valid_plan_violates_no_rule() {
     let hand_over = Action::MoveLeader { from: "n1".to_owned(), to: "n2".to_owned() };
     let scene = Scene::healthy(3);
     let rolling = vec![restart("n2"), restart("n3"), hand_over, restart("n1")];
@@ -94,7 +94,7 @@ fn promote(node: &str) -> Action {
 
 /// R4
 #[test]
-fn no_archive_of_what_is_a_members() {
+fn a_members_data_is_not_archived() {
     let mut scene = Scene::healthy(3);
     assert_eq!(broken(&scene, vec![archive("n3")]), [4]);
     assert_eq!(broken(&scene, vec![remove(&scene, "n3"), archive("n3")]), NONE);
@@ -108,7 +108,7 @@ fn put_away(node: &str) -> Action {
 
 /// R2, R4
 #[test]
-fn no_cluster_is_put_away_that_runs_or_in_part_or_beside_anything_else() {
+fn destroy_archives_only_a_whole_stopped_cluster() {
     let mut scene = Scene::healthy(2);
     let all = || vec![put_away("n1"), put_away("n2"), Action::EndLineage];
     assert_eq!(broken(&scene, all()), [4, 4, 4], "both run, and they answer");
@@ -134,7 +134,7 @@ fn no_cluster_is_put_away_that_runs_or_in_part_or_beside_anything_else() {
 
 /// R5
 #[test]
-fn no_change_of_membership_beside_an_ill_voter_or_another_change() {
+fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
     let mut scene = Scene::healthy(3);
     assert_eq!(broken(&scene, vec![add("n4"), promote("n4"), add("n5")]), NONE);
     assert_eq!(broken(&scene, vec![add("n4"), add("n5")]), [5]);
@@ -173,7 +173,7 @@ fn no_removal_below_a_quorum() {
 
 /// R3
 #[test]
-fn no_start_on_what_is_not_its_own_dir() {
+fn no_start_on_a_foreign_or_damaged_directory() {
     for dir in [
         Fact::Known(DataDir::Foreign),
         Fact::Known(DataDir::Damaged),
@@ -223,7 +223,7 @@ fn no_start_by_an_unreadable_record() {
 
 /// R14
 #[test]
-fn no_stop_of_what_is_unknown() {
+fn no_stop_of_a_process_in_an_unknown_state() {
     let mut scene = Scene::healthy(3);
     scene.see("n2").process = Fact::Unknown("its shim does not answer".to_owned());
     assert_eq!(broken(&scene, vec![restart("n2")]), [14]);
@@ -238,7 +238,7 @@ fn no_start_of_a_lost_disk() {
     assert_eq!(broken(&scene, vec![start("n2")]), [17]);
 }
 
-/// Where a node's data is, and where its spec wants it from now on.
+/// Changes a node's data directory in the spec, and returns the matching move.
 fn to_be_moved(scene: &mut Scene, node: &str) -> Action {
     let place = |root: &str| DataPlace { data_dir: format!("{root}/{node}").into(), wal_dir: None };
     let relocation = spec::Relocation { from: place("/srv"), to: place("/new") };
@@ -250,7 +250,7 @@ fn to_be_moved(scene: &mut Scene, node: &str) -> Action {
 
 /// R4
 #[test]
-fn no_data_is_moved_onto_what_is_there_or_from_where_it_is_not() {
+fn no_move_onto_existing_files_or_from_the_wrong_source() {
     use crate::observation::MoveTarget;
     let mut scene = Scene::healthy(3);
     let lawful = to_be_moved(&mut scene, "n3");
@@ -269,7 +269,7 @@ fn no_data_is_moved_onto_what_is_there_or_from_where_it_is_not() {
     let mut elsewhere = relocation.clone();
     elsewhere.from.data_dir = "/else".into();
     assert_eq!(broken(&scene, other(elsewhere)), [4]);
-    // One that was begun goes to its own end only.
+    // An unfinished move can only be completed.
     scene.down("n3", "stopped");
     let record = scene.history.nodes.get_mut("n3").expect("a record");
     record.moving = Some(relocation.clone());

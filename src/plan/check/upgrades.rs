@@ -1,4 +1,5 @@
-//! Upgrades of etcd that harm, by upstream's own upgrade notes: each rule names the page that says so.
+//! Refuses the etcd upgrades that etcd's upgrade notes describe as unsafe. Each refusal links to
+//! its source.
 
 use base::flags::parse_bool;
 use spec::Binary;
@@ -20,7 +21,7 @@ const TO_3_5: &str = "https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/";
 const TO_3_6: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/";
 const TO_3_7: &str = "https://etcd.io/docs/v3.7/upgrades/upgrade_3_7/";
 
-/// A patch that all members must have before the first of them is upgraded.
+/// The patch version that all members need before the first is upgraded.
 struct Patch {
     to: Release,
     least: Version,
@@ -43,7 +44,7 @@ const PATCHES: [Patch; 2] = [
     },
 ];
 
-/// Members of the release before have the patch that their upgrade needs.
+/// Members on the previous release must have the patch version that the upgrade requires.
 pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
     let newest = upgraded(case).map(|(_, wanted)| wanted).max();
     let patch = PATCHES.iter().find(|patch| Some(patch.to) == newest.map(|it| it.release));
@@ -71,13 +72,14 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
     vec![refused(None, text, &remedy)]
 }
 
-/// Whether the spec has it run the in-tree node.
+/// Whether the spec runs `etcd-node` for this node.
 fn is_in_tree(case: &Case<'_>, node: &str) -> bool {
     case.spec.node(node).is_some_and(|node| node.binary == Binary::InTree)
 }
 
-/// Members of 3.4 store an empty password, which lets everybody in, for a user who is added or changed through a real etcd of 3.5.
-/// Ours tells them the password. An upgrade that is half done is best brought to its end.
+/// A 3.4 member stores an empty password, which admits anyone, when a user is added or changed
+/// through upstream etcd 3.5. `etcd-node` sends the password in a form that 3.4 reads. An upgrade
+/// that has already started is allowed to finish.
 pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note> {
     let has_auth = case.observation.nodes.iter().any(|node| node.has_auth);
     let running: Vec<(&NodeObservation, Version)> = case
@@ -104,7 +106,7 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note>
     if has_auth && !is_begun { vec![refused(None, text, remedy)] } else { Vec::new() }
 }
 
-/// From 3.5 on etcd does not start with the old form of its log.
+/// etcd 3.5 and later do not start with the `capnslog` logger.
 pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let logger = case.spec.node(&node.name)?.flags.get("logger")?;
@@ -116,7 +118,7 @@ pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
     started(case).into_iter().filter_map(judge).collect()
 }
 
-/// etcd 3.6 has no API of version 2, and does not start where keys of it are left.
+/// etcd 3.6 has no v2 API, and does not start if v2 keys remain.
 pub(crate) fn no_keys_of_version_2_are_left_behind(case: &Case<'_>) -> Vec<Note> {
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let text = format!(
@@ -132,7 +134,7 @@ pub(crate) fn no_keys_of_version_2_are_left_behind(case: &Case<'_>) -> Vec<Note>
     earlier.filter_map(judge).collect()
 }
 
-/// By the spec, or by how it runs.
+/// Whether the spec or the running process enables the v2 API.
 fn serves_v2(case: &Case<'_>, node: &NodeObservation) -> bool {
     let is_on = |value: Option<&String>| value.is_some_and(|it| parse_bool(it) == Ok(true));
     let is_running_so = matches!(node.process.known(),
@@ -140,7 +142,8 @@ fn serves_v2(case: &Case<'_>, node: &NodeObservation) -> bool {
     is_running_so || is_on(case.spec.node(&node.name).and_then(|node| node.flags.get("enable-v2")))
 }
 
-/// Nodes that the plan starts with a later release than their last one, or for the first time, and its version.
+/// The nodes that the plan starts on a newer release or for the first time, with their new
+/// versions.
 fn upgraded<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a NodeObservation, Version)> {
     started(case)
         .into_iter()
@@ -157,7 +160,7 @@ mod tests {
         observation::{DataDir, Fact, Process},
     };
 
-    /// Three nodes of this version whose spec wants a program of `wanted`.
+    /// Three nodes that run `running`, with a spec that asks for `wanted`.
     fn scene(running: &str, wanted: &str) -> Scene {
         let mut scene = Scene::healthy(3);
         for name in scene.names() {
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_cluster_is_judged_by_what_it_ran_last() {
+    fn a_stopped_cluster_is_checked_by_its_last_version() {
         let mut scene = scene("3.5.1", "3.6.14");
         for name in scene.names() {
             let seen = scene.see(&name);
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn with_authentication_3_4_is_not_left_member_by_member() {
+    fn a_rolling_upgrade_from_3_4_is_refused_with_authentication() {
         let mut scene = scene("3.4.23", "3.5.33");
         assert_eq!(refusals(&scene), "");
         scene.see("n2").has_auth = true;
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_form_of_the_log_ends_with_3_4() {
+    fn capnslog_is_refused_after_3_4() {
         let capnslog = |running, wanted| {
             let mut scene = scene(running, wanted);
             scene.edit("logger", "capnslog");
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_version_2_are_seen_to_first() {
+    fn the_v2_api_must_be_disabled_before_3_6() {
         let mut scene = scene("3.5.33", "3.6.14");
         scene.edit("enable-v2", "1");
         assert!(refusals(&scene).contains("etcdutl check v2store"));

@@ -1,4 +1,5 @@
-//! What etcd's versions allow: one minor version at a time, none below the cluster's, and none that is not known.
+//! etcd's version rules: upgrade one minor version at a time, never run below the cluster version,
+//! and never switch to a binary of unknown version.
 
 use std::fmt;
 
@@ -8,14 +9,13 @@ use crate::{
     observation::{DataDir, Fact, NodeObservation, Process},
 };
 
-/// Major and minor version: what etcd's compatibility is about.
+/// A major and minor version, which determine etcd's compatibility.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Release {
     pub(crate) major: u32,
     pub(crate) minor: u32,
 }
 
-/// A version of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
     pub(crate) release: Release,
@@ -23,7 +23,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// Of `3.5.1` and `3.6.0-rc.1`.
+    /// Parses versions such as `3.5.1` and `3.6.0-rc.1`.
     fn parse(version: &str) -> Option<Self> {
         let (numbers, _) = version.split_once('-').unwrap_or((version, ""));
         let mut numbers = numbers.split('.');
@@ -46,15 +46,15 @@ impl fmt::Display for Version {
 }
 
 impl NodeObservation {
-    /// What it runs, or ran last.
+    /// The running version, or else the last one seen.
     pub(crate) fn version(&self) -> Option<Version> {
         let running = self.status.known().map(|status| &status.version);
         Version::parse(running.or(self.last_version.as_ref())?)
     }
 }
 
-/// A node that is restarted with another program or user: that the program runs as this user, and its version, are known before
-/// the old one is stopped.
+/// Before a node is restarted with another binary or user, that binary must have reported its
+/// version when run as that user.
 pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Vec<Note> {
     let changed = |node: &NodeObservation| {
         let wanted = case.spec.node(&node.name)?.binary.resolve(&case.observation.manager);
@@ -80,7 +80,7 @@ pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Ve
         .collect()
 }
 
-/// etcd's upgrades go one minor version at a time.
+/// etcd upgrades one minor version at a time.
 pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
     let Some(oldest) = oldest(case) else { return Vec::new() };
     let next = Release { minor: oldest.minor + 1, ..oldest };
@@ -95,8 +95,9 @@ pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
     started(case).into_iter().filter_map(judge).collect()
 }
 
-/// A member older than the cluster's version refuses to start, and may not read what is in its data dir. Back is allowed for
-/// as long as another member has not gone ahead: the cluster's version is that of its oldest member.
+/// A member older than the cluster version refuses to start and may be unable to read its data. The
+/// cluster version is that of the oldest member, so a rollback is possible until all members have
+/// been upgraded.
 pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
     let answering = case.observation.nodes.iter().filter(|node| node.status.known().is_some());
     let oldest = answering.filter_map(NodeObservation::version).map(|it| it.release).min();
@@ -114,12 +115,12 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
     started(case).into_iter().filter_map(judge).collect()
 }
 
-/// The oldest of all members: the cluster's version is no higher, and comes to be no lower.
+/// The oldest release of any member, which the cluster version converges to.
 fn oldest(case: &Case<'_>) -> Option<Release> {
     versions(case).map(|(_, version)| version.release).min()
 }
 
-/// Members and what they run, or ran last.
+/// Each member with its running or last known version.
 pub(crate) fn versions<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, Version)> {
     let is_member = |node: &NodeObservation| {
         let listed = case.observation.members.known();
@@ -132,7 +133,7 @@ pub(crate) fn versions<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, Ve
     members.filter_map(|node| Some((node.name.as_str(), node.version()?)))
 }
 
-/// Nodes that the plan starts with another program than they run, and its version.
+/// The nodes that the plan starts with a new binary, with that binary's version.
 pub(crate) fn started<'a>(case: &Case<'a>) -> Vec<(&'a NodeObservation, Version)> {
     let nodes = case.actions().filter_map(|action| match action {
         Action::StartNode { node } => case.observation.node(node),
@@ -157,7 +158,7 @@ mod tests {
 
     use crate::{action::NoteKind, fixture::Scene, observation::Fact};
 
-    /// Three nodes of these versions whose spec wants a program of `wanted`.
+    /// Three nodes that run these versions, with a spec that asks for `wanted`.
     fn scene(running: [&str; 3], wanted: &str) -> Scene {
         let mut scene = Scene::healthy(3);
         for (name, version) in scene.names().iter().zip(running) {
@@ -177,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn one_minor_version_up_is_lawful_and_so_is_a_patch() {
+    fn minor_upgrades_and_patch_changes_are_allowed() {
         assert_eq!(refusals(&scene(["3.4.23"; 3], "3.5.1")), Vec::<String>::new());
         assert_eq!(refusals(&scene(["3.5.1"; 3], "3.5.21")), Vec::<String>::new());
         assert_eq!(refusals(&scene(["3.5.21"; 3], "3.5.1")), Vec::<String>::new());
     }
 
     #[test]
-    fn two_minor_versions_at_once_are_refused_and_the_way_is_named() {
+    fn skipping_a_minor_version_is_refused() {
         for running in [["3.4.23"; 3], ["3.5.33", "3.4.23", "3.5.33"]] {
             let said = refusals(&scene(running, "3.6.0"));
             assert!(said.iter().all(|text| text.contains("upgrade to 3.5 first")), "{said:?}");
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_does_not_say_its_version_is_not_begun_with() {
+    fn a_binary_of_unknown_version_is_refused() {
         let mut scene = scene(["3.5.1"; 3], "3.5.21");
         scene.see("n2").program = Fact::Unknown("there is no program at /opt/etcd".to_owned());
         let said = refusals(&scene);

@@ -1,4 +1,4 @@
-//! The rules about voters: they look at the configuration as the plan changes it, step by step.
+//! The safety rules about voters. They track the membership as the plan changes it, step by step.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +10,20 @@ use crate::{
     observation::{Fact, Member, NodeObservation, Role},
 };
 
-/// Who has a vote, and who of them answers.
+/// The membership at one point in a plan.
 pub(crate) struct Voters<'a> {
-    /// Nodes with a vote that answer.
+    /// The healthy voters.
     pub(crate) healthy: BTreeSet<&'a str>,
-    /// All votes.
+    /// The total number of voters.
     pub(crate) count: usize,
-    /// Nodes taken in and without a vote yet.
     pub(crate) learners: BTreeSet<&'a str>,
-    /// Members that the plan took out.
+    /// The members that earlier steps removed.
     pub(crate) removed: BTreeSet<MemberId>,
 }
 
 impl<'a> Voters<'a> {
-    /// By the member list; where nobody tells it, every node of the spec counts that does not call itself a learner.
+    /// Uses the member list. Without one, counts every node of the spec that does not report itself
+    /// as a learner.
     fn now(case: &Case<'a>) -> Self {
         let (learners, count) = match case.observation.members.known() {
             Some(members) => listed(case, members),
@@ -79,14 +79,14 @@ impl<'a> Voters<'a> {
     }
 }
 
-/// Learners and the number of votes by the member list.
+/// The learners and the voter count from the member list.
 fn listed<'a>(case: &Case<'a>, members: &[Member]) -> (BTreeSet<&'a str>, usize) {
     let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.learner);
     let nodes = learners.into_iter().filter_map(|member| case.node_of(member.id));
     (nodes.collect(), voters.len())
 }
 
-/// The same where nobody tells the list.
+/// The learners and the voter count from the spec and the nodes' own status.
 fn unlisted<'a>(case: &Case<'a>) -> (BTreeSet<&'a str>, usize) {
     let learns = |it: &&NodeObservation| {
         it.status.known().is_some_and(|status| status.role == Role::Learner)
@@ -98,7 +98,7 @@ fn unlisted<'a>(case: &Case<'a>) -> (BTreeSet<&'a str>, usize) {
     (learners, count)
 }
 
-/// Calls `look` for each action and its place with the voters when its turn comes.
+/// Calls `look` with each action, its position, and the membership just before it.
 fn walk<'a>(
     case: &Case<'a>,
     mut look: impl FnMut(usize, &'a Action, &Voters<'a>) -> Option<Note>,
@@ -112,7 +112,7 @@ fn walk<'a>(
     notes
 }
 
-/// R4: what may still be a member's data stays where it is.
+/// R4: data that may still belong to a member is not archived.
 pub(crate) fn r4_only_what_is_no_member_is_archived(case: &Case<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let Action::Archive { node } = action else { return None };
@@ -130,7 +130,8 @@ pub(crate) fn r4_only_what_is_no_member_is_archived(case: &Case<'_>) -> Vec<Note
     })
 }
 
-/// R4: nobody leaves whose data would then be in the way of the next one. A dead member that the spec drops has no next one.
+/// R4: a member is not removed if its data cannot be archived to make way for its replacement. An
+/// unhealthy member that the spec drops has no replacement.
 pub(crate) fn r4_what_leaves_can_be_put_away(case: &Case<'_>) -> Vec<Note> {
     let healthy = case.healthy();
     let judge = |action: &Action| {
@@ -148,7 +149,8 @@ pub(crate) fn r4_what_leaves_can_be_put_away(case: &Case<'_>) -> Vec<Note> {
     case.actions().filter_map(judge).collect()
 }
 
-/// R5: one change at a time, while all voters are healthy, or to take out one that is not.
+/// R5: one change at a time, and only while all voters are healthy, except to remove an unhealthy
+/// one.
 pub(crate) fn r5_one_change_at_a_time_beside_healthy_voters(case: &Case<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let (Action::AddLearner { node, .. }
@@ -176,7 +178,7 @@ pub(crate) fn r5_one_change_at_a_time_beside_healthy_voters(case: &Case<'_>) -> 
     })
 }
 
-/// R6: the healthy voters that stay are a quorum of the configuration that results.
+/// R6: the remaining healthy voters form a quorum of the new configuration.
 pub(crate) fn r6_a_removal_leaves_a_quorum(case: &Case<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let Action::RemoveMember { node, .. } = action else { return None };
@@ -190,7 +192,7 @@ pub(crate) fn r6_a_removal_leaves_a_quorum(case: &Case<'_>) -> Vec<Note> {
     })
 }
 
-/// R5: while a member is unhealthy, the healthy ones are left alone.
+/// R5: no healthy member is restarted while another is unhealthy.
 pub(crate) fn r5_no_healthy_member_is_restarted_beside_an_unhealthy_one(
     case: &Case<'_>,
 ) -> Vec<Note> {
@@ -210,14 +212,14 @@ pub(crate) fn r5_no_healthy_member_is_restarted_beside_an_unhealthy_one(
     })
 }
 
-/// A node that certainly is no member yet is not what the others have to wait for.
+/// Restarts need not wait for a node that is known not to be a member yet.
 fn may_be_member(case: &Case<'_>, node: &str) -> bool {
     let Some(members) = case.observation.members.known() else { return true };
     let own = case.member_of(node);
     members.iter().any(|member| Some(member.id) == own)
 }
 
-/// R11: MoveLeader comes before the leader is stopped, if another voter stays up to take over.
+/// R11: leadership is transferred before the leader stops, if another voter keeps running.
 pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<Note> {
     let stopped: BTreeSet<&str> = case
         .actions()
@@ -247,7 +249,7 @@ pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<N
     })
 }
 
-/// R11: where there is a quorum and it can survive the loss of a member, a restart leaves it one.
+/// R11: a restart preserves an existing quorum in a cluster of three or more voters.
 pub(crate) fn r11_a_restart_keeps_the_quorum(case: &Case<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let node = action.restarted()?;

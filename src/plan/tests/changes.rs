@@ -1,4 +1,5 @@
-//! How members come and go: grow, shrink, replace, move. Each plan's text is kept for review.
+//! Membership changes: growing, shrinking, replacing and moving members. Plans are compared with
+//! snapshots.
 
 use base::MemberId;
 use kept::same_as_kept;
@@ -14,7 +15,7 @@ fn keep(story: &str, scene: &Scene) {
     same_as_kept(&format!("expect/{story}.txt"), &render::text(&scene.converge()));
 }
 
-/// The spec now names so many nodes.
+/// Changes the spec to `count` nodes.
 pub(crate) fn resize(scene: &mut Scene, count: usize) {
     scene.spec = spec(count, "");
     for fresh in Scene::virgin(count).observation.nodes {
@@ -24,7 +25,7 @@ pub(crate) fn resize(scene: &mut Scene, count: usize) {
     }
 }
 
-/// R6: never with a vote at once.
+/// R6: a node never joins as a voter.
 #[test]
 fn a_new_node_joins_as_a_learner_and_gets_its_vote_later() {
     let mut scene = Scene::healthy(3);
@@ -35,9 +36,10 @@ fn a_new_node_joins_as_a_learner_and_gets_its_vote_later() {
     keep("grow_from_one", &scene);
 }
 
-/// The others dial a member where the cluster lists it, whether it was down or served it already when its peer URLs changed.
+/// Peers use the URLs in the member list, so it must be updated even if the node was stopped or
+/// already uses the new ones.
 #[test]
-fn the_cluster_is_told_new_peer_urls_whatever_was_down_when_they_changed() {
+fn peer_urls_are_updated_even_if_the_node_was_down() {
     let moved = |scene: &mut Scene| {
         let urls = vec!["http://127.0.0.1:32381".to_owned()];
         scene.spec.nodes[2].advertise_peer_urls = urls;
@@ -55,7 +57,7 @@ fn the_cluster_is_told_new_peer_urls_whatever_was_down_when_they_changed() {
 }
 
 #[test]
-fn a_node_that_could_not_start_again_stays_as_it_is_and_the_others_change() {
+fn a_node_that_cannot_restart_is_skipped() {
     let mut scene = Scene::healthy(3);
     scene.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
     scene.see("n2").bad_certificates = Some("its certificates have expired".to_owned());
@@ -70,7 +72,7 @@ fn a_node_that_could_not_start_again_stays_as_it_is_and_the_others_change() {
     scene.see("n2").bad_certificates = Some("peer.pem is gone".to_owned());
     let moved = steps(&scene.converge()).into_iter().find(|step| step.starts_with("move"));
     assert_eq!(moved.expect("a leader last"), "move leadership from n1 to n3", "not to n2");
-    // New files that one of them cannot use: all would have them but that one.
+    // If one node cannot use the new files, only the others would switch to them.
     let mut scene = Scene::healthy(3);
     let files = "cert-file = \"/c.pem\"\nkey-file = \"/k.pem\"\ntrusted-ca-file = \"/ca.pem\"\n";
     scene.spec = spec(3, &format!("[tls]\nmode = \"files\"\n{files}"));
@@ -81,7 +83,7 @@ fn a_node_that_could_not_start_again_stays_as_it_is_and_the_others_change() {
     assert!(!plan.is_refused() && plan.has(NoteKind::Blocked), "it has begun: {plan:?}");
 }
 
-/// R5: until the dead one's next member is there, the cluster survives less.
+/// R5: the failure tolerance is reduced until the unreachable member has been replaced.
 #[test]
 fn a_node_on_a_dead_host_leaves_before_any_other_goes_to_another_host() {
     let mut scene = Scene::healthy(3);
@@ -116,7 +118,7 @@ fn one_change_at_a_time() {
 
 /// R5
 #[test]
-fn nobody_joins_or_leaves_while_a_voter_is_ill() {
+fn membership_is_frozen_while_a_voter_is_unhealthy() {
     let mut scene = Scene::healthy(3);
     resize(&mut scene, 4);
     scene.ill("n2", "deadline exceeded");
@@ -131,7 +133,7 @@ fn nobody_joins_or_leaves_while_a_voter_is_ill() {
 
 /// R5, R6
 #[test]
-fn what_the_spec_dropped_leaves_one_by_one_and_the_leader_last() {
+fn dropped_nodes_are_removed_one_at_a_time_and_the_leader_last() {
     let mut scene = Scene::healthy(5);
     scene.lead("n5");
     resize(&mut scene, 3);
@@ -142,7 +144,7 @@ fn what_the_spec_dropped_leaves_one_by_one_and_the_leader_last() {
 }
 
 #[test]
-fn an_ill_member_that_the_spec_dropped_leaves_first() {
+fn an_unhealthy_dropped_member_is_removed_first() {
     let mut scene = Scene::healthy(3);
     scene.down("n3", "exit code 1");
     scene.spec = spec(2, "");
@@ -153,7 +155,7 @@ fn an_ill_member_that_the_spec_dropped_leaves_first() {
 
 /// R6
 #[test]
-fn nobody_leaves_below_a_quorum() {
+fn no_removal_breaks_the_quorum() {
     let mut scene = Scene::healthy(3);
     scene.down("n2", "exit code 1");
     resize(&mut scene, 2);
@@ -178,27 +180,27 @@ fn a_spec_that_replaces_most_voters_at_once_is_refused() {
     scene.observation.nodes.extend(fresh);
     keep("mass_replacement", &scene);
     assert!(scene.converge().is_refused());
-    // What was judged as a whole is not refused half-way.
+    // A spec that passed the check is not refused halfway.
     scene.history.is_begun = true;
     assert!(!scene.converge().is_refused());
 }
 
 /// R4, R17
 #[test]
-fn a_member_whose_disk_is_lost_leaves_and_joins_anew() {
+fn a_member_with_a_lost_disk_is_replaced() {
     let mut scene = Scene::healthy(3);
     scene.down("n2", "exit code 1");
     scene.see("n2").data_dir = Fact::Known(DataDir::Empty);
     keep("replace_lost_disk", &scene);
     scene.see("n2").data_dir = Fact::Known(DataDir::Damaged);
     keep("replace_damaged", &scene);
-    // R5: only beside healthy others.
+    // R5: only while the others are healthy.
     scene.ill("n3", "deadline exceeded");
     let plan = scene.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
-/// R5: each would wait for the other for ever.
+/// R5: otherwise each would wait for the other forever.
 #[test]
 fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     let mut scene = Scene::healthy(5);
@@ -214,7 +216,7 @@ fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     assert_eq!(changes[4..6], ["add n2 as a learner", "promote n2 to a voter"], "{plan:?}");
     assert_eq!(changes[6..], ["add n4 as a learner", "promote n4 to a voter"], "{plan:?}");
     assert!(plan.steps.iter().all(|step| step.tolerance.during >= 0), "{plan:?}");
-    // One whose host is dead goes to another host: it does not bar the other's way either.
+    // A member that is moving off an unreachable host does not block the other either.
     let mut moved = Scene::healthy(5);
     moved.down("n2", "exit code 1");
     moved.see("n2").data_dir = Fact::Known(DataDir::Empty);
@@ -227,7 +229,7 @@ fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     seen.data_dir = Fact::Unknown("its agent does not answer".to_owned());
     seen.health = Fact::Unknown("its agent does not answer".to_owned());
     assert_eq!(steps(&moved.converge())[0], "remove member n4");
-    // One that may come back is waited for.
+    // A member that may recover is waited for.
     scene.see("n4").data_dir = scene.see("n1").data_dir.clone();
     scene.ill("n4", "deadline exceeded");
     let plan = scene.converge();
@@ -242,7 +244,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     scene.observation.members = Fact::Known(members);
     scene.status("n3").role = crate::observation::Role::Learner;
     assert_eq!(steps(&scene.converge()), ["promote n3 to a voter"]);
-    // Its limit runs in the step: nothing else is changed meanwhile.
+    // The promotion step has its own time limit, and nothing else changes meanwhile.
     scene.ill("n3", "5000 entries behind");
     let plan = scene.converge();
     assert_eq!(steps(&plan)[0], "promote n3 to a voter");
@@ -251,7 +253,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
 
 /// R5
 #[test]
-fn a_change_that_somebody_else_began_is_waited_for() {
+fn an_external_membership_change_is_waited_for() {
     let mut scene = Scene::healthy(3);
     resize(&mut scene, 4);
     let mut members = Scene::healthy(3).member_list();
@@ -268,16 +270,16 @@ fn a_change_that_somebody_else_began_is_waited_for() {
 }
 
 #[test]
-fn moved_peer_urls_are_told_to_the_cluster_before_the_node_serves_them() {
+fn peer_urls_are_updated_before_the_restart() {
     let mut scene = Scene::healthy(3);
     scene.spec.nodes[0].advertise_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
     scene.spec.nodes[0].listen_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
     keep("peer_url_changed", &scene);
 }
 
-/// R11: two members that nobody can dial would be one too many.
+/// R11: at most one member may be unreachable.
 #[test]
-fn a_member_that_was_told_of_is_restarted_before_the_next_one_moves() {
+fn an_updated_member_restarts_before_the_next_update() {
     let mut scene = Scene::healthy(3);
     for (at, node) in scene.spec.nodes.iter_mut().enumerate() {
         node.advertise_peer_urls = vec![format!("http://127.0.0.1:{}", at + 7)];
@@ -293,7 +295,7 @@ fn a_member_that_was_told_of_is_restarted_before_the_next_one_moves() {
     told(&mut scene, 1);
     let next = steps(&scene.converge());
     assert_eq!(next[..2], ["restart n2", "move the peer URLs of n3 to http://127.0.0.1:9"]);
-    // It cannot be restarted now: only what is ill anyway may move.
+    // While that restart must wait, only an unhealthy member may change its URLs.
     scene.ill("n3", "deadline exceeded");
     let next = steps(&scene.converge());
     assert_eq!(next[..2], ["move the peer URLs of n3 to http://127.0.0.1:9", "restart n3"]);
@@ -303,9 +305,10 @@ fn a_member_that_was_told_of_is_restarted_before_the_next_one_moves() {
     );
 }
 
-/// R4: a member removed behind our back is drift until an apply, and comes back as another member.
+/// R4: a member removed outside the manager is drift until the next apply, which adds it as a new
+/// member.
 #[test]
-fn a_removed_member_that_the_spec_still_names_begins_anew() {
+fn a_removed_member_still_in_the_spec_rejoins() {
     let mut scene = Scene::healthy(3);
     let mut members = scene.member_list();
     members.truncate(2);
@@ -317,20 +320,20 @@ fn a_removed_member_that_the_spec_still_names_begins_anew() {
 
 /// R4, R5, R6
 #[test]
-fn an_incarnation_counted_up_replaces_a_healthy_member() {
+fn a_higher_incarnation_replaces_a_healthy_member() {
     let mut scene = Scene::healthy(3);
     scene.spec.nodes[0].incarnation = 2;
     keep("renewed", &scene);
     scene.down("n1", "exit code 1");
     assert_eq!(steps(&scene.converge())[0], "remove member n1");
-    // R5: only beside healthy others.
+    // R5: only while the others are healthy.
     scene.ill("n3", "deadline exceeded");
     let plan = scene.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
 #[test]
-fn a_renewed_member_is_taken_in_once() {
+fn a_member_is_replaced_once_per_incarnation() {
     let mut scene = Scene::healthy(3);
     scene.spec.nodes[2].incarnation = 2;
     let mut lineage = scene.lineage();
@@ -339,9 +342,9 @@ fn a_renewed_member_is_taken_in_once() {
     assert!(scene.converge().is_converged());
 }
 
-/// Right after a member is out its cluster may have no leader: that is no end.
+/// The cluster may have no leader just after a removal. That must not count as converged.
 #[test]
-fn a_renewal_is_not_over_while_nobody_knows_the_members() {
+fn a_replacement_is_unfinished_without_a_member_list() {
     let mut scene = Scene::healthy(2);
     scene.spec.nodes[0].incarnation = 2;
     scene.observation.members = Fact::Unknown("no leader".to_owned());
@@ -361,7 +364,7 @@ fn renewing_is_refused_for_the_only_voter_and_for_a_past_incarnation() {
     assert!(scene.converge().is_refused());
 }
 
-/// A rename: another name at the URLs of a node that the spec dropped.
+/// A rename: a new node has the URLs of one that the spec dropped.
 #[test]
 fn a_renamed_node_takes_the_place_of_the_old_one() {
     let mut scene = Scene::healthy(3);
@@ -372,7 +375,7 @@ fn a_renamed_node_takes_the_place_of_the_old_one() {
     keep("renamed", &scene);
 }
 
-/// R6: what cannot join must not cost what the cluster survives.
+/// R6: a node that cannot join must not reduce the failure tolerance.
 #[test]
 fn a_healthy_member_stays_while_a_node_is_kept_from_joining() {
     let mut scene = Scene::healthy(3);
@@ -395,7 +398,7 @@ fn a_leader_hands_over_to_a_node_that_has_just_got_its_vote() {
     assert_eq!(plan[last..], ["move leadership from n1 to n2", "restart n1"]);
 }
 
-/// R5: a node that is no member yet does not hold up a rolling restart.
+/// R5: a node that is not a member yet does not block a rolling restart.
 #[test]
 fn a_node_kept_from_joining_does_not_hold_up_restarts() {
     let mut scene = Scene::healthy(3);
@@ -410,9 +413,9 @@ fn a_node_kept_from_joining_does_not_hold_up_restarts() {
     assert!(plan.has(NoteKind::Blocked));
 }
 
-/// R4: what could not be ended is not begun, and the others go on.
+/// R4: a replacement that could not be completed is not started.
 #[test]
-fn no_member_is_given_up_whose_disk_would_not_take_the_next_one() {
+fn no_member_is_replaced_on_an_unusable_disk() {
     let lost = || {
         let mut scene = Scene::healthy(3);
         scene.down("n2", "exit code 10");
@@ -444,9 +447,10 @@ fn no_member_is_given_up_whose_disk_would_not_take_the_next_one() {
     }
 }
 
-/// Its broken disk is no reason to keep a dead member that the spec drops; a healthy one has time.
+/// An unhealthy member that the spec drops is removed even if its disk is broken. A healthy one can
+/// wait.
 #[test]
-fn a_dead_member_leaves_whatever_its_disk_says() {
+fn a_dead_member_is_removed_even_with_a_broken_disk() {
     let broken = || {
         let hindrance = Some("/srv cannot be written to: Input/output error".to_owned());
         Some(Storage { hindrance, ..Storage::default() })

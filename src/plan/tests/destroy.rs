@@ -1,4 +1,4 @@
-//! What `destroy` would do, and what it refuses.
+//! Plans and refusals of `destroy`.
 
 use spec::Goal;
 
@@ -25,7 +25,7 @@ fn down(count: usize) -> Scene {
 
 /// R4
 #[test]
-fn everything_is_stopped_before_anything_is_put_away() {
+fn all_nodes_stop_before_any_is_archived() {
     let mut scene = Scene::healthy(3);
     scene.lead("n2");
     let plan = scene.plan(&destroy());
@@ -35,7 +35,7 @@ fn everything_is_stopped_before_anything_is_put_away() {
 
 /// R2
 #[test]
-fn the_lineage_ends_when_all_is_put_away() {
+fn the_lineage_ends_after_all_nodes_are_archived() {
     let mut scene = down(3);
     let plan = scene.plan(&destroy());
     let put_away = |name: &str| format!("archive the data of {name} permanently");
@@ -50,7 +50,7 @@ fn the_lineage_ends_when_all_is_put_away() {
 }
 
 #[test]
-fn what_is_unknown_is_waited_for_and_what_is_anothers_is_left_alone() {
+fn unknown_state_waits_and_foreign_data_blocks() {
     let mut scene = down(3);
     scene.see("n3").process = Fact::Unknown("its agent does not answer".to_owned());
     let plan = scene.plan(&destroy());
@@ -79,9 +79,9 @@ fn a_damaged_or_lost_disk_does_not_keep_a_cluster_alive() {
     }
 }
 
-/// A crash between any two steps is followed by another plan from what is there.
+/// Replans after every step, as an agent does after a crash.
 #[test]
-fn a_destroyed_cluster_gives_way_to_another_lineage() {
+fn a_new_cluster_can_follow_a_destroyed_one() {
     let mut model = Model::new(Scene::healthy(3), [].into());
     let mut steps = 0;
     loop {

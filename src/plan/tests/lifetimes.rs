@@ -1,5 +1,5 @@
-//! A cluster's life under random specs: plan, do the first step on the model, plan again, until nothing is left to do or
-//! the plan says what is in the way.
+//! Property tests with random specs and faults. Each plans, applies the first step to the model,
+//! and repeats until the plan converges or reports an obstacle.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -15,16 +15,16 @@ use crate::{
     tests::model::{Model, Nature},
 };
 
-/// More steps than any of these changes needs: six joins of five steps each, as many removals of three, moves and restarts.
+/// An upper bound: six additions of five steps, six removals of three, plus moves and restarts.
 const STEPS_MAX: usize = 100;
-/// Nodes that specs choose from.
+/// The number of nodes that a spec may choose from.
 const NODES: usize = 6;
 
 /// Healthy clusters of one to five nodes.
 static SCENES: LazyLock<Vec<Scene>> = LazyLock::new(|| (1..=5).map(Scene::healthy).collect());
 static VIRGIN: LazyLock<Scene> = LazyLock::new(|| Scene::virgin(NODES));
 
-/// What has befallen a node of the cluster before the spec is applied.
+/// A fault of a node before the spec is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mishap {
     None,
@@ -42,18 +42,18 @@ enum Mishap {
 enum Edit {
     Dropped,
     Kept,
-    /// It gets other peer URLs.
+    /// Its peer URLs change.
     Moved,
-    /// It gets another flag.
+    /// One of its flags changes.
     Flagged,
     MovedAndFlagged,
-    /// Its member is given up for a new one.
+    /// Its member is replaced.
     Renewed,
 }
 
 #[derive(Debug, Clone)]
 struct Life {
-    /// Members of the cluster at first: n1 …
+    /// The initial number of members.
     members: usize,
     leader: usize,
     mishaps: Vec<Mishap>,
@@ -99,7 +99,7 @@ fn lives() -> impl Strategy<Value = Life> {
     )
 }
 
-/// The same without mishaps: nothing but the spec has changed.
+/// Cases with spec changes but no faults.
 fn calm_lives() -> impl Strategy<Value = Life> {
     lives().prop_map(|life| Life { mishaps: vec![Mishap::None; NODES], ..life })
 }
@@ -118,7 +118,7 @@ fn model_of(life: &Life) -> Model {
         befall(&mut scene, &mut natures, &name, *mishap, at < life.members);
     }
     scene.spec = wanted(life);
-    // What no node of the spec is and no member ever was is not looked at.
+    // Nodes that are neither in the spec nor recorded are not observed.
     let named = |name: &str| scene.spec.node(name).is_some();
     let recorded = scene.history.nodes.clone();
     scene.observation.nodes.retain(|it| named(&it.name) || recorded.contains_key(&it.name));
@@ -191,17 +191,18 @@ fn befall(
     }
 }
 
-/// How a life ends.
+/// How a run ends.
 #[derive(Debug)]
 enum End {
     Converged,
-    /// The plan says what is in the way.
+    /// The plan reports an obstacle.
     Told(Plan),
     /// A step had no effect.
     Failed(String),
 }
 
-/// The plan for these facts; it keeps all rules, and the order of the facts does not matter.
+/// Plans, and asserts that the plan passes the safety checks and does not depend on the order of
+/// the facts.
 fn planned(model: &Model) -> Result<Plan, TestCaseError> {
     let Scene { spec, observation, history } = &model.scene;
     let plan = planner::draft(&Goal::Converge(ApplyOptions::default()), spec, observation, history);
@@ -233,7 +234,7 @@ fn live(model: &mut Model) -> Result<(End, Vec<String>), TestCaseError> {
         model.scene.history.is_begun = true;
         let decision = model.apply(&step.action);
         let after = model.tolerance();
-        // What a step costs for good is what the plan said, unless the node did not come back.
+        // The tolerance after a successful step is at least the predicted one.
         if decision.is_ok() {
             prop_assert!(
                 after >= step.tolerance.after,
@@ -254,9 +255,9 @@ fn live(model: &mut Model) -> Result<(End, Vec<String>), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
-    /// R4, R5, R6, R17: through all of a cluster's life.
+    /// R4, R5, R6 and R17 hold at every step.
     #[test]
-    fn every_life_ends_and_the_plan_says_what_is_missing(life in lives()) {
+    fn every_run_converges_or_reports_an_obstacle(life in lives()) {
         let mut model = model_of(&life);
         let (end, done) = live(&mut model)?;
         match end {
@@ -275,23 +276,23 @@ proptest! {
                     let waits = note.kind == NoteKind::Wait;
                     prop_assert!(waits || !note.remedy.is_empty(), "{note:?}");
                 }
-                // Nothing waits for what is well.
+                // A plan stalls only if it is refused or some node is unhealthy.
                 let nodes = &model.scene.observation.nodes;
                 let ill = nodes.iter().any(|it| it.health != Fact::Known(Health::Healthy));
                 prop_assert!(ill || plan.is_refused(), "{done:#?}\n{}", render::text(&plan));
             }
             End::Failed(reason) => {
                 let at_fault = model.natures.keys().any(|node| reason.contains(node.as_str()));
-                // Without a quorum nobody becomes healthy.
+                // No node becomes healthy without a quorum.
                 let quorum = model.scene.observation.members.known().is_some();
                 prop_assert!(at_fault || !quorum, "{reason}: {done:#?}");
             }
         }
     }
 
-    /// Where nobody is ill, the spec is reached, or refused as a whole before anything was done.
+    /// Without faults, the spec is either reached or refused before the first step.
     #[test]
-    fn a_healthy_cluster_becomes_what_the_spec_says(life in calm_lives()) {
+    fn a_healthy_cluster_converges(life in calm_lives()) {
         let mut model = model_of(&life);
         let (end, done) = live(&mut model)?;
         match end {

@@ -1,4 +1,4 @@
-//! A cluster as a pure fold: what each step of a plan does to the facts that the next plan is made from.
+//! A model of a cluster that applies each step of a plan to the facts for the next plan.
 
 use std::collections::BTreeMap;
 
@@ -14,31 +14,30 @@ use crate::{
     },
 };
 
-/// How a node takes it when it is started.
+/// How a node behaves when started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nature {
-    /// It comes up and follows.
+    /// It starts and follows the leader.
     Sound,
-    /// It ends at once, every time.
+    /// It exits immediately, every time.
     Crashing,
     /// It runs and never answers.
     Mute,
 }
 
-/// The facts, and the truth behind them.
+/// The observable facts and the true state behind them.
 #[derive(Debug, Clone)]
 pub(crate) struct Model {
     pub(crate) scene: Scene,
-    /// Nodes that are not sound.
+    /// The nodes that are not `Sound`.
     pub(crate) natures: BTreeMap<String, Nature>,
-    /// The members, whether or not anybody answers.
+    /// The true member list, even without a quorum.
     pub(crate) members: Vec<Member>,
     leader: Option<MemberId>,
     next_id: u64,
 }
 
 impl Model {
-    /// Of a cluster as this scene has it.
     pub(crate) fn new(scene: Scene, natures: BTreeMap<String, Nature>) -> Self {
         let members = scene.observation.members.known().cloned().unwrap_or_default();
         let leads = |node: &&crate::observation::NodeObservation| {
@@ -51,7 +50,7 @@ impl Model {
         model
     }
 
-    /// Healthy voters beyond the quorum, in truth.
+    /// The true failure tolerance.
     pub(crate) fn tolerance(&self) -> i64 {
         let voters = self.members.iter().filter(|member| !member.learner);
         let (mut all, mut healthy) = (0, 0);
@@ -70,10 +69,7 @@ impl Model {
         seen.is_some_and(|it| it.health == Fact::Known(Health::Healthy))
     }
 
-    /// Does it, and lets the cluster come to rest.
-    ///
-    /// # Errors
-    /// Why it has not had its effect.
+    /// Applies an action and lets the cluster settle. Fails if the action did not take effect.
     pub(crate) fn apply(&mut self, action: &Action) -> Result<(), String> {
         self.act(action)?;
         self.settle();
@@ -157,7 +153,8 @@ impl Model {
         }
     }
 
-    /// An empty dir becomes the member that the record says; any other must be its own.
+    /// Starts a node. An empty directory gets the recorded member, and any other must already hold
+    /// it.
     fn start(&mut self, name: &str) {
         let lineage = self.scene.lineage();
         let node = self.scene.spec.node(name).expect("a node of the spec").clone();
@@ -267,7 +264,7 @@ impl Model {
         self.natures.get(node).copied().unwrap_or(Nature::Sound)
     }
 
-    /// The member of a node by the record.
+    /// The node's member ID according to the record.
     fn id_of(&self, node: &str) -> Option<MemberId> {
         let lineage = self.scene.history.lineage.known()?.as_ref()?;
         lineage.member(node).map(|(_, id)| id)
@@ -278,7 +275,7 @@ impl Model {
         nodes.find(|name| self.id_of(name) == Some(id)).cloned()
     }
 
-    /// Who could answer, if a quorum does: it runs, on its own data, in the cluster.
+    /// The nodes that can answer if there is a quorum: members that run on their own data.
     fn able(&self) -> Vec<(String, MemberId)> {
         let nodes = self.scene.observation.nodes.iter();
         let able = nodes.filter_map(|seen| {

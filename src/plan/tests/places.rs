@@ -1,4 +1,4 @@
-//! Data dirs that the spec moves: one node at a time, the leader last, on to its end once begun.
+//! Data directory moves: one node at a time, the leader last, and always completed once started.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use crate::{
     tests::model::Model,
 };
 
-/// The spec moves all data dirs; their new places are free.
+/// Changes every data directory in the spec to an unused path.
 fn moved(mut scene: Scene) -> Scene {
     for node in &mut scene.spec.nodes {
         node.data_dir = PathBuf::from(format!("/new/{}", node.name));
@@ -29,7 +29,7 @@ fn relocation(node: &str) -> Relocation {
     Relocation { from: place("/srv"), to: place("/new") }
 }
 
-/// A crash in the middle: it does not run, and neither place says what it is.
+/// A move interrupted by a crash: the node is stopped, and neither directory is complete.
 fn in_the_middle(node: &str) -> Scene {
     let mut scene = moved(Scene::healthy(3));
     scene.down(node, "stopped");
@@ -67,7 +67,7 @@ fn data_moves_one_node_at_a_time_and_the_leaders_last() {
 
 /// R5
 #[test]
-fn nothing_is_moved_beside_an_ill_member() {
+fn no_healthy_node_moves_while_another_is_unhealthy() {
     let mut scene = moved(Scene::healthy(3));
     scene.ill("n2", "deadline exceeded");
     let plan = scene.converge();
@@ -80,7 +80,7 @@ fn nothing_is_moved_beside_an_ill_member() {
 
 /// R4
 #[test]
-fn a_place_that_is_taken_refuses_the_spec_and_an_unknown_one_waits() {
+fn an_occupied_destination_is_refused_and_an_unknown_one_waits() {
     let mut scene = moved(Scene::healthy(3));
     let why = "/new/n2 is there already".to_owned();
     scene.see("n2").target = Some(Fact::Known(MoveTarget::Taken(why)));
@@ -97,18 +97,18 @@ fn a_place_that_is_taken_refuses_the_spec_and_an_unknown_one_waits() {
     }
 }
 
-/// R17: what looks like a lost disk in the middle of a move is none.
+/// R17: a half-moved directory is not a lost disk.
 #[test]
-fn a_move_that_was_begun_comes_to_its_end_before_anything_else() {
+fn an_unfinished_move_is_completed_first() {
     let scene = in_the_middle("n3");
     assert!(begins_with(&scene, "n3"), "{:?}", scene.converge());
     let goal = Goal::Start { nodes: ["n3".to_owned()].into() };
     assert_eq!(steps(&scene.plan(&goal)), ["move the data of n3 from /srv/n3 to /new/n3"]);
-    // The spec has changed again: first to the end of what was begun.
+    // If the spec changes again, the unfinished move is still completed first.
     let mut scene = in_the_middle("n3");
     scene.spec.nodes[2].data_dir = PathBuf::from("/third/n3");
     assert!(begins_with(&scene, "n3"), "{:?}", scene.converge());
-    // R3, R13: but not against a promise, nor on what cannot be read.
+    // R3, R13: but not if the directory is fenced or unreadable.
     for dir in [Fact::Known(DataDir::Fenced), Fact::Unknown("EIO".to_owned())] {
         let mut scene = in_the_middle("n3");
         scene.see("n3").data_dir = dir;

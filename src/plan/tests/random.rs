@@ -1,4 +1,4 @@
-//! Any facts at all: the planner keeps its own rules, says the same twice, and never does what it must not.
+//! Property tests with arbitrary facts: plans are deterministic and pass the safety checks.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -19,7 +19,7 @@ use crate::{
 /// Healthy clusters of one to five nodes.
 static SCENES: LazyLock<Vec<Scene>> = LazyLock::new(|| (1..=5).map(Scene::healthy).collect());
 
-/// What befalls one node, as small numbers.
+/// The state of one node, encoded as small numbers.
 #[derive(Debug, Clone)]
 struct Fate {
     process: u8,
@@ -27,17 +27,17 @@ struct Fate {
     health: u8,
     status: u8,
     recorded: bool,
-    /// What differs from what runs: 1 is a flag, 2 the file of the binary, 4 the bundle of authorities, or their sum.
+    /// Bit flags for differences from the spec: 1 a flag, 2 the binary, 4 the CA bundle.
     changed: u8,
-    /// Whether the spec moves its data, and what is known of the place: 1 is free, 2 taken, 3 unknown, 4 begun.
+    /// A data move: 0 none, 1 free destination, 2 occupied, 3 unknown, 4 already started.
     moved: u8,
-    /// What its disk says: 1 is that its data cannot be put away, 2 that there is no room, 3 that
-    /// something is mounted in it, 4 that no member can begin there.
+    /// A disk problem: 0 none, 1 cannot archive, 2 no space, 3 inner mount point, 4 cannot create a
+    /// member.
     disk: u8,
 }
 
 fn fate() -> impl Strategy<Value = Fate> {
-    // Healthy and running is the most frequent, so that long plans come up too.
+    // Healthy nodes are the most likely, so that long plans occur too.
     let often = |rare: u8| prop_oneof![3 => Just(0_u8), 2 => 0..rare];
     let moved = prop_oneof![3 => Just(0_u8), 1 => 1..5_u8];
     let disk = prop_oneof![5 => Just(0_u8), 1 => 1..5_u8];
@@ -98,7 +98,7 @@ fn scenes() -> impl Strategy<Value = (Scene, Goal)> {
         })
 }
 
-/// The spec names so many nodes.
+/// Changes the spec to `wanted` nodes.
 fn resize(scene: &mut Scene, wanted: Option<usize>) {
     let Some(wanted) = wanted else { return };
     scene.spec = SCENES[wanted - 1].spec.clone();
@@ -217,7 +217,7 @@ fn relocate(scene: &mut Scene, name: &str, moved: u8) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, ..ProptestConfig::default() })]
 
-    /// R1, R2, R3, R5, R10, R11, R13, R14, R17: the checks look at the facts again and find nothing.
+    /// R1, R2, R3, R5, R10, R11, R13, R14, R17: the independent checks find no violation.
     #[test]
     fn no_plan_breaks_a_rule_and_the_same_facts_give_the_same_plan((scene, goal) in scenes()) {
         let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
@@ -244,9 +244,9 @@ proptest! {
         }
     }
 
-    /// R11: between two restarts the plan counts on full health, and the tolerance it shows never lies about that.
+    /// R11: each step's tolerance continues from that of the previous step.
     #[test]
-    fn tolerance_is_one_chain((scene, goal) in scenes()) {
+    fn tolerance_is_continuous_across_steps((scene, goal) in scenes()) {
         let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
         for pair in plan.steps.windows(2) {
             let agent = pair[0].action == Action::StartAgent;

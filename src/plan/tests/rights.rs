@@ -1,4 +1,4 @@
-//! Clusters whose authentication is on, and a manager that they do not let change members.
+//! Plans for clusters with authentication enabled, where the manager lacks permissions.
 
 use spec::{AuthSpec, ClusterSpec, Goal};
 
@@ -41,7 +41,7 @@ fn without_rights_nodes_are_restarted_and_no_member_is_changed() {
     };
     let plan = scene.converge();
     assert!(noted("n2", &plan) && noted("n4", &plan), "each that it holds up: {plan:?}");
-    // A newer etcd lists its members, and says who leads, only to those that it knows.
+    // Newer etcd versions report the members and the leader only to authenticated users.
     let mut scene = Scene::healthy(3);
     lacking(&mut scene, &Fact::Known(NOBODY.to_owned()));
     scene.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
@@ -58,7 +58,7 @@ fn without_rights_nodes_are_restarted_and_no_member_is_changed() {
 }
 
 #[test]
-fn a_user_that_the_spec_names_is_a_fault_if_it_lacks_rights_and_awaited_until_it_was_tried() {
+fn a_named_user_blocks_without_permissions_and_waits_until_tried() {
     let mut scene = Scene::healthy(3);
     scene.spec.auth = Some(AuthSpec { user: "ann".to_owned(), password_file: "/p".into() });
     lacking(&mut scene, &Fact::Known("ann has no role `root`".to_owned()));
@@ -68,7 +68,7 @@ fn a_user_that_the_spec_names_is_a_fault_if_it_lacks_rights_and_awaited_until_it
     assert!(says(&plan, NoteKind::Wait, "not asked") && !plan.has(NoteKind::Blocked), "{plan:?}");
 }
 
-/// R11. The others say who leads where the leader itself tells its agent nothing.
+/// R11. If the leader does not answer its own agent, the other members identify it.
 #[test]
 fn a_password_that_is_missing_on_one_host_holds_up_no_change_elsewhere() {
     let mut scene = Scene::healthy(3);

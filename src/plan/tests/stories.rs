@@ -1,4 +1,4 @@
-//! What `apply` would do, from the first start to the operator's edits: each plan's text is kept for review.
+//! Plans for `apply`, from the first start to later edits. Plans are compared with snapshots.
 
 use base::{ClusterId, Index, MemberId};
 use kept::same_as_kept;
@@ -57,7 +57,7 @@ fn an_unreadable_record_is_not_a_fresh_one() {
 }
 
 #[test]
-fn a_bootstrap_cut_short_goes_on_under_the_same_record() {
+fn an_interrupted_bootstrap_resumes_with_the_same_record() {
     let mut scene = Scene::prepared(3);
     let launch = scene.launch("n1");
     let (cluster, member) = scene.identity("n1");
@@ -74,7 +74,7 @@ fn a_bootstrap_cut_short_goes_on_under_the_same_record() {
 
 /// R2
 #[test]
-fn a_prepared_record_that_the_spec_has_outgrown_is_given_up_only_while_nothing_has_data() {
+fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     let mut scene = Scene::prepared(3);
     scene.spec.nodes[2].advertise_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
     assert_eq!(steps(&scene.converge())[0], "form a new cluster of n1, n2, n3");
@@ -138,7 +138,7 @@ fn a_replaced_binary_rolls_like_a_changed_flag() {
 }
 
 #[test]
-fn changed_authorities_roll_like_a_changed_flag_where_they_are_read_at_the_start() {
+fn a_changed_ca_bundle_rolls_nodes_that_read_it_at_startup() {
     let mut scene = Scene::healthy(3);
     scene.lead("n1");
     for name in ["n1", "n2", "n3"] {
@@ -200,9 +200,9 @@ fn the_unhealthy_one_is_restarted_first_when_it_is_the_one_that_changed() {
     assert_eq!(seen, [(0, 0, 1), (1, 0, 1), (1, 1, 1), (1, 0, 1)]);
 }
 
-/// In a crash loop it is seen starting again and again: waiting for it would be in vain.
+/// A crashing node is repeatedly seen as starting, so waiting for it would never end.
 #[test]
-fn one_that_starts_with_something_else_is_restarted_and_not_waited_for() {
+fn a_starting_node_with_outdated_settings_is_restarted() {
     let mut scene = Scene::healthy(3);
     let launch = scene.launch("n3");
     scene.down("n3", "exit code 1");
@@ -241,7 +241,7 @@ fn a_crash_loop_does_not_keep_others_from_being_started() {
 }
 
 #[test]
-fn a_mended_flag_ends_a_crash_loop() {
+fn a_corrected_flag_ends_a_crash_loop() {
     let mut scene = Scene::healthy(3);
     let launch = scene.launch("n3");
     scene.down("n3", "");
@@ -275,7 +275,7 @@ fn a_data_dir_of_another_lineage_is_not_started() {
 }
 
 #[test]
-fn what_was_done_behind_our_back_is_reported() {
+fn external_membership_changes_are_reported() {
     let mut scene = Scene::healthy(3);
     let mut members = scene.member_list();
     members[2].id = MemberId::new(0xabc);

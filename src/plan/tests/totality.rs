@@ -58,7 +58,7 @@ fn exactly_one_row_matches_every_combination() {
 }
 
 #[test]
-fn a_member_is_given_up_only_on_a_quorums_word_and_with_a_dir_of_its_own() {
+fn replacement_needs_a_member_list_and_the_nodes_own_directory() {
     for condition in all() {
         assert!(RENEWED.iter().filter(|row| row.matches(condition)).count() < 2, "{condition:?}");
         let given_up = table::decision_renewed(condition);
@@ -87,8 +87,8 @@ fn every_row_is_needed() {
     }
 }
 
-/// R2: `new` only for a node that never had data, under a prepared or no record, and never beside a cluster that lists
-/// it as started.
+/// R2: `new` is used only for a node that never had data, under a prepared or absent record, and
+/// never if a cluster lists it as started.
 #[test]
 fn new_needs_a_readable_record_that_was_not_sealed_and_a_known_empty_dir() {
     for condition in all() {
@@ -117,7 +117,7 @@ fn an_unreadable_record_only_keeps_or_waits() {
     }
 }
 
-/// R3, R17: what is not certainly its own data is never started, lost disks not at all.
+/// R3, R17: a node is started only on data known to be its own, and never on a lost disk.
 #[test]
 fn only_its_own_data_is_ever_started() {
     for condition in all() {
@@ -143,7 +143,7 @@ fn only_its_own_data_is_ever_started() {
     }
 }
 
-/// R5: a removed member does not come back by itself.
+/// R5: a removed member is not restarted automatically.
 #[test]
 fn a_member_that_a_quorum_does_not_list_is_never_started_or_restarted() {
     for condition in all().into_iter().filter(|condition| condition.listed == Listed::Out) {
@@ -156,10 +156,10 @@ fn a_member_that_a_quorum_does_not_list_is_never_started_or_restarted() {
     }
 }
 
-/// R1, R5, R17: a member leaves or joins only where the record is formed and a quorum says who is in; what is not known
-/// to be of this cluster stays where it is.
+/// R1, R5, R17: membership changes need a formed record and a member list from a quorum. Data that
+/// is not known to belong to this cluster is left in place.
 #[test]
-fn membership_follows_the_word_of_a_quorum() {
+fn membership_changes_need_a_member_list() {
     for condition in all() {
         let decision = table::decision(condition);
         if [NodeDecision::Join, NodeDecision::Rejoin, NodeDecision::Replace].contains(&decision) {
@@ -207,9 +207,9 @@ fn only_what_runs_is_kept_or_restarted() {
     }
 }
 
-/// R3, R17: what the host's record says of a dir goes before what the dir says.
+/// R3, R17: the host's member record takes precedence over the directory's contents.
 #[test]
-fn a_fenced_dir_waits_and_a_stale_one_is_replaced_on_a_quorums_word() {
+fn a_fenced_directory_waits_and_a_stale_one_is_replaced() {
     for condition in
         all().into_iter().filter(|condition| table::resting_decision(*condition).is_some())
     {
@@ -229,9 +229,9 @@ fn a_fenced_dir_waits_and_a_stale_one_is_replaced_on_a_quorums_word() {
     }
 }
 
-/// The planner asks the member-start table and nothing of its own: where that starts nothing, nothing starts.
+/// Stopped nodes are decided by `lineage::start` alone.
 #[test]
-fn what_does_not_run_is_unforeseen_in_no_case() {
+fn every_stopped_state_has_a_decision() {
     for condition in all() {
         assert_ne!(
             table::decision(condition),

@@ -1,4 +1,4 @@
-//! What `stop`, `start` and `restart` would do.
+//! Plans for `stop`, `start` and `restart`.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn stop_is_done_when_all_is_down_and_recorded_so() {
         scene.down(name, "stopped");
     }
     let goal = Goal::Stop { nodes: names(&["n1", "n2"]) };
-    // A node that is down by itself would come back with the next agent: that is not stopped.
+    // A crashed node would be restarted by the next agent, so it does not count as stopped.
     assert_eq!(steps(&scene.plan(&goal)), ["stop n1", "stop n2"]);
     scene.history.stopped = names(&["n1", "n2"]);
     assert!(scene.plan(&goal).is_converged());
@@ -113,7 +113,7 @@ fn restart_is_done_once_another_process_runs() {
 
 /// R5
 #[test]
-fn restart_waits_for_unhealthy_others_but_mends_the_unhealthy_one_itself() {
+fn restart_waits_for_other_unhealthy_nodes_but_not_for_its_own() {
     let mut scene = Scene::healthy(3);
     scene.ill("n3", "deadline exceeded");
     assert!(scene.plan(&restart("n2", Some(101))).steps.is_empty());

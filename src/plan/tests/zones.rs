@@ -5,7 +5,7 @@ use crate::{
     observation::Health,
 };
 
-/// n1 … in these zones; none where the name is empty.
+/// Assigns zones to n1, n2 and so on. An empty name means no zone.
 fn place(scene: &mut Scene, zones: &[&str]) {
     for (node, zone) in scene.spec.nodes.iter_mut().zip(zones) {
         node.zone = Some((*zone).to_owned()).filter(|zone| !zone.is_empty());
@@ -23,7 +23,7 @@ fn grown(from: usize, to: usize, zones: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn newcomers_go_where_the_fewest_members_are() {
+fn new_nodes_join_the_smallest_zone_first() {
     let plan = grown(1, 5, &["a", "a", "b", "c", "b"]);
     let nodes: Vec<&str> = plan.iter().filter_map(|step| step.split(' ').nth(1)).collect();
     assert_eq!(nodes, ["n3", "n4", "n2", "n5"], "b and c are empty; then file order");
@@ -42,13 +42,13 @@ fn a_rolling_restart_ends_one_zone_before_it_begins_another_and_the_leaders_is_l
         restarts.map(ToOwned::to_owned).collect()
     };
     assert_eq!(restarts(&scene), ["n2", "n4", "n3", "n5", "n1"]);
-    // Half through zone c and b: what was begun goes on.
+    // Zones c and b are partly restarted, so they are finished first.
     let mut scene = Scene::healthy(5);
     place(&mut scene, &["a", "c", "b", "b", "c"]);
     scene.edit("snapshot-count", "1");
     scene.run("n4");
     assert_eq!(restarts(&scene), ["n3", "n2", "n5", "n1"]);
-    // An unhealthy one first, wherever it is.
+    // An unhealthy node comes first, whatever its zone.
     scene.ill("n5", "deadline exceeded");
     assert!(matches!(scene.see("n5").health.known(), Some(Health::Unhealthy(_))));
     assert_eq!(restarts(&scene)[0], "n5");
@@ -69,10 +69,10 @@ fn the_canary_is_first_and_watched_before_others_follow() {
             "restart n1"
         ]
     );
-    // It came through.
+    // The canary has been restarted successfully.
     scene.run("n3");
     assert_eq!(steps(&scene.converge())[0], "restart n2");
-    // Without a canary the first is watched, unless one has come through already.
+    // Without a canary, the first node is watched, unless another already runs the new settings.
     scene.spec.update.canary = None;
     assert_eq!(steps(&scene.converge())[0], "restart n2");
     scene.edit("snapshot-count", "2");
