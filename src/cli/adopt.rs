@@ -1,4 +1,5 @@
-//! `adopt`: writes the spec of a cluster that runs already, shows what becomes of its processes, and has the agents take them over.
+//! `adopt`: takes over a running cluster. Generates a spec from its processes, shows what will
+//! happen to them, and asks the agents to supervise them.
 
 mod draft;
 mod gather;
@@ -24,9 +25,9 @@ use crate::{
     screen::{self, Screen},
 };
 
-/// Where the script that takes the place of others looks for the agent's pid.
+/// The PID file that the replacement init script reads.
 const PID_FILE: &str = "/var/run/etcd-manager.pid";
-/// Longest wait for a host to put back what started etcd at boot.
+/// How long `--undo` waits for a host to restore its original init files.
 const PUT_BACK_MAX: Duration = Duration::from_secs(20);
 const PUT_BACK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -110,7 +111,7 @@ pub(crate) async fn adopt(
     renew(arguments, &mut agent, screen).await
 }
 
-/// Takes over the members that the spec file lists, without asking their processes.
+/// Adopts the members that the spec file lists, identifying them by their data directories.
 async fn adopt_stopped(
     arguments: &Adopt,
     environment: &Environment,
@@ -130,8 +131,8 @@ async fn adopt_stopped(
     confirm_spec(arguments, &draft, &mut agent, screen).await
 }
 
-/// Applies the spec of a cluster that was taken back, if that changes nothing. The agents replace lost members automatically only
-/// after an apply has completed.
+/// Applies the spec of a re-adopted cluster if that changes nothing. The agents replace lost
+/// members automatically only after an apply has completed.
 async fn confirm_spec(
     arguments: &Adopt,
     draft: &Draft,
@@ -149,7 +150,8 @@ async fn confirm_spec(
     screen::follow(agent.apply(request).await?.into_inner(), arguments.output, screen).await
 }
 
-/// The manager keeps the cluster: the spec in force counts, and no file. Nodes that an adoption has not come to are taken over.
+/// Resumes the adoption of a cluster that is already managed. Uses the applied spec and ignores the
+/// file.
 async fn go_on(
     arguments: &Adopt,
     members: Vec<Adoptee>,
@@ -172,7 +174,7 @@ async fn go_on(
     Ok((agent, outcome))
 }
 
-/// Prints the spec, and whether the cluster could be adopted by it.
+/// The dry run: prints the spec and checks whether the cluster can be adopted with it.
 async fn look(arguments: &Adopt, draft: &Draft, screen: &mut Screen) -> Result<Outcome, Failure> {
     if draft.is_new {
         screen.print(&draft.loaded.text);
@@ -187,7 +189,7 @@ async fn look(arguments: &Adopt, draft: &Draft, screen: &mut Screen) -> Result<O
     Ok(Outcome::Done)
 }
 
-/// Has the agents adopt the members; a new spec is written once nothing is in the way.
+/// Asks the agents to adopt the members. A new spec file is written only after their checks pass.
 async fn take_over(
     arguments: &Adopt,
     has_starters: bool,
@@ -208,7 +210,7 @@ async fn take_over(
     Ok((agent, outcome))
 }
 
-/// Asks the agents whether the cluster could be adopted; nothing is changed.
+/// Asks the agents whether the cluster can be adopted, without changing anything.
 async fn may_adopt(
     agent: &mut AgentClient<Channel>,
     request: AdoptRequest,
@@ -221,7 +223,7 @@ async fn may_adopt(
     }
 }
 
-/// Restarts the nodes that somebody else has started, the leader last.
+/// Restarts the adopted processes under the manager, the leader last.
 async fn renew(
     arguments: &Adopt,
     agent: &mut AgentClient<Channel>,
@@ -245,7 +247,7 @@ async fn renew(
     }
 }
 
-/// Has the agents let the cluster go, and waits until each host has put back what it had.
+/// Releases the cluster and waits until each host has restored its init files.
 async fn undo(
     arguments: &Adopt,
     members: Vec<Adoptee>,
@@ -295,7 +297,7 @@ async fn undo(
     Ok(Outcome::Done)
 }
 
-/// Whether a host has put back all that started this process's node at boot.
+/// Whether the host has restored all init files of the node with this PID.
 async fn is_put_back(agent: &mut AgentClient<Channel>, pid: i32) -> bool {
     let Ok(answer) = agent.found(FoundRequest::default()).await else { return false };
     let found: Vec<FoundMember> =
@@ -305,7 +307,7 @@ async fn is_put_back(agent: &mut AgentClient<Channel>, pid: i32) -> bool {
     found.iter().any(|member| member.pid == pid && !is_kept(member))
 }
 
-/// Refuses if a host could not take its member over.
+/// Fails if any host cannot adopt its member.
 fn refuse_hindered(members: &[Adoptee]) -> Result<(), Failure> {
     let hindered = members.iter().filter_map(|member| {
         let hindrance = member.found.hindrance.as_ref()?;

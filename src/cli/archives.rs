@@ -1,4 +1,5 @@
-//! `archives list|purge`: the only command that deletes data, and only what the operator names (R4).
+//! `archives list|purge`. `purge` is the only command that deletes a member's data, and it deletes
+//! only the archives that the operator selects (R4).
 
 use std::{collections::BTreeSet, io, path::PathBuf, time::Duration};
 
@@ -96,13 +97,13 @@ pub(crate) async fn archives(
     }
 }
 
-/// What was found, and by whom.
+/// The archives that were found, and where they came from.
 #[derive(Debug)]
 struct Found {
     archives: Vec<Archive>,
-    /// None where this machine was looked at.
+    /// `None` if only this machine was searched.
     agent: Option<(AgentClient<Channel>, ArchivesRequest)>,
-    /// Hosts that are not in it.
+    /// Hosts whose agents did not answer.
     silent: Vec<String>,
 }
 

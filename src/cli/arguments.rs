@@ -1,4 +1,5 @@
-//! The list of commands; each has its options where it is carried out. docs/cli.md is made of this help: `UPDATE_EXPECT=1` rewrites it.
+//! The list of commands. Each command's options are defined in the module that implements it.
+//! docs/cli.md is generated from this help; run the tests with `UPDATE_EXPECT=1` to refresh it.
 
 mod examples;
 
@@ -31,7 +32,7 @@ pub(crate) struct Arguments {
     pub(crate) verbose: bool,
 }
 
-/// The command line as clap sees it, for help pages and completions.
+/// The complete command definition, for parsing, man pages and completions.
 #[must_use]
 pub fn command() -> clap::Command {
     examples::add_to(Arguments::command(), "")

@@ -65,7 +65,7 @@ pub(crate) enum BackupVerb {
     },
 }
 
-/// Of an agent.
+/// Options of the backup commands that an agent carries out.
 #[derive(Debug, Args)]
 pub(crate) struct Ask {
     /// Output format

@@ -40,13 +40,13 @@ impl Which {
         Self { accepts_loss: true, ..Self::default() }
     }
 
-    /// Whether nobody says which one is meant.
+    /// Whether no option selects a state.
     pub(crate) const fn is_latest(&self) -> bool {
         self.id.is_none() && self.at.is_none() && self.revision.is_none()
     }
 }
 
-/// A time as people write it; UTC, if it does not say.
+/// Parses a date and time. Without an offset, it is UTC.
 pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
     let time = text.parse::<Timestamp>().ok().or_else(plain);
@@ -55,10 +55,10 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     })
 }
 
-/// What is accepted for a time after which no delta follows.
+/// How to resolve a time that is later than the last delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimeRule {
-    /// Nothing.
+    /// Refuse it.
     Exact,
     /// The last earlier state, unless a recovery or restore may have replaced it by then.
     LastKnown,
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_as_people_write_it() {
+    fn times_parse_with_or_without_an_offset() {
         let at = |text: &str| moment(text).map(|time| humantime::format_rfc3339(time).to_string());
         for text in [
             "2026-12-23 03:15",

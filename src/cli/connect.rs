@@ -1,5 +1,5 @@
-//! Finds an agent, and starts one, detached, where none answers. A command that only looks needs no spec file where an agent is known: by
-//! `--agent`, or by this host's `agent.toml`.
+//! Finds an agent, or starts one in the background. Read-only commands need no spec file if
+//! `--agent` or this host's `agent.toml` identifies an agent.
 
 use std::{
     collections::BTreeSet,
@@ -29,23 +29,23 @@ use crate::{
     outcome::{Failure, NO_AGENT, TAKEN},
 };
 
-/// The file that is meant where none is named.
+/// The default spec file.
 pub(crate) const DEFAULT: &str = "cluster.toml";
 /// How long a new agent may take to answer.
 const START_MAX: Duration = Duration::from_secs(30);
-/// How long an agent may take to say that it is there.
+/// Timeout of the `Hello` call.
 const HELLO_MAX: Duration = Duration::from_secs(10);
-/// The same for one whose host is said to be off.
+/// Timeout when checking that a host named by `--confirm-lost` does not answer.
 const OFF_MAX: Duration = Duration::from_secs(2);
-/// What the init system starts a host's agent with (docs/packages.md).
+/// The agent's configuration file in a packaged installation (docs/packages.md).
 const AGENT_FILE: &str = "/etc/etcd-manager/agent.toml";
-/// The sockets of this machine, and in which column their paths stand.
+/// The kernel's table of Unix sockets. `SOCKET_COLUMN` holds their paths.
 const SOCKETS: &str = "/proc/net/unix";
 const SOCKET_COLUMN: usize = 7;
 const START_PAUSE: Duration = Duration::from_millis(5);
 const TAKEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// The agent that is named, or this machine's, or one of the spec's hosts, if one answers.
+/// Like [`require_agent`], but discards the error.
 pub(crate) async fn find_agent(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -53,7 +53,8 @@ pub(crate) async fn find_agent(
     require_agent(spec, reach).await.ok()
 }
 
-/// The same, or why there is none.
+/// Connects to the agent given by `--agent`, else to this machine's, else to the first of the
+/// spec's hosts that answers.
 pub(crate) async fn require_agent(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -84,10 +85,8 @@ async fn named_agent(address: &str, reach: &AgentOption) -> Result<AgentClient<C
     dial(Target { host: "", address }, reach).await.map_err(silent)
 }
 
-/// The agent to ask where there is no spec to find it by: the one that is named, else that of this host's `agent.toml`.
-///
-/// # Errors
-/// It does not answer.
+/// Connects without a spec, using `--agent` or this host's `agent.toml`. Returns `None` if there is
+/// neither, and an error if that agent does not answer.
 async fn agent_without_spec(reach: &AgentOption) -> Result<Option<AgentClient<Channel>>, Failure> {
     if let Some(address) = &reach.agent {
         return named_agent(address, reach).await.map(Some);
@@ -96,7 +95,7 @@ async fn agent_without_spec(reach: &AgentOption) -> Result<Option<AgentClient<Ch
     named_agent(&file.state_dir.join(SOCKET).to_string_lossy(), reach).await.map(Some)
 }
 
-/// The agent that is known without the file, where that is missing; none where it is there.
+/// Like [`agent_without_spec`], but returns `None` if the spec file exists.
 pub(crate) async fn known_agent(
     file: &Path,
     reach: &AgentOption,
@@ -104,7 +103,8 @@ pub(crate) async fn known_agent(
     if is_missing(file) { agent_without_spec(reach).await } else { Ok(None) }
 }
 
-/// The agent of a host, where there is no spec yet: on this machine by its socket, if its file is where packages put it.
+/// Connects to a host's agent before there is a spec. Uses the socket for a packaged agent on this
+/// machine.
 pub(crate) async fn agent_at(
     host: &str,
     reach: &AgentOption,
@@ -119,23 +119,22 @@ pub(crate) async fn agent_at(
     dial(Target { host, address: &address }, reach).await
 }
 
-/// All agents of this machine that have a socket, wherever their state dirs are.
+/// Connects to every agent that listens on a Unix socket on this machine.
 pub(crate) async fn agents_here() -> Vec<AgentClient<Channel>> {
     let table = fs::read_to_string(SOCKETS).unwrap_or_default();
     let paths = table.lines().filter_map(|line| line.split_whitespace().nth(SOCKET_COLUMN));
-    // The name that it was bound by: it got its own afterwards.
+    // The table shows the temporary name that the socket was bound to before it was renamed.
     let paths = paths.map(|path| Path::new(path).with_extension("sock"));
     let paths: BTreeSet<PathBuf> = paths.filter(|path| path.ends_with(SOCKET)).collect();
     let agents = join_all(paths.into_iter().map(find_on)).await;
     agents.into_iter().flatten().collect()
 }
 
-/// The port of the agents: that of this host's, if its file is where packages put it.
+/// The port of this host's packaged agent, or the default port.
 pub(crate) fn agent_port() -> u16 {
     agent_file::load(Path::new(AGENT_FILE)).map_or(AGENT_PORT, |(file, _)| file.listen.port())
 }
 
-/// The agent of this machine, if one answers.
 async fn find_local(spec: &ClusterSpec) -> Option<AgentClient<Channel>> {
     for state_dir in std::iter::once(spec.agent.state_dir.clone()).chain(packaged_state_dir(spec)) {
         if let Some(agent) = find_here(&state_dir).await {
@@ -145,13 +144,14 @@ async fn find_local(spec: &ClusterSpec) -> Option<AgentClient<Channel>> {
     None
 }
 
-/// The state dir of this host's agent, if its file is where packages put it and it is one of the spec's hosts.
+/// The state directory of this host's packaged agent, if its host is in the spec.
 fn packaged_state_dir(spec: &ClusterSpec) -> Option<PathBuf> {
     let (file, _) = agent_file::load(Path::new(AGENT_FILE)).ok()?;
     spec.nodes.iter().any(|node| node.host == file.host).then_some(file.state_dir)
 }
 
-/// The hosts whose agents may be asked, this one first; none where all nodes are on one machine, whose agent has a socket only.
+/// The hosts to try over TCP, this one first. Empty for a single-machine cluster, whose agent has
+/// only a socket.
 fn hosts(spec: &ClusterSpec) -> Vec<String> {
     let remote = remote_hosts(spec);
     let here = spec.nodes.iter().map(|node| &node.host).find(|host| is_local(host));
@@ -159,7 +159,8 @@ fn hosts(spec: &ClusterSpec) -> Vec<String> {
     here.into_iter().chain(remote).collect()
 }
 
-/// The first of these hosts whose agent answers here: the agents may be cut off from a host that is not off.
+/// Returns a refusal if the agent on any of these hosts answers. The other agents may merely be
+/// partitioned from a host that was declared lost.
 pub(crate) async fn answering(
     spec: &ClusterSpec,
     hosts: &[String],
@@ -175,7 +176,6 @@ pub(crate) async fn answering(
     Some(format!("{host} is not lost: its agent answers from this machine"))
 }
 
-/// The agent at an address.
 async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Channel>, String> {
     let tls = reach.means.tls().map_err(|error| ErrorChain(&error).to_string())?;
     let channel = connection::channel(target, tls.as_ref())?;
@@ -187,7 +187,7 @@ async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Cha
             "{}; if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md)",
             connection::reason(&status)
         )),
-        // A listener that does not let somebody in need not say why.
+        // A TLS server may reject a client without giving a reason.
         Ok(Err(status)) if tls.is_some() && is_cut_off(&status) => {
             let reason = connection::reason(&status);
             let unknown = if is_expired_certificate(&reason) {
@@ -208,14 +208,15 @@ fn is_expired_certificate(reason: &str) -> bool {
     reason.contains("x509: certificate has expired")
 }
 
-/// Whether something took the connection and ended it: a listener with TLS does so with plain text.
+/// Whether the peer accepted the connection and then closed it, as a TLS server does with a
+/// plaintext client. Matches the operating system's error texts.
 fn is_cut_off(status: &tonic::Status) -> bool {
     let reason = connection::reason(status);
     !["refused", "timed out", "unreachable"].iter().any(|word| reason.contains(word))
 }
 
 impl TlsOption {
-    /// What the command line shows, and whom it trusts; none is plain text.
+    /// The client's key pair and CA file, or `None` for plaintext.
     fn files(&self) -> Option<(CertificateFiles, &Path)> {
         let pair = CertificateFiles { certificate: self.cert.clone()?, key: self.key.clone()? };
         Some((pair, self.cacert.as_deref()?))
@@ -228,7 +229,7 @@ impl TlsOption {
         Ok(Some(dialer))
     }
 
-    /// What is wrong with what is shown, as far as it can be told here.
+    /// Checks the client certificate locally and describes any problem.
     fn fault(&self) -> Option<String> {
         let (pair, trusted) = self.files()?;
         let judged = tls::check(&pair, trusted, Usage::Client, &[], SystemClock.wall());
@@ -237,7 +238,6 @@ impl TlsOption {
     }
 }
 
-/// The agent that keeps this state dir, if one answers.
 async fn find_here(state_dir: &Path) -> Option<AgentClient<Channel>> {
     find_on(state_dir.join(SOCKET)).await
 }
@@ -246,12 +246,12 @@ async fn find_on(socket: PathBuf) -> Option<AgentClient<Channel>> {
     let channel = client::on_socket(socket).await.ok()?;
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
-    // A socket may still take connections while its agent is being killed.
+    // A socket can still accept connections while its agent is being killed.
     let greeted = tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await;
     matches!(greeted, Ok(Ok(_))).then_some(agent)
 }
 
-/// Where was looked, and what to do.
+/// Lists the addresses that were tried, with advice.
 fn nobody(spec: &ClusterSpec, silent: &[String]) -> String {
     let socket = spec.agent.state_dir.join(SOCKET);
     if silent.is_empty() {
@@ -268,7 +268,7 @@ fn nobody(spec: &ClusterSpec, silent: &[String]) -> String {
     )
 }
 
-/// The agent; a new one if none answers and every host of the spec is this machine.
+/// Connects to an agent. Starts one if none answers and all nodes are on this machine.
 pub(crate) async fn find_or_start_agent(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -277,7 +277,7 @@ pub(crate) async fn find_or_start_agent(
     find_or_start_service(spec, reach, environment, None).await
 }
 
-/// The same; the file for a new one's pid is where the host's init system looks for it.
+/// Like [`find_or_start_agent`]. A new agent writes its PID to `pid_file` for the init system.
 pub(crate) async fn find_or_start_service(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -293,7 +293,7 @@ pub(crate) async fn find_or_start_service(
     start(&spec.agent.state_dir, environment, pid_file).await
 }
 
-/// The agent of this machine; a new one if every host of the spec is this machine.
+/// Connects to this machine's agent. Starts one if none answers and all nodes are on this machine.
 pub(crate) async fn agent_here(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -307,7 +307,7 @@ pub(crate) async fn agent_here(
     }
 }
 
-/// The same, and none is started.
+/// Connects to this machine's agent without starting one.
 pub(crate) async fn running_agent_here(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -315,7 +315,7 @@ pub(crate) async fn running_agent_here(
     if let Some(agent) = find_local(spec).await {
         return Ok(agent);
     }
-    // Its agent.toml may have another state dir.
+    // Its `agent.toml` may name a different state directory, so try TCP too.
     for host in hosts(spec).iter().filter(|host| is_local(host)) {
         let address = format!("{host}:{}", spec.agent.port);
         if let Ok(agent) = dial(Target { host, address: &address }, reach).await {
@@ -361,7 +361,7 @@ async fn start(
         let ended = child.try_wait().map_err(|error| failed(error.to_string()))?;
         match ended.map(|status| status.code().and_then(|code| u8::try_from(code).ok())) {
             None => {}
-            // Another apply was faster and its agent will answer, or the last agent is just ending.
+            // A concurrent command started an agent first, or the previous agent is still exiting.
             Some(Some(TAKEN)) => {
                 tokio::time::sleep(TAKEN_PAUSE).await;
                 child = spawn()?;
@@ -380,7 +380,7 @@ async fn start(
     }
 }
 
-/// Returns when an agent that was told to end has gone.
+/// Waits for an agent to exit after a shutdown request.
 pub(crate) async fn await_gone(pid: i32) -> Result<(), Failure> {
     let Ok(agent) = ProcessId::of(pid) else { return Ok(()) };
     let gone = async {
@@ -392,7 +392,7 @@ pub(crate) async fn await_gone(pid: i32) -> Result<(), Failure> {
     tokio::time::timeout(START_MAX, gone).await.map_err(|_elapsed| late())
 }
 
-/// The agent's last words.
+/// The last lines of the agent's standard error, or else of its log.
 fn last_lines(log: &Path, err: &Path) -> String {
     let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let errors = read(err);
@@ -401,7 +401,7 @@ fn last_lines(log: &Path, err: &Path) -> String {
     lines.into_iter().rev().collect::<Vec<_>>().join("\n")
 }
 
-/// The spec in the file; where there is none what is in force, and the agent that told it.
+/// Loads the spec file. If it is missing, returns the applied spec and the agent that supplied it.
 pub(crate) async fn spec_or_in_force(
     file: &Path,
     reach: &AgentOption,
@@ -415,7 +415,8 @@ pub(crate) async fn spec_or_in_force(
     Ok((spec::load(file)?.spec, None))
 }
 
-/// An agent of the cluster that the file names, or the one that is known anyway. A mistake in the file hides no cluster.
+/// Connects to an agent of the cluster. Tolerates errors in the spec file, so that they cannot hide
+/// a running cluster.
 pub(crate) async fn agent_for(
     file: &Path,
     reach: &AgentOption,
@@ -428,15 +429,15 @@ pub(crate) async fn agent_for(
     require_agent(&spec::load_despite_mistakes(file)?, reach).await
 }
 
-/// The spec in force, and what the text of a file is beside it; none if there is none, or if the agent is of an earlier build
-/// and does not tell.
+/// Fetches the applied spec and how `text` relates to it. Returns `None` if no spec is applied or
+/// the agent is too old to report it.
 pub(crate) async fn in_force(
     agent: &mut AgentClient<Channel>,
     text: &str,
 ) -> Result<Option<SpecResponse>, Failure> {
     match agent.spec(SpecRequest { text: text.to_owned() }).await {
         Ok(answer) => Ok(Some(answer.into_inner()).filter(|spec| !spec.text.is_empty())),
-        // Agents of earlier builds deny readers every call that they do not know.
+        // Older agents deny the reader role every call that they do not know.
         Err(status) if [Code::Unimplemented, Code::PermissionDenied].contains(&status.code()) => {
             Ok(None)
         }
@@ -444,14 +445,13 @@ pub(crate) async fn in_force(
     }
 }
 
-/// How everything is, as the agent tells it.
 pub(crate) async fn status(agent: &mut AgentClient<Channel>) -> Result<StatusReport, Failure> {
     let answer = agent.status(StatusRequest {}).await?.into_inner();
     serde_json::from_str(&answer.json)
         .map_err(|error| Failure::failed(format!("cannot parse the agent's status: {error}")))
 }
 
-/// The recorded lineage; none before a bootstrap was prepared.
+/// Fetches the lineage record. Returns `None` before the first bootstrap.
 pub(crate) async fn lineage(agent: &mut AgentClient<Channel>) -> Result<Option<Lineage>, Failure> {
     let json = agent.status(StatusRequest {}).await?.into_inner().lineage_json;
     if json.is_empty() {
@@ -462,7 +462,8 @@ pub(crate) async fn lineage(agent: &mut AgentClient<Channel>) -> Result<Option<L
     })
 }
 
-/// Whether no file is named and there is none. An empty one is what a shell makes for the output of this very command.
+/// Whether the default spec file is meant and is absent. An empty file counts as absent:
+/// `etcd-manager spec > cluster.toml` creates one.
 fn is_missing(file: &Path) -> bool {
     file == Path::new(DEFAULT) && fs::metadata(file).map_or(true, |found| found.len() == 0)
 }

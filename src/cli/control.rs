@@ -1,4 +1,5 @@
-//! `control recover`: shows which agents are left, says what is promised, asks, and waits until they decide again.
+//! `control recover`: re-forms the control group after most agents are lost, or resolves a split
+//! group. Shows the situation, asks for confirmation and waits for the new group.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -130,7 +131,8 @@ fn request(arguments: &Recover, spec: &ClusterSpec) -> MajorityRequest {
     MajorityRequest { confirm_lost: arguments.confirm_lost.clone(), agents: agents.collect() }
 }
 
-/// The group as the agent sees it that could go on, and how that one is reached.
+/// Gets the state of the group from the agent that would start the new one, and returns how to
+/// reach that agent.
 async fn look(
     arguments: &Recover,
     spec: &ClusterSpec,
@@ -141,7 +143,7 @@ async fn look(
     let mut reach = at(agent.clone());
     let mut found = ask(spec, &reach, &request).await;
     if agent.is_none() {
-        // This machine's agent may be one that has lost its state: then another one knows the group.
+        // This machine's agent may have lost its state. Another agent then knows the group.
         for address in &request.agents {
             if !found.as_ref().is_err_and(|failure| failure.code == REFUSED) {
                 break;
@@ -188,7 +190,7 @@ fn announce(arguments: &Recover, screen: &mut Screen) {
     }
 }
 
-/// Returns once the new group has a leader and all agents of the spec's hosts, but for the lost ones.
+/// Waits until the new group has a leader and includes the agents of all hosts that are not lost.
 async fn follow(
     arguments: &Recover,
     spec: &ClusterSpec,
@@ -231,7 +233,7 @@ async fn follow(
     }
 }
 
-/// The hosts whose agents are not in the group yet; nothing before it has a leader.
+/// The hosts whose agents have not joined yet, or `None` until the group has a leader.
 async fn missing(
     arguments: &Recover,
     spec: &ClusterSpec,

@@ -1,4 +1,4 @@
-//! `defrag`: has the agent that leads give back the room that databases do not use.
+//! `defrag`: asks the leader agent to defragment every member.
 
 use clap::Args;
 use tonic::{Code, Status};

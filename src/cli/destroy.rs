@@ -1,4 +1,4 @@
-//! `destroy`: says what it will do, asks for the cluster's name, and has the agents do it.
+//! `destroy`: describes the cluster, asks for its name, and has the agents stop and archive it.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! `events`: what the control log says was decided and happened, from any agent, or from the disk where none runs.
+//! `events`: prints the event log from an agent, or from the state directory if no agent is
+//! running.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ use crate::{
     screen::Screen,
 };
 
-/// Between two looks for more.
+/// The polling interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -36,7 +37,7 @@ pub(crate) struct Events {
     pub(crate) reach: AgentOption,
 }
 
-/// A moment, or so long ago.
+/// The value of `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Since {
     Ago(Duration),
@@ -104,7 +105,7 @@ async fn newer(agent: &mut AgentClient<Channel>, after: u64) -> Result<Vec<Event
         .map_err(|error| Failure::failed(format!("cannot parse the agent's events: {error}")))
 }
 
-/// False if nobody reads any more.
+/// Prints one event. Returns `false` if standard output is closed.
 fn show(event: &Event, output: Output, screen: &mut Screen) -> Result<bool, Failure> {
     let line = match output {
         Output::Json => {

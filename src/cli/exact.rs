@@ -100,7 +100,8 @@ impl<'a> State<'a> {
     }
 }
 
-/// Picks a directory for the temporary files of states of this total size. None is created: it could get the wrong owner.
+/// Picks an existing directory with enough space for states of this total size. It creates none,
+/// because that could get the wrong owner.
 pub(crate) fn scratch(
     spec: Option<&ClusterSpec>,
     bytes: u64,

@@ -26,7 +26,7 @@ use crate::{
     screen::Screen,
 };
 
-/// Where to look.
+/// The options that locate and decrypt backups.
 #[derive(Debug, Args)]
 pub(crate) struct Where {
     /// Search only this directory or object store (s3://BUCKET/PREFIX). The name of an earlier
@@ -48,7 +48,7 @@ pub(crate) struct Where {
 }
 
 impl Where {
-    /// Where this spec says.
+    /// Searches the destinations of this spec.
     pub(crate) const fn of_spec(file: PathBuf, means: TlsOption) -> Self {
         let reach = AgentOption { agent: None, means };
         Self {
@@ -80,18 +80,18 @@ impl Where {
     }
 }
 
-/// The places with backups of clusters that have the spec's name.
+/// The locations that hold backups of clusters with the spec's name.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     /// This machine's directories first, object stores last.
     pub(crate) sources: Vec<Source>,
-    /// Why other places could not be listed.
+    /// Errors from the locations that could not be listed.
     problems: Vec<Failure>,
     /// The hosts whose clocks the agents know to be wrong.
     clock_warnings: Vec<String>,
     /// The name and the UUID of the cluster on record.
     current: Option<(String, String)>,
-    /// Whether it covers all places of the spec.
+    /// Whether all of the spec's destinations were searched.
     is_everywhere: bool,
     keep_deltas: Option<Duration>,
 }
@@ -104,7 +104,7 @@ pub(crate) struct Known {
     pub(crate) clock_warnings: Vec<String>,
     /// The backups of earlier clusters with the same name.
     pub(crate) of_other_clusters: Vec<Source>,
-    /// For how long the spec keeps deltas, if it wants any and is the one that the backups were listed by.
+    /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
     pub(crate) keep_deltas: Option<Duration>,
 }
 
@@ -118,7 +118,7 @@ impl Listing {
         last.map_or(Ok(self), Err)
     }
 
-    /// Whether a source is of another cluster than the one on record.
+    /// Whether a source belongs to a different cluster from the current one.
     pub(crate) fn is_earlier(&self, source: &Source) -> bool {
         self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of(name, uuid))
     }
@@ -152,7 +152,8 @@ pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
     !spec.nodes.iter().any(|node| is_local(&node.host))
 }
 
-/// The backups of all clusters with the spec's name, or those in `--from`. A place that cannot be read is reported, and hides no other.
+/// Lists the backups of all clusters with the spec's name, or those in `--from`. An unreadable
+/// location is reported and skipped.
 pub(crate) async fn listed(
     place: &Where,
     environment: &Environment,
@@ -161,7 +162,8 @@ pub(crate) async fn listed(
     list(place, false, environment, screen).await
 }
 
-/// `flushes`: the result is used to select a state, so the latest writes and the cluster's identity are needed.
+/// Set `flushes` when the result selects a state: that needs the latest writes and the cluster's
+/// identity.
 async fn list(
     place: &Where,
     flushes: bool,
@@ -177,7 +179,8 @@ async fn list(
     let mut agent = agents::connect(&spec, &place.reach).await;
     let lineage = match &mut agent {
         Ok(agent) if flushes => {
-            // Stores the latest writes. An earlier build has no such call, and a reader may not make it.
+            // Flushes the latest writes. Errors are ignored: older agents lack this call, and
+            // readers may not make it.
             drop(agent.record_deltas(RecordDeltasRequest {}).await);
             connect::lineage(agent).await?
         }
@@ -203,7 +206,8 @@ async fn list(
     Ok(listing)
 }
 
-/// The cluster directory that `--from` selects in all places: a bare name that is no local directory, or `HOST:PATH` as it is listed.
+/// The cluster directory that `--from` selects in all destinations: a bare name that is not a local
+/// path, or `HOST:PATH` as `backup list` prints it.
 fn selected_cluster(from: &Path) -> Option<&str> {
     let (text, name) = (from.to_str()?, from.file_name()?.to_str()?);
     let is_of_host = !text.starts_with('/') && text.contains(":/") && !StoreUrl::is_meant(text);
@@ -211,7 +215,8 @@ fn selected_cluster(from: &Path) -> Option<&str> {
         .then_some(name)
 }
 
-/// The backups of the cluster that the agents run. With `--from`, or if no cluster is on record, all must be of one cluster.
+/// Lists the backups of the current cluster. With `--from`, or if no cluster is recorded, all
+/// backups must belong to one cluster.
 pub(crate) async fn listed_of_one(
     place: &Where,
     environment: &Environment,
@@ -348,12 +353,12 @@ pub(crate) async fn spec_of(place: &Where) -> Result<ClusterSpec, Failure> {
     Ok(spec)
 }
 
-/// Reads places with the credentials and keys of the command line, or else of the spec.
+/// Lists locations using the credentials and keys from the command line, or else from the spec.
 struct Reader<'a> {
     environment: &'a Environment,
     credentials_file: Option<&'a Path>,
     keyring: Keyring,
-    /// The name of the clusters that are wanted; none: all.
+    /// Only list clusters with this name, if set.
     cluster: Option<&'a str>,
 }
 

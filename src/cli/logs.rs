@@ -1,5 +1,4 @@
-//! `logs NODE [-f]`: the end of a node's log file, and what is added to it. For a node of this
-//! machine no agent is needed.
+//! `logs`: prints and follows a node's log. A node on this machine needs no agent.
 
 use std::path::PathBuf;
 
@@ -39,7 +38,6 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// The spec file it names.
     pub(crate) fn spec_file(&self) -> &PathBuf {
         self.option.as_ref().unwrap_or(&self.argument)
     }
@@ -71,7 +69,7 @@ pub(crate) async fn logs(logs: &Logs, screen: &mut Screen) -> Result<Outcome, Fa
     }
 }
 
-/// By the agent of the node's host.
+/// Streams the log through the agent on the node's host.
 async fn logs_elsewhere(
     logs: &Logs,
     mut agent: AgentClient<Channel>,

@@ -1,5 +1,5 @@
-//! `member add|remove|replace|move`: edits the spec file, with its comments kept, and applies it. Nothing is written
-//! that the loader or the planner refuses.
+//! `member add|remove|replace|move`: edits the spec file and applies it. The file is written only
+//! if the new spec is valid and the planner accepts it.
 
 mod edits;
 
@@ -95,7 +95,7 @@ pub(crate) struct MemberMove {
     pub(crate) how: HowToEdit,
 }
 
-/// Where a node serves.
+/// The options for a node's ports, URLs and zone.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
     /// Client port
@@ -121,7 +121,7 @@ pub(crate) struct Place {
     pub(crate) zone: Option<String>,
 }
 
-/// How far an edit goes.
+/// The options shared by all `member` commands.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct HowToEdit {
@@ -211,8 +211,8 @@ pub(crate) async fn member(
     ended
 }
 
-/// What an edit begins with, and the revision that is in force: the file, or that revision where the file is a copy of an
-/// earlier one. Other hosts' edits would be undone.
+/// Returns the spec to edit and the applied revision. If the file is a copy of an earlier revision,
+/// the applied spec is used instead, so that edits from other hosts are not undone.
 async fn newest(
     file: &Path,
     own: Loaded,
@@ -253,7 +253,7 @@ async fn newest(
     ))
 }
 
-/// Whether somebody else's change came first, so that this edit is not on record.
+/// Whether a concurrent change was applied first, so that this edit was not recorded.
 async fn is_overtaken(
     own: &Loaded,
     text: &str,
@@ -299,7 +299,7 @@ async fn dry_run(
     Ok(plan.outcome())
 }
 
-/// As `diff -u` shows it.
+/// A unified diff.
 fn diff(file: &Path, before: &str, after: &str) -> String {
     let shown = file.display().to_string();
     TextDiff::from_lines(before, after).unified_diff().header(&shown, &shown).to_string()

@@ -1,4 +1,5 @@
-//! What can be told without an agent, from the records on disk: the plan, the state, and whether anything runs.
+//! Answers from the records on disk when no agent is running: the control state, the plan, and
+//! whether any node runs.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,13 +17,13 @@ use crate::{
     outcome::{Failure, REFUSED, UNREADABLE},
 };
 
-/// The committed control state; fresh only if there is certainly none (R13).
+/// Reads the committed control state. Returns an empty state only if there is certainly none (R13).
 pub(crate) fn state(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<ControlState, Failure> {
     Control::read(disk, &state_dir.join("control"))
         .map_err(|error| Failure::new(UNREADABLE, base::ErrorChain(&error).to_string()))
 }
 
-/// Whether no node runs, nor would the next agent start one.
+/// Whether every node is stopped and the next agent would start none.
 pub(crate) fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool, Failure> {
     let state = state(disk, state_dir)?;
     let is_down = |name: &String| {
@@ -32,7 +33,7 @@ pub(crate) fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool,
     Ok(state.nodes.keys().all(|name| !state.is_wanted(name) && is_down(name)))
 }
 
-/// What apply would do, starting the agent first, and notes on new object stores.
+/// Plans an apply, starting with the agent. Also returns notes on the backup destinations.
 pub(crate) async fn plan(
     spec: &ClusterSpec,
     environment: &Environment,
@@ -46,7 +47,7 @@ pub(crate) async fn plan(
     }
     let v2 = spec.backup.as_ref().and_then(|_| agent::v2_warning(spec, None));
     notes.extend(v2.map(|warning| format!("warning: {warning}\n")));
-    // As the agent finds it: links followed.
+    // Resolve links, as the agent does.
     let whole = state_dir.canonicalize().or_else(|_| std::path::absolute(state_dir));
     let settings = HostSettings {
         manager: environment.manager.clone(),
@@ -56,7 +57,7 @@ pub(crate) async fn plan(
         clock: environment.clock.clone(),
     };
     let observation = agent::observe_left_behind(&settings, spec, &state).await;
-    // Of a spec in a file nobody has begun anything.
+    // No step has been taken for a spec that exists only as a file.
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();
     Ok((plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history), notes))

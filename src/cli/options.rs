@@ -1,4 +1,4 @@
-//! What the program hands in, and the options that several commands have.
+//! The process environment, and the options that several commands share.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -6,20 +6,18 @@ use base::Clock;
 use clap::{Args, ValueEnum};
 use disk::Disk;
 
-/// What the program hands in.
+/// The dependencies that `main` passes to [`crate::run()`].
 #[derive(Debug, Clone)]
 pub struct Environment {
     /// Path of the running program.
     pub manager: PathBuf,
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// The variables that are about object stores.
+    /// The environment variables that configure object stores.
     pub variables: bucket::Variables,
 }
 
-/// How results are printed.
+/// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Output {
     /// Human-readable text
@@ -29,7 +27,7 @@ pub(crate) enum Output {
     Json,
 }
 
-/// Forms of an environment.
+/// The value of `env --format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Form {
     /// `export NAME='value'`
@@ -41,7 +39,7 @@ pub(crate) enum Form {
     Json,
 }
 
-/// Which spec, for commands that take it as their argument.
+/// The spec file as a positional argument or as `--file`.
 #[derive(Debug, Args)]
 pub(crate) struct SpecArgument {
     /// Spec file [default: cluster.toml]
@@ -52,7 +50,7 @@ pub(crate) struct SpecArgument {
     option: Option<PathBuf>,
 }
 
-/// Which spec, for commands whose argument is something else.
+/// The spec file as `--file`, for commands that have other positional arguments.
 #[derive(Debug, Args)]
 pub(crate) struct SpecOption {
     /// Spec file
@@ -60,7 +58,7 @@ pub(crate) struct SpecOption {
     pub(crate) file: PathBuf,
 }
 
-/// Which agent to ask, where it is not the one of this machine.
+/// The options that select an agent and authenticate to it.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AgentOption {
     /// Address or socket path of the agent [default: this machine's agent, else one on the spec's
@@ -71,7 +69,7 @@ pub(crate) struct AgentOption {
     pub(crate) means: TlsOption,
 }
 
-/// What is shown to an agent on another machine, and whom it has to be known by.
+/// The client's credentials for agents that use TLS.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TlsOption {
     /// Client certificate, for agents that use TLS (docs/pki.md)
@@ -97,7 +95,7 @@ pub(crate) struct TlsOption {
     pub(crate) cacert: Option<PathBuf>,
 }
 
-/// What commands have in common that have the agents decide something.
+/// The options shared by commands that send a request and follow its progress.
 #[derive(Debug, Args)]
 pub(crate) struct Asking {
     /// Time limit
@@ -113,7 +111,6 @@ pub(crate) struct Asking {
 }
 
 impl SpecArgument {
-    /// The file that is meant.
     pub(crate) fn file(&self) -> PathBuf {
         let given = self.argument.as_ref().or(self.option.as_ref());
         given.cloned().unwrap_or_else(|| PathBuf::from("cluster.toml"))

@@ -1,29 +1,22 @@
-//! Exit codes, kept for ever. docs/exit-codes.md is checked against this table.
+//! Exit statuses, which never change. A test checks docs/exit-codes.md against this table.
 
 use wire::agentpb::progress;
 
-/// It was done, or there was nothing to do.
 pub(crate) const OK: u8 = 0;
-/// It failed or could not converge in time.
 pub(crate) const FAILED: u8 = 1;
-/// The command line is wrong.
 pub(crate) const USAGE: u8 = 2;
-/// The spec is wrong; nothing was touched.
 const BAD_SPEC: u8 = 3;
-/// No agent answers, and none could be started.
 pub(crate) const NO_AGENT: u8 = 4;
-/// A safety rule forbids it; nothing was touched.
 pub(crate) const REFUSED: u8 = 5;
-/// On record, and not carried out to the end: the running step is finished.
+/// The request is recorded but unfinished. The current step still completes.
 pub(crate) const HELD: u8 = 6;
-/// Another agent has the state dir.
+/// Another agent holds the state directory.
 pub(crate) const TAKEN: u8 = 7;
-/// The agent's own state cannot be read; it does nothing (R13).
+/// The agent's state cannot be read, so it refuses to act (R13).
 pub(crate) const UNREADABLE: u8 = 8;
-/// The agents have no quorum; nodes run on.
 pub(crate) const NO_QUORUM: u8 = 9;
 
-/// All exit codes with their meaning.
+/// Every exit status with its meaning.
 #[must_use]
 pub fn exit_codes() -> [(u8, &'static str); 10] {
     [
@@ -44,11 +37,11 @@ pub fn exit_codes() -> [(u8, &'static str); 10] {
     ]
 }
 
-/// How a command ended.
+/// The result of a command that has already printed its output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
-    /// The agent's verdict on a request.
+    /// The result that the agent reported.
     Verdict(progress::Outcome),
 }
 
@@ -65,7 +58,7 @@ impl Outcome {
     }
 }
 
-/// Why a command failed; goes to standard error.
+/// An exit status and a message for standard error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -94,7 +87,7 @@ impl From<spec::SpecErrors> for Failure {
     }
 }
 
-/// An agent's refusal of a call.
+/// Maps an agent's gRPC error to an exit status.
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let code = match status.code() {
@@ -114,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_exit_code_is_documented_in_its_words() {
+    fn every_exit_code_is_documented() {
         let page = include_str!("../../docs/exit-codes.md");
         for (code, meaning) in exit_codes() {
             let row = format!("| {code} | {meaning} |");

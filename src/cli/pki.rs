@@ -1,4 +1,4 @@
-//! `pki`: the folder of certificates. Works on files alone; no agent is asked.
+//! `pki`: manages the directory of certificates. It works on files only and needs no agent.
 
 mod folder;
 mod issue;
@@ -53,7 +53,7 @@ pub(crate) enum PkiCommand {
     Show(Show),
 }
 
-/// Which folder.
+/// The options that locate the PKI directory.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
     /// PKI directory [default: from the spec, else pki]
@@ -97,7 +97,7 @@ pub(crate) struct Issue {
     pub(crate) place: Place,
 }
 
-/// Whose certificates.
+/// The value of `--for`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Kind {
     /// A host: certificates for its agent, its nodes, and the manager as their client
@@ -123,7 +123,7 @@ pub(crate) struct Rotate {
     pub(crate) place: Place,
 }
 
-/// A phase of a rotation.
+/// The phase argument of `pki rotate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Step {
     /// Create a new CA and trust it alongside the old one
@@ -166,7 +166,7 @@ impl From<PkiError> for Failure {
     }
 }
 
-/// The folder, and the spec if one is named.
+/// Opens the PKI directory, and loads the spec if one is given.
 fn open(place: &Place, environment: &Environment) -> Result<(Store, Option<ClusterSpec>), Failure> {
     let spec = match &place.spec {
         Some(file) => Some(spec::load(file)?.spec),
@@ -245,7 +245,8 @@ fn issued(
     Ok(Outcome::Done)
 }
 
-/// Renews what ends soon, and says where it belongs; also of what was done before a failure.
+/// Renews expiring certificates and prints where to copy them. After a failure, it still lists
+/// those already renewed.
 fn renewed(store: &Store, life: Option<Duration>, screen: &mut Screen) -> Result<Outcome, Failure> {
     let (mut done, mut failed) = (Vec::new(), None);
     for file in store.expiring()? {

@@ -1,4 +1,5 @@
-//! `recover`: shows what is known, says what is promised, asks, and follows. `report`: what came of it.
+//! `recover` shows the evidence and the possible data loss, asks for confirmation and follows the
+//! recovery. `report` prints the result of a past one.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -50,12 +51,12 @@ pub(crate) struct Recover {
     pub(crate) reach: AgentOption,
 }
 
-/// What may be lost without a question.
+/// The value of `--accept-loss`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedLoss {
-    /// So many log entries.
+    /// At most this many log entries.
     Entries(u64),
-    /// Whatever it is, known or not.
+    /// Any loss, even an unknown one.
     Any,
 }
 
@@ -87,10 +88,10 @@ pub(crate) async fn recover(
 ) -> Result<Outcome, Failure> {
     let spec = spec::load_despite_mistakes(&arguments.spec.file())?;
     let mut agent = if arguments.from_snapshot.is_some() && arguments.reach.agent.is_none() {
-        // The file is on this machine, and so is the agent that reads it.
+        // The file is on this machine, so this machine's agent must read it.
         connect::agent_here(&spec, &arguments.reach, environment).await?
     } else if arguments.dry_run {
-        // A new agent starts nodes.
+        // A dry run must not start an agent, because that would start nodes.
         connect::require_agent(&spec, &arguments.reach).await?
     } else {
         connect::find_or_start_agent(&spec, &arguments.reach, environment).await?
@@ -154,7 +155,8 @@ pub(crate) async fn recover(
     })
 }
 
-/// The absolute path of the backup; empty if there is none. An agent that is named may be on another machine.
+/// The absolute path of `--from-snapshot`, or an empty string. With `--agent`, the path may be on
+/// another machine.
 fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
     let Some(file) = &arguments.from_snapshot else { return Ok(String::new()) };
     let whole = match arguments.reach.agent {
@@ -180,7 +182,7 @@ fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
     Ok(whole.map_err(told)?.display().to_string())
 }
 
-/// Restores the latest state that is on record, by the last verified backup.
+/// Restores the latest restorable state, starting from the last verified backup.
 async fn from_backup(
     arguments: &Recover,
     cluster: &str,
@@ -211,10 +213,11 @@ async fn from_backup(
     restore::restore(&restore, environment, screen).await
 }
 
-/// Whether the data of all voters is lost, and nobody says what is to take its place. With JSON the evidence is the answer; an agent
-/// that is named may have another cluster than this machine, whose backups and agent a restore would use.
+/// Whether every voter has lost its data and the operator named no other source. Not with JSON
+/// output, where the evidence is the result, nor with `--agent`, which may belong to a different
+/// cluster from this machine's backups.
 fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
-    /// What is needed of the evidence here.
+    /// The part of the evidence document that is needed here.
     #[derive(Deserialize)]
     struct Shown {
         voters: Vec<ShownVoter>,
@@ -235,7 +238,7 @@ fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
         })
 }
 
-/// Why there will be no recovery though one is needed.
+/// Fails if a recovery is needed but not possible.
 fn judge(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if !evidence.refused.is_empty() {
         return Err(Failure::new(REFUSED, evidence.refused.clone()));
@@ -258,14 +261,15 @@ fn judge(evidence: &EvidenceResponse) -> Result<(), Failure> {
     Err(Failure::new(REFUSED, text))
 }
 
-/// The most log entries that may be lost, as the operator agrees to it; none is: whatever it is.
+/// Gets the operator's consent. Returns the maximum number of log entries that may be lost, or
+/// `None` for any loss.
 fn consent(
     arguments: &Recover,
     cluster: &str,
     evidence: &EvidenceResponse,
     screen: &mut Screen,
 ) -> Result<Option<u64>, Failure> {
-    /// What is needed of the evidence here.
+    /// The part of the evidence document that is needed here.
     #[derive(Deserialize)]
     struct Shown {
         loss: Option<LossView>,
@@ -307,7 +311,7 @@ fn consent(
     }
     announce(arguments, cluster, screen);
     screen.confirm_name(cluster, None, "recover it")?;
-    // What was shown is what was agreed to.
+    // The operator agreed to the loss that was shown, and no more.
     Ok(loss)
 }
 

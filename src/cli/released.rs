@@ -1,5 +1,6 @@
-//! What the programs of a released build stored and said (`testdata/`) is read whole, and is written the same today: hosts
-//! are upgraded one by one, so each build reads what the other writes.
+//! Compatibility with released builds: today's code must read the files and messages in `testdata/`
+//! completely and write them identically. Hosts are upgraded one at a time, so each build reads the
+//! other's output.
 
 mod e3bad29;
 
@@ -64,14 +65,14 @@ fn kept(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/23db566").join(file)
 }
 
-/// A copy of a kept folder that may be written to.
+/// A writable copy of a test data directory.
 fn copy_of(folder: &str) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     disk::copy_tree(&kept(folder), copy.path()).unwrap();
     copy
 }
 
-/// A file of checked JSON is the same again, byte for byte.
+/// Asserts that a checksummed JSON file survives a round trip byte for byte.
 fn same_again<T: Serialize + DeserializeOwned>(file: &str) {
     round_trip::<T>(&kept(file));
 }
@@ -86,7 +87,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(path: &Path) -> T {
     value
 }
 
-/// Whatever stands in `old` stands in `new`; told is what came since.
+/// Asserts that `new` contains everything in `old`, and returns the paths of the added fields.
 fn added(old: &Value, new: &Value, place: &str) -> BTreeSet<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
@@ -108,7 +109,7 @@ fn added(old: &Value, new: &Value, place: &str) -> BTreeSet<String> {
     }
 }
 
-/// What is written since besides what a kept text holds.
+/// The fields that today's code adds when it rewrites a released document.
 fn added_to<T: Serialize + DeserializeOwned>(text: &str) -> Vec<String> {
     let value: T = serde_json::from_str(text).unwrap();
     let old = serde_json::from_str(text).unwrap();
@@ -119,7 +120,7 @@ fn text(file: &str) -> String {
     fs::read_to_string(kept(file)).expect(file)
 }
 
-/// The entries of the control log, and the state that the released build made of the first thousand.
+/// The entries of the control log, and the released build's snapshot of the first thousand.
 fn control_log() -> (Vec<raftpb::Entry>, raftpb::Snapshot) {
     let (entries, snapshot) = read_control(&copy_of("agent/control"));
     (entries, snapshot.expect("a snapshot that the log confirms"))
@@ -171,7 +172,7 @@ fn control_entries_add_up_to_the_same_state() {
     for entry in entries.iter().filter(|entry| entry.index <= snapshot.metadata.index) {
         let payload = entry.data.as_deref().unwrap_or_default();
         if entry.r#type() == raftpb::EntryType::EntryNormal && !payload.is_empty() {
-            // A refused entry has no effect, then as now.
+            // A rejected entry has no effect in either build.
             drop(state.apply(&serde_json::from_slice(payload).unwrap()));
         }
         state.applied = entry.index;
@@ -179,7 +180,7 @@ fn control_entries_add_up_to_the_same_state() {
     let kept = String::from_utf8(snapshot.data.unwrap().to_vec()).unwrap();
     assert_eq!(added_to::<ControlState>(&kept), [".begun_revision", ".entry_version"]);
     let mut kept: ControlState = serde_json::from_str(&kept).unwrap();
-    // Who is in the group is told by changes of its configuration too, which are no entries of the state.
+    // Group membership also depends on configuration changes, which are not state entries.
     kept.group = state.group.clone();
     (kept.begun_revision, kept.entry_version) = (state.begun_revision, state.entry_version);
     kept.earlier_specs = state.earlier_specs.clone();
@@ -195,11 +196,11 @@ impl Transport for Silent {
 }
 
 #[tokio::test]
-async fn an_agent_goes_on_with_its_control_log() {
+async fn an_agent_opens_a_released_control_log() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (control, records) = (copy_of("agent/control"), copy_of("records"));
     let marks = Marks::new(disk.clone(), records.path(), "10.0.34.15");
-    // It is written anew if it is missing.
+    // A missing identity file is recreated.
     disk.remove_file(&control.path().join("identity")).unwrap();
     let place = (control.path(), &marks);
     let opened =
@@ -258,7 +259,7 @@ fn the_note_of_an_archive_is_the_same() {
 }
 
 #[test]
-fn agents_tell_each_other_no_less() {
+fn messages_between_agents_keep_all_released_fields() {
     let facts = ["running-15", "stopped-16", "failed-15"].into_iter();
     let more = facts.flat_map(|it| added_to::<HostFacts>(&text(&format!("said/facts-{it}.json"))));
     let more: BTreeSet<String> = more.collect();
@@ -278,7 +279,7 @@ fn agents_tell_each_other_no_less() {
 }
 
 #[test]
-fn programs_are_told_no_less() {
+fn json_output_keeps_all_released_fields() {
     let more = [
         ".advice",
         ".awaits_restore",

@@ -1,4 +1,5 @@
-//! The commands that ask the agents for something, and their options.
+//! The basic cluster commands and their options: `apply`, `plan`, `check`, `spec`, `status`,
+//! `start`, `stop`, `restart`, `pause` and `resume`.
 
 use std::{path::Path, time::Duration};
 
@@ -20,7 +21,7 @@ use crate::{
 };
 
 const NOT_TOLD: &str = "no spec has been applied yet, or the agent is too old to report it";
-/// What an apply may take, unless it is told.
+/// The default `--timeout` of `apply`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
@@ -52,7 +53,7 @@ pub(crate) struct Apply {
 }
 
 impl Apply {
-    /// How long it may take at most.
+    /// `--timeout`, or the default counted from the deadline.
     pub(crate) fn timeout(&self) -> Duration {
         let given = || self.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
         self.timeout.unwrap_or_else(given)
@@ -124,12 +125,11 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    /// Which agent to ask.
     pub(crate) fn reach(&self) -> AgentOption {
         AgentOption { agent: self.agent.clone().flatten(), means: self.means.clone() }
     }
 
-    /// Whether the agent is to end as well.
+    /// Whether `--agent` was given without a value.
     pub(crate) fn ends_agent(&self) -> bool {
         self.agent == Some(None)
     }
@@ -158,7 +158,7 @@ pub(crate) struct Resume {
     pub(crate) request: Asking,
 }
 
-/// `stop --agent n1` is a mistake, not an address.
+/// Rejects `stop --agent n1`, where a node name would be taken for an address.
 fn address(text: &str) -> Result<String, String> {
     if text.contains(':') || text.starts_with('/') {
         return Ok(text.to_owned());
@@ -166,7 +166,7 @@ fn address(text: &str) -> Result<String, String> {
     Err("expected HOST:PORT or a socket path; put node names before `--agent`".to_owned())
 }
 
-/// Reads the spec and says what is doubtful in it.
+/// Loads the spec and prints its warnings.
 fn load(file: &Path, screen: &mut Screen) -> Result<Loaded, Failure> {
     let loaded = spec::load(file)?;
     screen.warnings(&loaded.warnings);
@@ -194,21 +194,19 @@ pub(crate) async fn apply(
     apply_loaded(loaded, how, environment, screen).await
 }
 
-/// What the options of an apply say.
 #[derive(Debug)]
 pub(crate) struct HowToApply<'a> {
     pub(crate) timeout: Duration,
     pub(crate) output: Output,
     pub(crate) reach: &'a AgentOption,
-    /// Revision that the wanted spec must have.
+    /// The revision that the applied spec must have.
     pub(crate) expect: Option<u64>,
-    /// So long from now on no further step begins.
+    /// No new step starts after this duration.
     pub(crate) deadline: Option<Duration>,
-    /// Whether it waits for no maintenance window.
+    /// Whether to ignore maintenance windows.
     pub(crate) now: bool,
 }
 
-/// Applies a spec that was read.
 pub(crate) async fn apply_loaded(
     loaded: Loaded,
     how: HowToApply<'_>,
@@ -252,7 +250,7 @@ pub(crate) async fn plan(
     Ok(plan.outcome())
 }
 
-/// What apply would do, in both forms.
+/// A plan, rendered as text and as JSON.
 #[derive(Debug)]
 pub(crate) struct Shown {
     pub(crate) text: String,
@@ -285,7 +283,7 @@ impl Shown {
         if self.refused { Outcome::Verdict(refusal) } else { Outcome::Done }
     }
 
-    /// Whether it does nothing about this node, for something is in the way there.
+    /// Whether this node is blocked and the plan has no step for it.
     pub(crate) fn is_stuck(&self, node: &str) -> bool {
         let plan: serde_json::Value = serde_json::from_str(&self.json).unwrap_or_default();
         let list = |key: &str| plan[key].as_array().cloned().unwrap_or_default();
@@ -294,7 +292,7 @@ impl Shown {
     }
 }
 
-/// By the agent if one answers, else from the records on disk.
+/// Gets the plan from an agent, or computes it from the records on disk if none answers.
 pub(crate) async fn plan_of(
     loaded: &Loaded,
     reach: &AgentOption,
@@ -324,7 +322,7 @@ pub(crate) fn check(file: &Path, screen: &mut Screen) -> Result<Outcome, Failure
     Ok(Outcome::Done)
 }
 
-/// Prints the spec in force.
+/// Prints the applied spec.
 pub(crate) async fn spec(arguments: &Spec, screen: &mut Screen) -> Result<Outcome, Failure> {
     let mut agent = connect::agent_for(&arguments.spec.file(), &arguments.reach).await?;
     match connect::in_force(&mut agent, "").await? {
@@ -390,7 +388,8 @@ pub(crate) async fn pause(
     screen::follow(lines, asking.output, screen).await
 }
 
-/// The agent that is known without the spec file, if that is missing; else the one of the file's cluster.
+/// Finds or starts the agent of the spec's cluster. If the spec file is missing, uses `--agent` or
+/// this host's agent.
 async fn agent_to_ask(
     file: &Path,
     reach: &AgentOption,
@@ -404,7 +403,8 @@ async fn agent_to_ask(
     connect::find_or_start_agent(&loaded.spec, reach, environment).await
 }
 
-/// An agent that was killed has left nodes behind, and only an agent stops them. None where nothing runs.
+/// Finds an agent, or starts one to stop the nodes that a killed agent left running. Returns `None`
+/// if nothing is running.
 async fn agent_to_stop(
     stop: &Stop,
     environment: &Environment,
@@ -422,13 +422,13 @@ async fn agent_to_stop(
     connect::find_or_start_agent(&loaded.spec, &reach, environment).await.map(Some)
 }
 
-/// Stops nodes; where nothing was ever started there is nothing to do.
+/// Stops nodes. Succeeds without an agent if nothing is running.
 pub(crate) async fn stop(
     stop: &Stop,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    // All nodes are stopped only where the spec is there that names them.
+    // Stopping all nodes requires the spec file, as a guard against stopping the wrong cluster.
     let known = match stop.nodes[..] {
         [] => None,
         _ => connect::known_agent(&stop.spec.file, &stop.reach()).await?,

@@ -1,4 +1,5 @@
-//! `restore`: the cluster goes back to a backup, whether it serves or has lost all of its data.
+//! `restore`: replaces the cluster's state with a backup or snapshot, whether the cluster is
+//! running or has lost all its data.
 
 mod announce;
 mod form;
@@ -138,7 +139,8 @@ async fn restore_cluster(
     }
     screen.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
     let file = file.map_or_else(|| job.write(&source, screen), Ok)?;
-    // Once progress was followed, a Ctrl-C ends this process no more: it is heard between the steps too.
+    // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
+    // steps too.
     let mut interrupts = signal(SignalKind::interrupt())?;
     if is_new {
         let formed = form::form(&mut agent, reach, loaded, arguments, environment, screen).await?;
@@ -276,7 +278,7 @@ impl<'a> Job<'a> {
     }
 }
 
-/// The backups that one is chosen from. A new cluster has none of its own.
+/// Lists the backups to choose from. A new cluster may use those of an earlier one.
 async fn backups(
     arguments: &Restore,
     is_new: bool,
@@ -292,7 +294,7 @@ async fn backups(
     }
 }
 
-/// Whether anything is in the way, now that the snapshot is a file.
+/// Repeats the checks once the snapshot has been written to a file.
 async fn last_check(
     agent: &mut AgentClient<Channel>,
     file: &Path,
@@ -306,7 +308,8 @@ async fn last_check(
     may_begin(agent, bytes).await
 }
 
-/// The agents finish a restore whose command was interrupted. Whoever types it again must not lose what was written since.
+/// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
+/// interrupted, so rerunning that command would discard later writes.
 async fn refuse_repetition(
     agent: &mut AgentClient<Channel>,
     file: &Path,
@@ -325,7 +328,7 @@ async fn refuse_repetition(
     Err(Failure::new(REFUSED, text))
 }
 
-/// Has the agents restore the snapshot, and follows them.
+/// Asks the agents to restore the snapshot, and follows their progress.
 async fn put_back(
     agent: &mut AgentClient<Channel>,
     snapshot: &Staged,
@@ -348,7 +351,7 @@ async fn put_back(
         }
         Err(status) => Err(status.into()),
     };
-    // Alarms come with a snapshot, as in etcd.
+    // A snapshot includes its alarms, as in etcd.
     if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
@@ -358,8 +361,8 @@ async fn put_back(
     done
 }
 
-/// Tells that a state is of before the last recovery or restore. Right after one the last backup is of what somebody has just gone away
-/// from, so it must be named.
+/// Returns a notice if the state predates the last recovery or restore. Such a state must be
+/// selected explicitly, because it may be the one that the operator has just abandoned.
 fn check_epoch(
     state: BackupId,
     lineage: &Lineage,
@@ -403,7 +406,7 @@ async fn may_form(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> Resul
     if is_needed(agent).await { Err(Failure::new(REFUSED, UNDER_WAY)) } else { Ok(()) }
 }
 
-/// Has the agent look whether anything is in the way.
+/// Asks the agent whether a restore can start.
 async fn may_begin(
     agent: &mut AgentClient<Channel>,
     bytes: u64,
@@ -428,19 +431,19 @@ async fn may_begin(
     if found.refused.is_empty() { Ok(found) } else { refused(found.refused) }
 }
 
-/// Whether a recovery may still read the file. An agent that does not say is taken for one that may.
+/// Whether a recovery may still read the file. Assumes so if the agent does not answer.
 async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
     let reads = |last: Recovery| matches!(last.phase, Phase::Gathering | Phase::Chosen);
     last_recovery(agent).await.map_or(true, |last| last.is_some_and(reads))
 }
 
-/// The one that is under way, else the last one.
+/// The recovery in progress, or else the last one.
 async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
     match agent.report(ReportRequest { id: 0 }).await {
         Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
             Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
         }),
-        // There was none, or the agent knows of no recoveries.
+        // There has been no recovery, or the agent is too old to know of any.
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => {
             Ok(None)
         }
@@ -453,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_backup_of_an_earlier_lineage_is_taken_unless_it_is_named() {
+    fn a_backup_of_an_earlier_epoch_must_be_selected_explicitly() {
         let spec = crate::fixture::spec(3, "");
         let lineage = Lineage { epoch: 2.into(), ..Lineage::first(&spec, uuid::Uuid::nil()) };
         let id = |epoch| BackupId { epoch, revision: 9, at_s: 5 };

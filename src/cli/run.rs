@@ -1,4 +1,4 @@
-//! Parses the command line, and hands each command to its file.
+//! Parses the command line and dispatches to the command's module.
 
 use std::ffi::OsString;
 
@@ -37,7 +37,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     let done = match runtime {
         Ok(runtime) => {
             let done = runtime.block_on(dispatch(parsed.command, environment, &mut screen));
-            // Watcher threads and the like need not be waited for.
+            // Do not wait for background threads such as file watchers.
             runtime.shutdown_background();
             done
         }
@@ -52,7 +52,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     }
 }
 
-/// Without clap and without a runtime: a shim should weigh nothing.
+/// Runs a shim without clap or Tokio, to keep its memory use small.
 fn run_shim(arguments: &[OsString], environment: &Environment) -> u8 {
     let mut screen = Screen::new();
     let Some(dir) = arguments.get(2) else {

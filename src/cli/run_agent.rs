@@ -1,4 +1,4 @@
-//! `agent`: the agent in the foreground, with its log set up.
+//! `agent`: sets up logging and runs the agent in the foreground.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -22,7 +22,7 @@ use crate::{
     screen::Screen,
 };
 
-/// Size of the agent's own log file before it is rotated, and how many are kept.
+/// The size at which the agent's log file is rotated.
 const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 const LOGS_KEPT: u32 = 3;
 
@@ -49,10 +49,10 @@ pub(crate) struct Agent {
     pub(crate) spec: SpecOption,
 }
 
-/// Files that a node may have open at least, each of its connections being one.
+/// The open file limit that nodes should have. Each connection uses one descriptor.
 const FILES_MIN: u64 = 65_536;
 
-/// What is done instead of running an agent.
+/// Options that do something other than run an agent.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct Instead {
@@ -99,7 +99,8 @@ pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outc
     Ok(Outcome::Done)
 }
 
-/// Nodes inherit the limit. Where the init system sets none it may be 1024, and not every etcd raises its own.
+/// Raises the open file limit, which nodes inherit. The default may be 1024, and not every etcd
+/// raises its own.
 fn raise_file_limit() {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
     if soft >= FILES_MIN
@@ -107,7 +108,7 @@ fn raise_file_limit() {
     {
         return;
     }
-    // Only root raises the hard one, and not in every container.
+    // Only root can raise the hard limit, and not in every container.
     let raised = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     let limit = if raised.is_ok() { hard } else { soft };
     tracing::info!("cannot raise the open file limit; nodes are limited to {limit} files");
@@ -115,7 +116,7 @@ fn raise_file_limit() {
 
 fn failure(error: &AgentError, environment: &Environment) -> Failure {
     if matches!(error, AgentError::BeginsAnew) {
-        // In place, so that whoever started it has the same process. It only returns if that fails.
+        // Re-execute in place so that the PID stays the same. This returns only on failure.
         return child::become_again(&environment.manager).into();
     }
     let code = match error {
@@ -134,7 +135,7 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
     Failure::new(code, ErrorChain(error).to_string())
 }
 
-/// Whether an agent would start with its file, and reach others with its certificate.
+/// Validates `agent.toml` and its certificates.
 pub(crate) fn check(
     agent: &Agent,
     environment: &Environment,
@@ -150,8 +151,8 @@ pub(crate) fn check(
 }
 
 fn log_to(file: Option<&Path>) -> Result<(), Failure> {
-    // What it would say of a line that cannot be written goes to standard error, and a task that cannot write there panics:
-    // on a full disk that was the end of whoever had something to say.
+    // By default, a failed log write is reported on standard error, which panics if that write
+    // fails too. On a full disk this would kill the task that logs.
     let builder = tracing_subscriber::fmt()
         .with_target(false)
         .with_max_level(tracing::Level::INFO)
@@ -167,7 +168,7 @@ fn log_to(file: Option<&Path>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The log file, for many writers.
+/// The log file, shared between threads.
 #[derive(Clone)]
 struct Shared(Arc<Mutex<RotatingLog<'static>>>);
 

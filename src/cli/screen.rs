@@ -1,5 +1,5 @@
-//! Standard output and standard error, and how a request goes: a live line on a terminal, plain lines elsewhere, or JSON lines. A reader
-//! that went away is no error of ours.
+//! Terminal output and prompts. Shows a request's progress as a live line on a terminal, plain
+//! lines elsewhere, or JSON lines. Write errors, such as a closed pipe, are ignored.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -21,10 +21,10 @@ use crate::{
     outcome::{Failure, Outcome, REFUSED},
 };
 
-/// Pace of the live line.
+/// The refresh interval of the spinner.
 const SPIN: Duration = Duration::from_millis(100);
 
-/// Where a command prints.
+/// A command's standard output and standard error.
 #[derive(Debug)]
 pub(crate) struct Screen {
     out: io::Stdout,
@@ -38,39 +38,38 @@ impl Screen {
         Self { out: io::stdout(), err: io::stderr(), is_verbose: false }
     }
 
-    /// Whether somebody sits in front of standard output.
     fn is_terminal(&self) -> bool {
         self.out.is_terminal()
     }
 
-    /// A line on standard output.
+    /// Prints a line on standard output.
     pub(crate) fn line(&mut self, text: &str) {
         self.print(&format!("{text}\n"));
     }
 
-    /// Text on standard output, as it is.
+    /// Prints text on standard output without adding a newline.
     pub(crate) fn print(&mut self, text: &str) {
         drop(self.out.write_all(text.as_bytes()));
         drop(self.out.flush());
     }
 
-    /// Bytes on standard output; false if nobody reads them any more.
+    /// Writes bytes to standard output. Returns `false` if it is closed.
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> bool {
         self.out.write_all(bytes).and_then(|()| self.out.flush()).is_ok()
     }
 
-    /// Asks a question on standard error; yes is `yes`, typed at a terminal.
+    /// Asks on standard error. Returns `true` only if `yes` is typed at a terminal.
     pub(crate) fn confirm(&mut self, question: &str) -> io::Result<bool> {
         let answer = self.ask(&format!("{question} Type yes: "))?;
         Ok(answer.is_some_and(|answer| answer == "yes"))
     }
 
-    /// Whether somebody can be asked.
+    /// Whether standard input is a terminal.
     pub(crate) fn can_ask(&self) -> bool {
         io::stdin().is_terminal()
     }
 
-    /// Asks on standard error for a word typed at a terminal; nothing where there is none.
+    /// Prompts on standard error and reads a line. Returns `None` without a terminal.
     fn ask(&mut self, question: &str) -> io::Result<Option<String>> {
         if !self.can_ask() {
             return Ok(None);
@@ -81,7 +80,8 @@ impl Screen {
         Ok(Some(answer.trim().to_owned()))
     }
 
-    /// Goes on only with the cluster's name, `given` as an option or typed at a terminal. `verb`: what is done to it.
+    /// Requires the cluster's name, from `--confirm` or typed at a terminal. `action` completes the
+    /// prompt "Type the cluster's name to ...".
     pub(crate) fn confirm_name(
         &mut self,
         cluster: &str,
@@ -102,7 +102,7 @@ impl Screen {
         Err(Failure::new(REFUSED, text))
     }
 
-    /// A line on standard error.
+    /// Prints a line on standard error.
     pub(crate) fn error(&mut self, text: &str) {
         drop(writeln!(self.err, "{}", text.trim_end()));
     }
@@ -129,7 +129,8 @@ struct JsonLine<'a> {
     elapsed_ms: u64,
 }
 
-/// Follows a request to its end, or to Ctrl-C, after which the agent holds.
+/// Prints a request's progress until it finishes. After Ctrl-C, the agent stops at the end of the
+/// current step.
 pub(crate) async fn follow(
     lines: Streaming<Progress>,
     output: Output,
@@ -139,7 +140,7 @@ pub(crate) async fn follow(
     follow_saying(holds, lines, output, screen).await
 }
 
-/// The same for what an interrupt ends otherwise: `interrupted` says how.
+/// Like [`follow`], with the message to print after Ctrl-C.
 pub(crate) async fn follow_saying(
     interrupted: &str,
     mut lines: Streaming<Progress>,
@@ -147,13 +148,13 @@ pub(crate) async fn follow_saying(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let mut view = View::new(output, screen);
-    // One listener for the whole time: with one a turn, a Ctrl-C between two turns would be lost.
+    // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
     let mut interrupts = signal(SignalKind::interrupt())?;
     loop {
         let next = tokio::select! {
             next = lines.message() => next,
             _ = interrupts.recv() => {
-                // The agent notices that nobody listens any more.
+                // Dropping the stream tells the agent that the client has gone.
                 drop(lines);
                 view.end(Verdict::Held, interrupted, 0);
                 return Ok(Outcome::Verdict(Verdict::Held));
@@ -207,7 +208,7 @@ impl<'a> View<'a> {
             }
             (Self::Live { bar, .. }, Kind::Step | Kind::Waiting) => bar.set_message(text.clone()),
             (Self::Live { bar, .. }, _) => bar.println(stamped(text, *elapsed_ms)),
-            // Plain lines tell what was done, not each breath in between.
+            // Plain output shows steps but omits waiting updates.
             (Self::Plain(_), Kind::Waiting) => {}
             (Self::Plain(screen), Kind::Step) => {
                 screen.line(&stamped(&format!("{text} ..."), *elapsed_ms));

@@ -1,5 +1,5 @@
-//! `env` and `flags`: what a node is started with, by the recorded lineage where there is one. `endpoints`: what clients need to reach the
-//! cluster.
+//! `env` and `flags` print a node's settings, using the lineage record if there is one. `endpoints`
+//! prints the variables that etcdctl needs.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -19,7 +19,7 @@ use crate::{
     screen::Screen,
 };
 
-/// Variables of TLS, in the order of [`TlsFiles`].
+/// etcdctl's TLS variables, in the order of [`TlsFiles`].
 const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub(crate) struct Flags {
     pub(crate) spec: SpecOption,
 }
 
-/// Forms of the endpoints.
+/// The value of `endpoints --output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum EndpointsForm {
     /// For `eval "$(etcd-manager endpoints)"`
@@ -103,7 +103,7 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
     })
 }
 
-/// The recorded lineage; where none was prepared, the one that a first apply would prepare.
+/// The lineage record, or the one that a first apply would create.
 async fn lineage(
     spec: &ClusterSpec,
     agent: Option<AgentClient<Channel>>,
@@ -118,7 +118,8 @@ async fn lineage(
     Ok(recorded.unwrap_or_else(|| Lineage::first(spec, Uuid::nil())))
 }
 
-/// The recorded lineage as an agent tells it, else by what this machine's has left; none before a bootstrap was prepared.
+/// The lineage record from an agent, or else from this machine's state directory. `None` before the
+/// first bootstrap.
 pub(crate) async fn lineage_on_record(
     spec: &ClusterSpec,
     means: TlsOption,
@@ -148,7 +149,7 @@ pub(crate) fn endpoints(arguments: &Endpoints, screen: &mut Screen) -> Result<Ou
         EndpointsForm::Json => screen.print(&json(&etcdctl(&spec, is_here))),
         EndpointsForm::Shell => {
             let variables = etcdctl(&spec, is_here);
-            // What another cluster's exports left would be used.
+            // Otherwise etcdctl would use variables exported for another cluster.
             let stale: Vec<&str> =
                 TLS_VARIABLES.into_iter().filter(|name| !variables.contains_key(*name)).collect();
             if !stale.is_empty() {
@@ -160,7 +161,7 @@ pub(crate) fn endpoints(arguments: &Endpoints, screen: &mut Screen) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-/// The client URLs that the spec advertises, each once, in the order of its nodes.
+/// The distinct advertised client URLs, in node order.
 #[must_use]
 fn client_urls(spec: &ClusterSpec) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
@@ -172,8 +173,8 @@ fn client_urls(spec: &ClusterSpec) -> Vec<String> {
     urls
 }
 
-/// What etcdctl's environment has to say. Files are those of the first node whose files `is_here` finds, else of the
-/// first that names some: on a host of the cluster only its own node's files may lie.
+/// The environment for etcdctl. Uses the TLS files of the first node for which `is_here` finds them
+/// all, because a host may have only its own node's files. Falls back to the first node.
 #[must_use]
 fn etcdctl(spec: &ClusterSpec, is_here: impl Fn(&Path) -> bool) -> BTreeMap<String, String> {
     let endpoints = client_urls(spec);
@@ -193,10 +194,11 @@ fn etcdctl(spec: &ClusterSpec, is_here: impl Fn(&Path) -> bool) -> BTreeMap<Stri
     variables
 }
 
-/// Authorities, certificate, key.
+/// The CA file, certificate and key.
 type TlsFiles<'a> = [Option<&'a str>; 3];
 
-/// As the manager reaches the node: a client's pair, else the server's.
+/// The files that the manager uses to reach a node: its client key pair, or else the node's server
+/// pair.
 fn files_of(node: &NodeSpec) -> TlsFiles<'_> {
     let flag = |name: &str| node.flags.get(name).map(String::as_str).filter(|it| !it.is_empty());
     let trusted = node.environment.get(MANAGER_TRUSTS).map(String::as_str);
@@ -209,7 +211,7 @@ fn files_of(node: &NodeSpec) -> TlsFiles<'_> {
     [flag("trusted-ca-file").or(trusted), pair[0], pair[1]]
 }
 
-/// `export NAME='value'`, one a line, for `eval` or `.` in any POSIX shell.
+/// One `export NAME='value'` per line, for `eval` or `.` in any POSIX shell.
 #[must_use]
 fn shell(environment: &BTreeMap<String, String>) -> String {
     let line = |(name, value): (&String, &String)| {
@@ -218,7 +220,7 @@ fn shell(environment: &BTreeMap<String, String>) -> String {
     environment.iter().map(line).collect()
 }
 
-/// `NAME="value"`, one a line, for `EnvironmentFile=`.
+/// One `NAME="value"` per line, for `EnvironmentFile=`.
 #[must_use]
 fn systemd(environment: &BTreeMap<String, String>) -> String {
     let line = |(name, value): (&String, &String)| {
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_the_node_that_lives_here_are_named() {
+    fn the_local_nodes_tls_files_are_preferred() {
         let spec = spec(
             "[tls]\nmode = \"files\"\ncert-file = \"pki/{node}.pem\"\nkey-file = \"pki/{node}.key\"\ntrusted-ca-file = \"pki/ca.pem\"\n",
         );
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_of_a_host_of_today_is_as_kept() {
+    fn the_three_host_example_matches_its_snapshots() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/three-hosts.toml");
         let spec = spec::load(&path).expect("a good spec").spec;
         let lineage = Lineage::first(&spec, Uuid::nil());

@@ -1,4 +1,4 @@
-//! The spec that a cluster is adopted by: the file that is named, or a new one that says how the processes run.
+//! The spec for an adoption: an existing file, or one generated from the running processes.
 
 use std::{
     fs,
@@ -19,15 +19,15 @@ use crate::{
     outcome::{Failure, REFUSED},
 };
 
-/// Where a spec below `/etc` has the manager write.
+/// The `[cluster] dir` of a generated spec that is stored under `/etc`.
 const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
-/// Name of a cluster whose processes were given no token.
+/// The cluster name if the processes have no `--initial-cluster-token`.
 const NAME_OTHERWISE: &str = "etcd";
 
 pub(crate) struct Draft {
     pub(crate) file: PathBuf,
     pub(crate) loaded: Loaded,
-    /// Whether the file is yet to be written.
+    /// Whether the spec was generated and has not been written yet.
     pub(crate) is_new: bool,
 }
 
@@ -38,7 +38,7 @@ impl Draft {
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let file = std::path::absolute(arguments.spec.file())?;
-        // An empty one is what a shell makes for the output of a dry run.
+        // An empty file counts as absent: `adopt --dry-run > cluster.toml` creates one.
         if fs::metadata(&file).is_ok_and(|found| found.len() > 0) {
             let loaded = spec::load(&file)?;
             return Ok(Self { file, loaded, is_new: false });
@@ -89,7 +89,7 @@ impl Draft {
         )
     }
 
-    /// What becomes of the processes, now and at their next restart.
+    /// Describes what happens to each process, now and at its next restart.
     pub(crate) fn announcement(
         &self,
         arguments: &Adopt,
@@ -119,7 +119,8 @@ impl Draft {
         Ok(text)
     }
 
-    /// In what the spec differs from the processes. A file that somebody wrote may; a new spec, the members and the program may not.
+    /// Compares the spec with the processes. An existing file may differ in its settings, but not
+    /// in its members or binary. A generated spec must not differ at all.
     fn changes(
         &self,
         members: &[Adoptee],
@@ -166,7 +167,7 @@ pub(super) fn was_managed(members: &[Adoptee]) -> bool {
     members.iter().any(|member| member.found.was_managed)
 }
 
-/// A process, and what starts it at boot.
+/// Describes a process and the files that start it at boot.
 fn about(member: &Adoptee) -> String {
     let (found, node) = (&member.found, &member.found.node);
     let mut text = format!(

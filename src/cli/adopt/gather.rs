@@ -1,4 +1,5 @@
-//! Finds the members of a cluster that runs, each on its host: by that host's agent, or by a look at this machine.
+//! Finds the process of each member of a running cluster, through its host's agent or by inspecting
+//! this machine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,21 +20,21 @@ use crate::{
     outcome::{Failure, NO_AGENT, REFUSED, USAGE},
 };
 
-/// What to do about a host without an agent.
+/// The advice for a host without an agent.
 const START_ONE: &str = "start an agent on that host (docs/operations/adopt.md)";
 
-/// What runs on one host.
+/// The etcd processes on one host.
 #[derive(Debug)]
 struct HostFound {
-    /// What its agent calls it.
+    /// The host's name according to its agent.
     host: String,
-    /// None if there is none, and the command has looked itself.
+    /// `None` if this command inspected the host itself.
     agent: Option<AgentClient<Channel>>,
     members: Vec<FoundMember>,
     trouble: Vec<String>,
 }
 
-/// A member as its cluster lists it, and as its host has it.
+/// A member list entry and the process that belongs to it.
 #[derive(Debug)]
 pub(crate) struct Adoptee {
     pub(crate) host: String,
@@ -42,7 +43,7 @@ pub(crate) struct Adoptee {
     pub(crate) found: FoundMember,
 }
 
-/// All members of the cluster, each from its host.
+/// Finds every member of the cluster, starting from the first endpoint whose host can be inspected.
 pub(crate) async fn gather(
     arguments: &Adopt,
     environment: &Environment,
@@ -102,7 +103,7 @@ async fn members(
             Err(reason) => missing.push(format!("{}: {reason}", member.name)),
         }
     }
-    // Where one machine has all members its agent is started with the adoption.
+    // If all members are on one machine, the adoption starts the agent itself.
     let places: BTreeSet<&String> = adoptees.iter().map(|adoptee| &adoptee.host).collect();
     let silent = adoptees.iter().filter(|it| places.len() > 1 && it.agent.is_none());
     missing.extend(
@@ -112,7 +113,7 @@ async fn members(
     if missing.is_empty() { Ok(adoptees) } else { Err(Failure::new(NO_AGENT, missing.join("\n"))) }
 }
 
-/// Where a member runs: on a host that its URLs name. Hosts are asked once.
+/// Finds a member's process on one of the hosts in its URLs. Each host is inspected once.
 async fn host_of(
     member: &Member,
     cluster: u64,
@@ -145,7 +146,7 @@ async fn host_of(
     Err(reasons.join("; "))
 }
 
-/// The member that serves clients on this port, else the only one.
+/// The only member on the host, or else the one that serves clients on `port`.
 fn serving<'a>(found: &'a HostFound, port: &str) -> Option<&'a FoundMember> {
     let serves = |member: &&FoundMember| {
         let urls = member.node.urls("listen-client-urls");
@@ -157,7 +158,7 @@ fn serving<'a>(found: &'a HostFound, port: &str) -> Option<&'a FoundMember> {
     }
 }
 
-/// Why a member was not found on a host.
+/// Explains why a member was not found on a host.
 fn nothing_runs(host: &str, there: &HostFound) -> String {
     if !there.trouble.is_empty() {
         return format!("{host}: {}", there.trouble.join("; "));
@@ -186,7 +187,7 @@ fn nothing_runs(host: &str, there: &HostFound) -> String {
     )
 }
 
-/// What the host's agent finds there; on this machine, where none answers, what this command finds.
+/// Asks the host's agent for its etcd processes. Inspects this machine directly if it has no agent.
 async fn look_at(
     host: &str,
     arguments: &Adopt,

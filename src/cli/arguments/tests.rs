@@ -1,11 +1,11 @@
-//! The help pages are documentation, and the spec is found where a user would name it.
+//! Tests of the help text, its examples, and the ways to name a spec file.
 
 use std::path::PathBuf;
 
 use super::*;
 
 #[test]
-fn the_page_of_the_command_line_is_its_help() {
+fn the_command_reference_matches_the_help() {
     let mut page = "# etcd-manager on the command line\n".to_owned();
     let mut program = command().term_width(100);
     program.build();

@@ -1,4 +1,4 @@
-//! `backup list`: the backups in all places, and the states that they restore together.
+//! `backup list`: the backups in all destinations, and the states that can be restored from them.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -144,7 +144,7 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
     }
 }
 
-/// Prints the places of one cluster, one line for each backup, the damaged copies and the restorable states.
+/// Prints one cluster's locations, backups, damaged copies and restorable states.
 fn print(catalog: &Catalog, now_ms: u64, screen: &mut Screen) {
     let places = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
     screen.line(&format!("{}:", places.collect::<Vec<_>>().join("\n")));
@@ -188,7 +188,7 @@ fn print(catalog: &Catalog, now_ms: u64, screen: &mut Screen) {
     }
 }
 
-/// `copies` has the intact ones first.
+/// The table row of one backup. `copies` must have the intact ones first.
 fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
     let row = &copies[0];
     let intact = || copies.iter().filter(|copy| is_usable && copy.damage.is_none());

@@ -1,4 +1,5 @@
-//! What the options of `member` mean as an edit of the spec. Refuses what the file's own keys contradict.
+//! Translates the options of `member` into a spec edit. Refuses an edit that the node's existing
+//! keys would override.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,7 @@ pub(crate) fn replace(replace: &MemberReplace, before: &Loaded) -> Result<Edit, 
     Ok(Edit::Set { name: node.name.clone(), keys: vec![next_incarnation(node)] })
 }
 
-/// A host, ports, URLs; a new machine means a new member.
+/// Changes a node's host, ports or URLs. A move to another machine also replaces the member.
 pub(crate) fn relocate(arguments: &MemberMove, before: &Loaded) -> Result<Edit, Failure> {
     let node = variables::node(&before.spec, &arguments.name)?;
     let given = edit::keys_of(&before.text, &node.name);
@@ -90,7 +91,8 @@ fn next_incarnation(node: &NodeSpec) -> (&'static str, Setting) {
     ("incarnation", Setting::Number(next))
 }
 
-/// Ports and URLs. The port of an advertised URL is listened on, where nothing else says.
+/// The keys for ports, URLs and zone. Unless a listen address is given, the node listens on the
+/// port of its advertised URL.
 fn place(place: &Place, node: Option<(&NodeSpec, &BTreeSet<String>)>) -> Keys {
     let mut keys = Keys::new();
     let listens = |key: &str| node.is_some_and(|(_, given)| given.contains(key));
@@ -124,7 +126,7 @@ fn place(place: &Place, node: Option<(&NodeSpec, &BTreeSet<String>)>) -> Keys {
     keys
 }
 
-/// A URL that is none is the loader's to refuse.
+/// Returns `None` for an invalid URL, which the spec parser then reports.
 fn port_of(url: &str) -> Option<u16> {
     url.trim_end_matches('/').rsplit_once(':')?.1.parse().ok()
 }

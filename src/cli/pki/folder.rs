@@ -1,5 +1,5 @@
-//! The folder of certificates for a cluster: one process at a time, its authority, and what every carried folder trusts. Layout and use:
-//! docs/pki.md
+//! The PKI directory: its lock, its CA, and the CA bundle in each host's and user's directory.
+//! docs/pki.md describes the layout.
 
 use std::{
     fmt, io,
@@ -16,19 +16,19 @@ use tls::{
     authority::{self, Authority},
 };
 
-/// Half-made authority: never used until it has its name.
+/// A CA is written here, then renamed, so that a partial one is never used.
 const DRAFT: &str = "ca.new";
 const LOCK: &str = ".lock";
-/// Folder of the authority in use: its key never leaves the machine that signs.
+/// The current CA. Its key never leaves the signing machine.
 pub(crate) const AUTHORITY: &str = "ca";
-/// Folder of the authority that a rotation has begun to introduce.
+/// The new CA during the `trust` phase of a rotation.
 pub(crate) const NEXT: &str = "next";
-/// One folder per person or program.
+/// Holds one directory per user or application.
 pub(crate) const PEOPLE: &str = "people";
-/// What was in use before.
+/// Holds replaced CAs and orphaned keys.
 const ARCHIVE: &str = "archive";
 
-/// A folder that this process alone changes.
+/// The PKI directory, locked by this process.
 pub(crate) struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
@@ -43,10 +43,8 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the folder, made if it is absent, and finishes a rename that was cut off.
-    ///
-    /// # Errors
-    /// It cannot be read or written, or another process has it.
+    /// Creates and locks the directory, and completes an interrupted switch to the next CA. Fails
+    /// if another process holds the lock.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -68,10 +66,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Makes the authority; false if there is one, which then stays as it is.
-    ///
-    /// # Errors
-    /// The folder cannot be written, or the one that is there cannot be used.
+    /// Creates the CA. Returns `false` if one exists, and an error if that one is unusable.
     pub(crate) fn create(&self, name: &str) -> Result<bool, PkiError> {
         if self.exists(&self.dir.join(AUTHORITY))? {
             self.authority()?;
@@ -83,15 +78,12 @@ impl Store {
         Ok(true)
     }
 
-    /// The common name of an authority that is made now: two of one cluster can be told apart.
+    /// The common name for a new CA. It includes the time, to distinguish the CAs of one cluster.
     pub(crate) fn authority_name(&self, name: &str) -> String {
         format!("{name} CA {}", tls::shown_time(self.now))
     }
 
-    /// The authority that signs.
-    ///
-    /// # Errors
-    /// There is none, or it cannot be used.
+    /// Loads the current CA.
     pub(crate) fn authority(&self) -> Result<Authority, PkiError> {
         let folder = self.dir.join(AUTHORITY);
         if !self.exists(&folder)? {
@@ -104,10 +96,7 @@ impl Store {
         Ok(Authority::load(&folder)?)
     }
 
-    /// The same, whose time is not over: nobody would take what it signs.
-    ///
-    /// # Errors
-    /// As [`Store::authority`], and if it has expired.
+    /// Loads the current CA, and fails if it has expired.
     pub(crate) fn signing_authority(&self) -> Result<Authority, PkiError> {
         let authority = self.authority()?;
         let file = self.authority_file();
@@ -122,19 +111,19 @@ impl Store {
         )))
     }
 
-    /// The bundle of the authority.
+    /// The path of the current CA's bundle.
     #[must_use]
     pub(crate) fn authority_file(&self) -> PathBuf {
         self.dir.join(AUTHORITY).join(BUNDLE_FILE)
     }
 
-    /// Whether a rotation has made the next authority, and it signs nothing yet.
+    /// Whether a rotation has created a new CA that does not sign yet.
     pub(crate) fn has_next(&self) -> Result<bool, PkiError> {
-        // Written last.
+        // The bundle is written last.
         self.exists(&self.dir.join(NEXT).join(BUNDLE_FILE))
     }
 
-    /// What all are to trust now.
+    /// The CA bundle that every host and user should have now.
     pub(crate) fn trusted(&self) -> Result<String, PkiError> {
         if self.has_next()? {
             return Ok(Authority::load(&self.dir.join(NEXT))?.bundle());
@@ -142,7 +131,7 @@ impl Store {
         Ok(self.authority()?.bundle())
     }
 
-    /// Gives every carried folder the bundle; returns those that had another one.
+    /// Writes the CA bundle to every host's and user's directory. Returns the files that changed.
     pub(crate) fn spread_trust(&self) -> Result<Vec<PathBuf>, PkiError> {
         let bundle = self.trusted()?;
         let mut written = Vec::new();
@@ -164,7 +153,7 @@ impl Store {
         Ok(true)
     }
 
-    /// The folders of hosts and people, sorted.
+    /// The directories of all hosts and users, sorted.
     pub(crate) fn carried(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut folders = Vec::new();
         for kind in [HOSTS_DIR, PEOPLE] {
@@ -174,7 +163,7 @@ impl Store {
         Ok(folders)
     }
 
-    /// The certificates of a carried folder, without the bundle.
+    /// The certificates in a host's or user's directory, excluding the CA bundle.
     pub(crate) fn leaves(&self, folder: &Path) -> Result<Vec<PathBuf>, PkiError> {
         let items = self.list(folder)?.into_iter();
         let names = items.filter(|item| {
@@ -205,7 +194,7 @@ impl Store {
         moved.map_err(|source| PkiError::Disk { path, source })
     }
 
-    /// Puts a file or folder away under a name that nothing has.
+    /// Moves a file or directory into the archive under an unused name.
     pub(crate) fn put_away(&self, from: &str, label: &str) -> Result<(), PkiError> {
         let archive = self.dir.join(ARCHIVE);
         let made = self.disk.create_dir_all(&archive);
@@ -219,54 +208,47 @@ impl Store {
     }
 }
 
-/// Whose certificates.
+/// The kind of holder that certificates are issued to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// A machine of the spec: its agent, its nodes towards clients and peers, and the manager as their client.
+    /// A host. It gets certificates for its agent, its nodes' client and peer ports, and the
+    /// manager as their client.
     Host,
-    /// Somebody who may change clusters.
+    /// A user who may change the cluster.
     Operator,
-    /// Somebody who may look at them.
+    /// A user with read-only access.
     Reader,
-    /// A client of etcd alone; its name is its etcd user where auth is on.
+    /// An etcd client. With authentication enabled, the name is its etcd user.
     Client,
 }
 
-/// What is to be issued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IssueRequest {
-    /// Host of the spec, or name of the person.
+    /// A host of the spec, or a user name.
     pub name: String,
-    /// Whose it is.
     pub holder: Holder,
     /// Names and addresses that a host's certificates must be valid for.
     pub hosts: Vec<String>,
-    /// How long from now.
+    /// The validity period, starting now.
     pub life: Duration,
-    /// Whether certificates that are there are replaced.
+    /// Whether to replace existing certificates.
     pub renew: bool,
 }
 
-/// Why nothing, or not everything, was done.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PkiError {
-    /// It would harm, or comes out of order; the text says what to do.
+    /// The request is unsafe or out of order. The text gives the next step.
     #[error("{0}")]
     Refused(String),
-    /// A file is not what it should be.
+    /// A certificate or key is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The folder cannot be read or written; see to the file system and run it again.
+    /// An I/O error. The command can be run again.
     #[error("{}: {source}", path.display())]
-    Disk {
-        /// What was to be read or written.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    Disk { path: PathBuf, source: io::Error },
 }
 
-/// The first certificate of a file.
+/// Reads the first certificate in a file.
 pub(crate) fn leaf(file: &Path) -> Result<Certificate, PkiError> {
     let mut all = authority::inspect(file)?;
     Ok(all.swap_remove(0))

@@ -1,4 +1,5 @@
-//! Issues what a host or a person carries, and issues again what ends soon. What is there stays, unless it is to be renewed.
+//! Issues and renews the certificates of hosts and users. Existing certificates are kept unless
+//! renewal is requested.
 
 use std::{
     collections::BTreeSet,
@@ -14,36 +15,32 @@ use tls::{
 
 use crate::pki::folder::{Holder, IssueRequest, PEOPLE, PkiError, Store, leaf};
 
-/// Names that every host has for itself.
+/// Added to the names of every host.
 const LOOPBACK: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
-/// The etcd user that may do everything, by which the manager changes members where auth is on.
+/// The etcd user that the manager acts as when authentication is enabled.
 const ROOT: &str = "root";
 
-/// What became of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IssueResult {
-    /// It was not there.
     Made,
-    /// It was there and is good.
+    /// A suitable certificate already existed.
     Kept,
-    /// It was there and was replaced.
     Renewed,
 }
 
-/// One certificate of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IssuedFile {
-    /// The certificate; its key lies beside it.
+    /// The certificate file. Its key is in the same directory.
     pub file: PathBuf,
-    /// What was done.
     pub result: IssueResult,
 }
 
 impl Store {
-    /// Issues all certificates of one host or person. May be run again at any time.
+    /// Issues all certificates of one host or user. Idempotent.
     ///
     /// # Errors
-    /// There is no authority, a name is none, or what is there lacks a name (then nothing was issued).
+    /// There is no CA, the name is invalid, or an existing certificate does not match the request.
+    /// Nothing is issued in these cases.
     pub(crate) fn issue(&self, asked: &IssueRequest) -> Result<Vec<IssuedFile>, PkiError> {
         let name = bare(&asked.name);
         check_name(name)?;
@@ -72,7 +69,7 @@ impl Store {
         Ok(done)
     }
 
-    /// Nothing is issued if one of those that stay is not what was asked for.
+    /// Fails if an existing certificate would be kept but does not match the request.
     fn check_kept(
         &self,
         file: &Path,
@@ -127,7 +124,7 @@ impl Store {
                 }
             }
         } else if self.exists(&key)? {
-            // Left by a run that was cut off, or somebody's: never overwritten.
+            // An orphaned key, perhaps from an interrupted run, is never overwritten.
             let label = format!("{}-{stem}-key", folder.replace('/', "-"));
             self.put_away(&format!("{folder}/{stem}-key.pem"), &label)?;
         }
@@ -138,10 +135,8 @@ impl Store {
         })
     }
 
-    /// The certificates that have expired or will soon, and those without their key, as a run that was cut off leaves them.
-    ///
-    /// # Errors
-    /// One of all files cannot be read.
+    /// The certificates that have expired, expire soon, or do not match their key after an
+    /// interrupted run.
     pub(crate) fn expiring(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut due = Vec::new();
         for folder in self.carried()? {
@@ -156,10 +151,8 @@ impl Store {
         Ok(due)
     }
 
-    /// Issues one again, as it was. `life` is its own from now on, or stays what it was.
-    ///
-    /// # Errors
-    /// There is no authority, or a file cannot be read or written.
+    /// Reissues a certificate with the same holder and names. Without `life`, it keeps its previous
+    /// validity period.
     pub(crate) fn renew(
         &self,
         file: &Path,
@@ -169,7 +162,7 @@ impl Store {
         Ok(IssuedFile { file: file.to_owned(), result: IssueResult::Renewed })
     }
 
-    /// A new pair in the place of one, for the same holder and names.
+    /// Replaces a certificate and its key, keeping the holder and names.
     pub(crate) fn issue_again(
         &self,
         authority: &Authority,
@@ -190,7 +183,7 @@ impl Store {
         Ok(())
     }
 
-    /// The folders of these files, each once.
+    /// The distinct directories that contain these files.
     pub(crate) fn folders_of(&self, files: &[IssuedFile]) -> BTreeSet<CarriedFolder> {
         let folder = |issued: &IssuedFile| {
             let path = issued.file.parent()?.to_owned();
@@ -201,10 +194,7 @@ impl Store {
         files.iter().filter_map(folder).collect()
     }
 
-    /// That the authority itself ends before what it signs now, and what to do.
-    ///
-    /// # Errors
-    /// There is none, or it cannot be read.
+    /// A warning if the CA expires before a certificate issued now would.
     pub(crate) fn authority_warning(&self) -> Result<Option<String>, PkiError> {
         let file = self.authority_file();
         let authority = leaf(&file)?;
@@ -220,7 +210,7 @@ impl Store {
     }
 }
 
-/// Certificate and key of a folder.
+/// The paths of a certificate and its key.
 pub(crate) fn pair(folder: &Path, stem: &str) -> (PathBuf, PathBuf) {
     (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}-key.pem")))
 }
@@ -229,7 +219,7 @@ pub(crate) fn stem_of(file: &Path) -> String {
     file.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// What a certificate was issued for: its role says it, or its file's name.
+/// Infers a certificate's purpose from its role, or else from its file name.
 pub(crate) fn purpose_of(certificate: &Certificate, stem: &str) -> Purpose {
     match (certificate.role(), certificate.host(), stem) {
         (Some(Role::Agent), Some(host), _) => Purpose::Agent(host.to_owned()),
@@ -270,7 +260,7 @@ fn requests(asked: &IssueRequest, name: &str) -> Vec<(&'static str, Request)> {
     }
 }
 
-/// It becomes a folder's name and part of a certificate.
+/// Validates a name for use as a directory name and in a certificate.
 fn check_name(name: &str) -> Result<(), PkiError> {
     let legal = name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == ':')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || ['.', '_', '-', ':'].contains(&c))
@@ -283,13 +273,11 @@ fn check_name(name: &str) -> Result<(), PkiError> {
     )))
 }
 
-/// A folder that belongs on another machine.
+/// A directory that the operator must copy to a host or user.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CarriedFolder {
-    /// Where it is here.
     pub path: PathBuf,
-    /// The host or person.
+    /// The host or user.
     pub name: String,
-    /// Which of both.
     pub is_host: bool,
 }

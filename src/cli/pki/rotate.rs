@@ -1,5 +1,6 @@
-//! A change of the authority in three phases, each of which can be run again after it was cut off: trust both, reissue all
-//! certificates, drop the old one. In between, the operator carries the folders to their hosts.
+//! CA rotation in three phases: trust both CAs, reissue all certificates, drop the old CA. Each
+//! phase can be rerun after an interruption. The operator copies the files to the hosts between
+//! phases.
 
 use std::path::{Path, PathBuf};
 
@@ -10,25 +11,23 @@ use crate::pki::{
     issue::{pair, stem_of},
 };
 
-/// A phase of a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RotationPhase {
-    /// A new authority is made, and trusted beside the old one.
+    /// Creates a new CA and trusts it alongside the old one.
     Trust,
-    /// The new authority signs: all certificates are issued again.
+    /// Reissues all certificates with the new CA.
     Reissue,
-    /// The old authority is trusted no more.
+    /// Stops trusting the old CA.
     Drop,
 }
 
-/// How far a rotation has come.
+/// The progress of a rotation, as found on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RotationState {
-    /// None is under way.
     Idle,
-    /// Both are trusted, the old one signs.
+    /// Both CAs are trusted, and the old one signs.
     Trusting,
-    /// Both are trusted, the new one signs.
+    /// Both CAs are trusted, and the new one signs.
     Reissuing,
 }
 
@@ -43,11 +42,11 @@ impl RotationState {
 }
 
 impl Store {
-    /// Carries out a phase; returns the files that were written. `carried`: the operator says that what the phase
-    /// before wrote is in place on every host.
+    /// Runs a phase and returns the files written. `carried` is the operator's confirmation that
+    /// every host has the previous phase's files.
     ///
     /// # Errors
-    /// It comes out of order (nothing was touched), or was cut off: run it again.
+    /// A phase that is out of order changes nothing. After any other error, run the phase again.
     pub(crate) fn rotate(
         &self,
         phase: RotationPhase,
@@ -68,7 +67,7 @@ impl Store {
             (RotationPhase::Drop, RotationState::Trusting) => refused(
                 "cannot drop the old CA: it still signs every certificate in use. Run `pki rotate reissue` first",
             ),
-            // Nothing but what a last phase that was cut off may have left.
+            // Completes an interrupted `drop`, if there was one.
             (RotationPhase::Drop, RotationState::Idle) => self.spread_trust(),
             (RotationPhase::Reissue, RotationState::Trusting) if !carried => refused(
                 "a host without the new CA bundle would reject the new certificates. Copy each \
@@ -106,7 +105,7 @@ impl Store {
         self.spread_trust()
     }
 
-    /// Issues again what the authority in use has not signed, under the same names.
+    /// Reissues every certificate that the current CA has not signed.
     fn reissue(&self) -> Result<Vec<PathBuf>, PkiError> {
         let authority = self.authority()?;
         let mut written = Vec::new();
@@ -122,8 +121,8 @@ impl Store {
         Ok(written)
     }
 
-    /// Signed by the authority in use, and with its own key: a reissue that was cut off leaves a new key beside an old
-    /// certificate.
+    /// Whether a certificate is signed by the current CA and matches its key. An interrupted
+    /// reissue can leave a new key with an old certificate.
     fn is_good(&self, authority: &Authority, folder: &Path, file: &Path) -> Result<bool, PkiError> {
         let (certificate, key) = pair(folder, &stem_of(file));
         if !tls::is_signed_by(&certificate, authority.certificate(), self.now)? {
@@ -147,7 +146,7 @@ impl Store {
         }
         authority.drop_older();
         let bundle = self.dir.join(AUTHORITY).join(spec::tls::BUNDLE_FILE);
-        // The key stays: only the bundle changes.
+        // Only the bundle changes, not the key.
         self.put_if_other(&bundle, &authority.bundle())?;
         self.spread_trust()
     }

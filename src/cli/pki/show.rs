@@ -1,4 +1,4 @@
-//! Every certificate of the folder for `pki show`: what it says, how long it lives, and what is wrong with it.
+//! Inspects every certificate in the PKI directory for `pki show`.
 
 use std::path::Path;
 
@@ -11,22 +11,20 @@ use crate::pki::{
     issue::{pair, purpose_of, stem_of},
 };
 
-/// The whole folder.
+/// The JSON document of `pki show`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Shown {
     /// Version of this document.
     pub schema: u32,
-    /// `none`, `trust` (both authorities are trusted, the old one signs) or `reissue` (the new one signs); absent where
-    /// there is no authority, as on a host.
+    /// `none`, `trust` (the old CA signs) or `reissue` (the new CA signs). `None` if the directory
+    /// has no CA, as on a host.
     pub rotation: Option<&'static str>,
-    /// One per certificate.
     pub certificates: Vec<ShownCertificate>,
 }
 
-/// One certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct ShownCertificate {
-    /// File, relative to the folder.
+    /// The path relative to the PKI directory.
     pub file: String,
     /// Its subject; empty if the file cannot be read.
     pub subject: String,
@@ -40,15 +38,12 @@ pub(crate) struct ShownCertificate {
     pub days_left: Option<i64>,
     /// `good`, `expiring`, `expired` or `unusable`.
     pub state: &'static str,
-    /// What is wrong, and what to do.
+    /// The problem and its fix.
     pub problem: Option<String>,
 }
 
 impl Store {
-    /// Looks at all of them.
-    ///
-    /// # Errors
-    /// The folder cannot be read. A file that cannot is part of the answer.
+    /// Inspects all certificates. An unreadable file is part of the result, not an error.
     pub(crate) fn show(&self) -> Result<Shown, PkiError> {
         let has_authority = self.exists(&self.dir.join(AUTHORITY))?;
         let rotation = if has_authority { Some(self.state()?.word()) } else { None };

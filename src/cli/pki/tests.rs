@@ -1,4 +1,4 @@
-//! The folder over its whole life: made, filled, renewed, rotated, and cut off in between.
+//! Tests of the PKI directory: creation, issuing, renewal, rotation and interrupted runs.
 
 use std::{
     fs,
@@ -79,7 +79,7 @@ fn refusal<T: std::fmt::Debug>(done: Result<T, PkiError>) -> String {
 }
 
 #[test]
-fn a_host_gets_what_its_agent_its_nodes_and_the_manager_show() {
+fn a_host_gets_agent_node_and_client_certificates() {
     let folder = Folder::filled();
     let read = |name: &str| authority::inspect(&folder.path(name)).unwrap().swap_remove(0);
     let agent = read("hosts/127.0.0.1/agent.pem");
@@ -96,7 +96,7 @@ fn a_host_gets_what_its_agent_its_nodes_and_the_manager_show() {
 }
 
 #[test]
-fn what_is_there_stays_until_it_is_to_be_renewed() {
+fn existing_certificates_are_kept_unless_renewed() {
     let folder = Folder::filled();
     let store = folder.open();
     let before = folder.text("hosts/127.0.0.1/server-key.pem");
@@ -112,14 +112,14 @@ fn what_is_there_stays_until_it_is_to_be_renewed() {
     let renewed = store.issue(&more).unwrap();
     assert!(renewed.iter().all(|done| done.result == IssueResult::Renewed));
     assert_ne!(folder.text("hosts/127.0.0.1/server-key.pem"), before);
-    // A name that was given once is kept in later renewals.
+    // Renewals keep previously requested names.
     store.issue(&IssueRequest { renew: true, ..order("127.0.0.1", Holder::Host) }).unwrap();
     let server = authority::inspect(&folder.path("hosts/127.0.0.1/server.pem")).unwrap();
     assert!(server[0].dns.contains(&"db.example".to_owned()));
 }
 
 #[test]
-fn all_that_ends_soon_is_issued_again_and_nothing_else() {
+fn only_expiring_certificates_are_renewed() {
     let folder = Folder::filled();
     let store = folder.open();
     let short = |order: IssueRequest| IssueRequest { life: Duration::from_secs(1800), ..order };
@@ -141,7 +141,7 @@ fn all_that_ends_soon_is_issued_again_and_nothing_else() {
     let server = authority::inspect(&folder.path("hosts/10.0.0.2/server.pem")).unwrap();
     assert!(server[0].dns.contains(&"db.example".to_owned()), "its names are kept");
     assert_eq!(folder.text("people/ann/client-key.pem"), stays);
-    // Cut off between the key and the certificate.
+    // Simulate an interruption between writing the key and the certificate.
     fs::copy(folder.path("people/bob/client-key.pem"), folder.path("people/ann/client-key.pem"))
         .unwrap();
     let done = renew(None);
@@ -159,7 +159,7 @@ fn all_that_ends_soon_is_issued_again_and_nothing_else() {
 }
 
 #[test]
-fn a_key_without_a_certificate_is_put_away_and_not_overwritten() {
+fn an_orphaned_key_is_archived_not_overwritten() {
     let folder = Folder::filled();
     let key = folder.text("people/ann/client-key.pem");
     fs::remove_file(folder.path("people/ann/client.pem")).unwrap();
@@ -167,13 +167,13 @@ fn a_key_without_a_certificate_is_put_away_and_not_overwritten() {
     let kept = fs::read_dir(folder.path("archive")).unwrap().next().unwrap().unwrap().path();
     assert_eq!(fs::read_to_string(kept).unwrap(), key);
     assert!(folder.is_all_good());
-    // Without --for she would become a host, with the certificate of an agent.
+    // Without --for, the user would get a host's certificates, including an agent's.
     let text = refusal(folder.open().issue(&order("ann", Holder::Host)));
     assert!(text.contains("--for operator"), "{text}");
 }
 
 #[test]
-fn a_name_that_would_leave_the_folder_is_refused() {
+fn a_name_that_escapes_the_directory_is_refused() {
     let folder = Folder::filled();
     for name in ["../x", "a/b", "", ".", "-x"] {
         refusal(folder.open().issue(&order(name, Holder::Client)));
@@ -181,7 +181,7 @@ fn a_name_that_would_leave_the_folder_is_refused() {
 }
 
 #[test]
-fn two_at_once_do_not_work_in_one_folder() {
+fn the_directory_is_locked_against_a_second_command() {
     let folder = Folder::new();
     let _first = folder.open();
     let second = Store::open(Arc::new(RealDisk), folder.0.path(), &SystemClock);
@@ -200,7 +200,7 @@ fn a_rotation_goes_through_its_phases_in_order_only() {
     assert_eq!(folder.text("people/ann/ca.pem"), both);
     assert!(refusal(store.rotate(RotationPhase::Drop, true)).contains("reissue"));
     assert!(refusal(store.rotate(RotationPhase::Reissue, false)).contains("--carried"));
-    // What is issued meanwhile is signed by the authority that all hosts know.
+    // Certificates issued during this phase use the old CA, which all hosts trust.
     store.issue(&order("bob", Holder::Client)).unwrap();
     assert!(signed(&folder.path("people/bob/client.pem"), &old));
     store.rotate(RotationPhase::Reissue, true).unwrap();
@@ -222,7 +222,7 @@ fn a_rotation_goes_through_its_phases_in_order_only() {
 }
 
 #[test]
-fn what_an_expired_authority_signed_is_unusable_until_a_rotation() {
+fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
     let folder = Folder::new();
     let mut store = folder.open();
     store.create("it").unwrap();
@@ -245,24 +245,24 @@ fn signed(file: &Path, authority: &str) -> bool {
     tls::is_signed_by(file, authority, SystemClock.wall()).unwrap()
 }
 
-/// Everything that a cut can leave: the phase is run again and ends as if nothing had happened.
+/// Simulates each state that an interruption can leave, then reruns the phase.
 #[test]
-fn a_phase_that_was_cut_off_is_finished_by_running_it_again() {
+fn an_interrupted_phase_completes_when_rerun() {
     let folder = Folder::filled();
     let old = folder.text("ca/ca.pem");
-    // The key of the next authority was written, its certificate was not.
+    // The new CA's key was written, but not its certificate.
     fs::create_dir_all(folder.path("next")).unwrap();
     fs::copy(folder.path("ca/ca-key.pem"), folder.path("next/ca-key.pem")).unwrap();
     folder.open().rotate(RotationPhase::Trust, false).unwrap();
-    // The bundle had reached one of the folders only.
+    // The bundle reached only one directory.
     fs::copy(folder.path("ca/ca.pem"), folder.path("people/ann/ca.pem")).unwrap();
     let written = folder.open().rotate(RotationPhase::Trust, false).unwrap();
     assert_eq!(written, [folder.path("people/ann/ca.pem")]);
-    // The old authority was put away, the new one not yet in its place.
+    // The old CA was archived, but the new one was not yet renamed.
     fs::create_dir_all(folder.path("archive")).unwrap();
     RealDisk.rename(&folder.path("ca"), &folder.path("archive/ca-0")).unwrap();
     folder.open().rotate(RotationPhase::Reissue, true).unwrap();
-    // A new key beside the old certificate.
+    // A new key with the old certificate.
     fs::copy(folder.path("hosts/127.0.0.1/peer-key.pem"), folder.path("people/ann/client-key.pem"))
         .unwrap();
     let text = refusal(folder.open().rotate(RotationPhase::Drop, true));
@@ -270,7 +270,7 @@ fn a_phase_that_was_cut_off_is_finished_by_running_it_again() {
     let written = folder.open().rotate(RotationPhase::Reissue, true).unwrap();
     assert_eq!(written, [folder.path("people/ann/client.pem")]);
     folder.open().rotate(RotationPhase::Drop, true).unwrap();
-    // The old one had been dropped in one folder only.
+    // The old CA was dropped from only one directory.
     disk::replace(&RealDisk, &folder.path("people/ann/ca.pem"), old.as_bytes()).unwrap();
     folder.open().rotate(RotationPhase::Drop, true).unwrap();
     assert!(folder.is_all_good(), "{:?}", folder.states());
@@ -295,7 +295,7 @@ fn certificates_that_cannot_be_used_are_shown_with_the_reason() {
 }
 
 #[test]
-fn a_spec_in_managed_mode_is_judged_file_by_file() {
+fn managed_mode_validates_each_file() {
     let folder = Folder::filled();
     let spec = folder.spec("");
     let now = SystemClock.wall();
@@ -304,13 +304,13 @@ fn a_spec_in_managed_mode_is_judged_file_by_file() {
     let text = check(now + Duration::from_secs(366 * 24 * 3600)).unwrap_err().to_string();
     assert!(text.contains("expired") && text.contains("server.pem"), "{text}");
     let host = |name: &str| folder.path("hosts/127.0.0.1").join(name);
-    // Another authority's bundle.
+    // The bundle of a different CA.
     let other = Folder::filled();
     fs::copy(other.path("ca/ca.pem"), host("ca.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
     assert!(text.contains("not good by the authorities in") && text.contains("ca.pem"), "{text}");
     fs::copy(folder.path("ca/ca.pem"), host("ca.pem")).unwrap();
-    // Another pair's key.
+    // The key of a different certificate.
     fs::copy(host("agent-key.pem"), host("peer-key.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
     assert!(text.contains("does not belong") && text.contains("peer-key.pem"), "{text}");
@@ -319,9 +319,9 @@ fn a_spec_in_managed_mode_is_judged_file_by_file() {
     assert!(text.contains("server.pem") && text.contains("pki issue"), "{text}");
 }
 
-/// Copied by root, and not given to the nodes' user: the node would go on with old ones, and not start again.
+/// If root copies the files without chown, a node keeps its old certificates and cannot restart.
 #[test]
-fn files_that_the_nodes_user_may_not_read_are_named() {
+fn files_unreadable_by_the_node_user_are_reported() {
     if !nix::unistd::Uid::effective().is_root() {
         return;
     }

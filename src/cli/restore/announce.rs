@@ -28,7 +28,7 @@ impl Target {
     }
 }
 
-/// What is restored, and what that costs.
+/// Describes the state that will be restored and the data that will be lost.
 pub(super) fn announcement(
     source: &Source<'_>,
     spec: &ClusterSpec,
@@ -76,7 +76,7 @@ fn what_is_in(file: &Path, facts: &SnapshotFacts) -> String {
     format!("{}: revision {revision}, {leases} leases", file.display())
 }
 
-/// Which state that is, and since when all is lost.
+/// Describes the chosen state. Also returns the point after which writes are lost.
 fn what_and_since(chosen: &Chosen<'_>, now: SystemTime) -> (Vec<String>, String) {
     let Manifest { id, cluster, facts, .. } = chosen.manifest;
     let (state, leases) = (chosen.state, facts.leases);

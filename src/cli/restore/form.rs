@@ -1,4 +1,5 @@
-//! A cluster that begins with a backup: it is formed without any key, serves no client, and is then restored as every other.
+//! Restoring into a new cluster. The cluster is created empty and closed to clients, then restored
+//! like any other.
 
 use host::{remote_hosts, serde_word};
 use spec::{Binary, ClusterSpec, Loaded};
@@ -19,7 +20,7 @@ use crate::{
 
 const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
 
-/// Whether no cluster has served clients yet: as an agent says, else by the records of this machine.
+/// Whether no cluster has served clients yet, according to an agent or else this machine's records.
 pub(super) async fn is_new(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -73,7 +74,7 @@ async fn check_plan(
     let has_note = |kind: &str| {
         plan["notes"].as_array().is_some_and(|notes| notes.iter().any(|note| note["kind"] == kind))
     };
-    // A real run waits for unreachable hosts. A dry run must not report that nothing is in the way.
+    // A real run waits for unreachable hosts. A dry run must not report success in that case.
     if shown.refused || has_note("blocked") || is_dry_run && has_note("wait") {
         let text =
             format!("nothing was changed: cannot create a new cluster.\n{}", shown.text.trim_end());
@@ -102,7 +103,8 @@ fn is_remote(spec: &ClusterSpec, reach: &AgentOption) -> bool {
     reach.agent.is_some() || is_workstation(spec)
 }
 
-/// The agent that restores. `is_dry_run`: none is started, and none is needed where there is no cluster that one would find.
+/// Connects to the agent that will restore. A dry run starts none, and returns `None` if there is
+/// no agent and no cluster yet.
 pub(super) async fn find_agent(
     spec: &ClusterSpec,
     reach: &AgentOption,
@@ -127,7 +129,7 @@ pub(super) async fn find_agent(
     is_possible(spec).map(|()| None)
 }
 
-/// Only clusters of `etcd-node` can be restored, which is told before another is formed in vain.
+/// Refuses early unless every node runs `etcd-node`, the only binary that can be restored.
 pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
     let Some(node) = spec.nodes.iter().find(|node| node.binary != Binary::InTree) else {
         return Ok(());
@@ -139,7 +141,7 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
     Err(Failure::new(REFUSED, text))
 }
 
-/// Has the agents form the cluster, and follows them.
+/// Asks the agents to create the empty cluster, and follows their progress.
 pub(super) async fn form(
     agent: &mut AgentClient<Channel>,
     reach: &AgentOption,
@@ -164,7 +166,7 @@ pub(super) async fn form(
     };
     let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
     let formed = screen::follow_saying("interrupted", lines, arguments.output, screen).await;
-    // It also fails where the agents have finished an earlier restore meanwhile.
+    // This also fails if the agents have finished an earlier restore in the meantime.
     if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
         && is_new(&loaded.spec, reach, environment).await.unwrap_or(false)
     {

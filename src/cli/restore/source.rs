@@ -1,4 +1,4 @@
-//! What a restore takes the keys from, as a file that the agent reads.
+//! Turns the source of a restore into a snapshot file that the agent can read.
 
 use std::{
     fs, io,
@@ -21,7 +21,7 @@ use crate::{
     outcome::{Failure, USAGE},
 };
 
-/// What upstream's tools have saved, or the state of a backup or of a moment since.
+/// A file or directory saved by etcd's tools, or a state from the backups.
 pub(super) enum Source<'a> {
     File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
     Folder { folder: PathBuf, saved: SavedFolder, bytes: u64 },
@@ -36,7 +36,7 @@ pub(super) struct Form {
 }
 
 impl Source<'_> {
-    /// A file or folder that is read through.
+    /// Reads and validates the path given to `--from-snapshot`.
     pub(super) fn saved(
         path: &Path,
         skip_hash_check: bool,
@@ -56,7 +56,8 @@ impl Source<'_> {
         };
         let packing = Packing::of(disk, &path).map_err(told)?;
         let (facts, bytes) = if let Some(packing) = packing {
-            // Unpacked again after the confirmation, so that no refusal leaves the keys lying about.
+            // It is unpacked again after the confirmation, so that a refusal leaves no plaintext
+            // copy behind.
             let plain = in_scratch(spec, 0, environment, |to| extract(disk, packing, &path, to))?;
             let found = read(&plain);
             disk.remove_file(&plain)?;
@@ -67,7 +68,7 @@ impl Source<'_> {
         Ok(Self::File { file: path, facts, bytes, form: Form { packing, skip_hash_check } })
     }
 
-    /// As a file that the agent can read.
+    /// Returns a plain snapshot, written to a scratch directory if necessary.
     pub(super) fn as_file(
         &self,
         known: &Known,
@@ -95,7 +96,7 @@ impl Source<'_> {
                 })
             }
             Self::Backup(chosen) => {
-                // All of its history is compacted afterwards.
+                // The restore compacts all history anyway.
                 in_scratch(spec, 2 * chosen.bytes, environment, |file| {
                     Ok(known.catalog.unpack_at(
                         &*environment.disk,
@@ -124,7 +125,7 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
-/// The database and all that the log has since, by the node's own tool.
+/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
 fn image(folder: &Path, file: &Path, environment: &Environment) -> Result<(), Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
     let (from, to) =
@@ -154,7 +155,8 @@ impl Drop for Readable {
     }
 }
 
-/// Checks, without creating anything, that some scratch directory has room for the snapshot of a state.
+/// Checks, without creating anything, that some scratch directory has space for the snapshot of a
+/// state.
 pub(super) fn check_room(
     spec: &ClusterSpec,
     chosen: &Chosen<'_>,
@@ -172,7 +174,7 @@ pub(super) fn check_room(
     Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
 }
 
-/// Where an unpacked backup may be for a while: the first of these that has room.
+/// The candidate directories for temporary snapshots, in order of preference.
 fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
     if is_workstation(spec) {
         return vec![std::env::temp_dir()];
@@ -182,7 +184,7 @@ fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
     backup.scratch.clone().map_or_else(folders, |folder| vec![folder])
 }
 
-/// Makes a file of so many bytes in the first folder that has room.
+/// Calls `make` with a path in the first scratch directory that has `bytes` free.
 fn in_scratch(
     spec: &ClusterSpec,
     bytes: u64,
@@ -206,7 +208,8 @@ fn in_scratch(
     Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
 }
 
-/// Removes what interrupted commands of this machine have left in the folder, which others may share; returns how their names begin.
+/// Removes files left by this machine's interrupted restores; other machines may share the
+/// directory. Returns this machine's file name prefix.
 fn clear(disk: &dyn Disk, folder: &Path) -> Result<String, Failure> {
     let machine = nix::unistd::gethostname().map_err(io::Error::from)?;
     let start = format!("restore-{}-", machine.display());
