@@ -28,8 +28,8 @@ use crate::{
 /// The PID file that the replacement init script reads.
 const PID_FILE: &str = "/var/run/etcd-manager.pid";
 /// How long `--undo` waits for a host to restore its original init files.
-const PUT_BACK_MAX: Duration = Duration::from_secs(20);
-const PUT_BACK_PAUSE: Duration = Duration::from_millis(200);
+const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
+const UNDO_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
@@ -84,7 +84,7 @@ pub(crate) async fn adopt(
         return undo(arguments, members, screen).await;
     }
     let (mut agent, outcome) = if members.iter().all(|member| member.found.is_kept) {
-        go_on(arguments, members, screen).await?
+        resume(arguments, members, screen).await?
     } else {
         refuse_hindered(&members)?;
         let draft = Draft::of(arguments, &members, environment)?;
@@ -94,7 +94,7 @@ pub(crate) async fn adopt(
         }
         if arguments.dry_run {
             screen.error(&announcement);
-            return look(arguments, &draft, screen).await;
+            return preview(arguments, &draft, screen).await;
         }
         screen.line(&announcement);
         let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
@@ -122,7 +122,7 @@ async fn adopt_stopped(
     if arguments.dry_run {
         // Only an agent can check the data directories.
         connect::require_agent(&draft.loaded.spec, &arguments.reach).await?;
-        return look(arguments, &draft, screen).await;
+        return preview(arguments, &draft, screen).await;
     }
     let (mut agent, outcome) = take_over(arguments, false, &draft, environment, screen).await?;
     if outcome.code() != 0 {
@@ -152,21 +152,21 @@ async fn confirm_spec(
 
 /// Resumes the adoption of a cluster that is already managed. Uses the applied spec and ignores the
 /// file.
-async fn go_on(
+async fn resume(
     arguments: &Adopt,
     members: Vec<Adoptee>,
     screen: &mut Screen,
 ) -> Result<(AgentClient<Channel>, Outcome), Failure> {
-    let silent = || Failure::new(NO_AGENT, "no agent manages this cluster");
-    let mut agent = members.into_iter().find_map(|member| member.agent).ok_or_else(silent)?;
-    let told = "the cluster is already managed; `etcd-manager spec` prints its spec";
+    let no_agent = || Failure::new(NO_AGENT, "no agent manages this cluster");
+    let mut agent = members.into_iter().find_map(|member| member.agent).ok_or_else(no_agent)?;
+    let message = "the cluster is already managed; `etcd-manager spec` prints its spec";
     if arguments.dry_run {
-        screen.error(told);
-        let in_force = connect::in_force(&mut agent, "").await?;
-        screen.print(&in_force.unwrap_or_default().text);
+        screen.error(message);
+        let applied_spec = connect::applied_spec(&mut agent, "").await?;
+        screen.print(&applied_spec.unwrap_or_default().text);
         return Ok((agent, Outcome::Done));
     }
-    screen.line(told);
+    screen.line(message);
     let timeout_ms = base::millis(arguments.timeout);
     let request = StartRequest { timeout_ms, ..StartRequest::default() };
     let lines = agent.start(request).await?.into_inner();
@@ -175,14 +175,18 @@ async fn go_on(
 }
 
 /// The dry run: prints the spec and checks whether the cluster can be adopted with it.
-async fn look(arguments: &Adopt, draft: &Draft, screen: &mut Screen) -> Result<Outcome, Failure> {
+async fn preview(
+    arguments: &Adopt,
+    draft: &Draft,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
     if draft.is_new {
         screen.print(&draft.loaded.text);
     }
     match connect::find_agent(&draft.loaded.spec, &arguments.reach).await {
         Some(mut agent) => {
-            let told = may_adopt(&mut agent, draft.request(arguments)).await?;
-            screen.error(&told);
+            let message = may_adopt(&mut agent, draft.request(arguments)).await?;
+            screen.error(&message);
         }
         None => screen.error("no agent is running; without --dry-run, one is started"),
     }
@@ -280,15 +284,15 @@ async fn undo(
             screen.line(&format!("{host}: no init files to restore"));
             continue;
         };
-        let deadline = tokio::time::Instant::now() + PUT_BACK_MAX;
-        while !is_put_back(&mut agent, found.pid).await {
+        let deadline = tokio::time::Instant::now() + UNDO_TIMEOUT;
+        while !are_init_files_restored(&mut agent, found.pid).await {
             if tokio::time::Instant::now() >= deadline {
                 let text = format!(
                     "{host} has not restored its original init files. Run `etcd-manager events` for the cause"
                 );
                 return Err(Failure::failed(text));
             }
-            tokio::time::sleep(PUT_BACK_PAUSE).await;
+            tokio::time::sleep(UNDO_POLL_INTERVAL).await;
         }
         for file in starters {
             screen.line(&format!("{host}: restored {}", file.display()));
@@ -298,7 +302,7 @@ async fn undo(
 }
 
 /// Whether the host has restored all init files of the node with this PID.
-async fn is_put_back(agent: &mut AgentClient<Channel>, pid: i32) -> bool {
+async fn are_init_files_restored(agent: &mut AgentClient<Channel>, pid: i32) -> bool {
     let Ok(answer) = agent.found(FoundRequest::default()).await else { return false };
     let found: Vec<FoundMember> =
         serde_json::from_str(&answer.into_inner().json).unwrap_or_default();

@@ -115,15 +115,15 @@ pub(crate) async fn backup(
         BackupVerb::Create(ask) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
             let lines = agent.create_backup(CreateBackupRequest {}).await.map_err(refused)?;
-            let goes_on = "interrupted; the agent continues the backup";
-            screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
+            let interrupted = "interrupted; the agent continues the backup";
+            screen::follow_with_message(interrupted, lines.into_inner(), ask.output, screen).await
         }
         BackupVerb::Verify(Verify { backup, ask }) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
             let request = VerifyBackupRequest { id: backup.clone() };
             let lines = agent.verify_backup(request).await.map_err(refused)?;
-            let goes_on = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
-            screen::follow_saying(goes_on, lines.into_inner(), ask.output, screen).await
+            let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
+            screen::follow_with_message(interrupted, lines.into_inner(), ask.output, screen).await
         }
         BackupVerb::List(arguments) => list::list(arguments, environment, screen).await,
         BackupVerb::Diff(arguments) => diff(arguments, environment, screen).await,
@@ -135,16 +135,16 @@ pub(crate) async fn backup(
 
 fn keygen(out: &Path, disk: &dyn Disk, screen: &mut Screen) -> Result<Outcome, Failure> {
     let ((text, public), name) = (backup::generate_key(), out.display());
-    let told = |error: io::Error| match error.kind() {
+    let to_failure = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::failed(format!(
             "{name} already exists, and existing backups may need that key; choose a new file name"
         )),
         _ => Failure::failed(format!("{name}: {error}")),
     };
-    drop(disk.open(out, Open::CreateNew).map_err(told)?);
+    drop(disk.open(out, Open::CreateNew).map_err(to_failure)?);
     if let Err(error) = disk::replace(disk, out, text.as_bytes()) {
         disk.remove_file(out)?;
-        return Err(told(error));
+        return Err(to_failure(error));
     }
     screen.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key, for `recipients`:"));
     screen.line(&public);

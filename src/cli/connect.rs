@@ -65,24 +65,24 @@ pub(crate) async fn require_agent(
     if let Some(agent) = find_local(spec).await {
         return Ok(agent);
     }
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     for host in hosts(spec) {
         let address = format!("{host}:{}", spec.agent.port);
         match dial(Target { host: &host, address: &address }, reach).await {
             Ok(agent) => return Ok(agent),
-            Err(reason) => silent.push(format!("{address} ({reason})")),
+            Err(reason) => unreachable.push(format!("{address} ({reason})")),
         }
     }
-    Err(Failure::new(NO_AGENT, nobody(spec, &silent)))
+    Err(Failure::new(NO_AGENT, no_agent_message(spec, &unreachable)))
 }
 
 async fn named_agent(address: &str, reach: &AgentOption) -> Result<AgentClient<Channel>, Failure> {
     if address.contains('/') {
-        let silent = || Failure::new(NO_AGENT, format!("no agent answers on {address}"));
-        return find_on(address.into()).await.ok_or_else(silent);
+        let unreachable = || Failure::new(NO_AGENT, format!("no agent answers on {address}"));
+        return find_on(address.into()).await.ok_or_else(unreachable);
     }
-    let silent = |reason| Failure::new(NO_AGENT, format!("no agent on {address}: {reason}"));
-    dial(Target { host: "", address }, reach).await.map_err(silent)
+    let unreachable = |reason| Failure::new(NO_AGENT, format!("no agent on {address}: {reason}"));
+    dial(Target { host: "", address }, reach).await.map_err(unreachable)
 }
 
 /// Connects without a spec, using `--agent` or this host's `agent.toml`. Returns `None` if there is
@@ -166,13 +166,13 @@ pub(crate) async fn answering(
     hosts: &[String],
     reach: &AgentOption,
 ) -> Option<String> {
-    let looks = hosts.iter().map(|host| async move {
+    let probes = hosts.iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
         let agent = dial(Target { host, address: &address }, reach);
         let answer = tokio::time::timeout(OFF_MAX, agent).await;
         matches!(answer, Ok(Ok(_))).then_some(host)
     });
-    let host = join_all(looks).await.into_iter().flatten().next()?;
+    let host = join_all(probes).await.into_iter().flatten().next()?;
     Some(format!("{host} is not lost: its agent answers from this machine"))
 }
 
@@ -252,9 +252,9 @@ async fn find_on(socket: PathBuf) -> Option<AgentClient<Channel>> {
 }
 
 /// Lists the addresses that were tried, with advice.
-fn nobody(spec: &ClusterSpec, silent: &[String]) -> String {
+fn no_agent_message(spec: &ClusterSpec, unreachable: &[String]) -> String {
     let socket = spec.agent.state_dir.join(SOCKET);
-    if silent.is_empty() {
+    if unreachable.is_empty() {
         return format!(
             "no agent answers on {}; run `etcd-manager start` to start one",
             socket.display()
@@ -264,7 +264,7 @@ fn nobody(spec: &ClusterSpec, silent: &[String]) -> String {
         "no agent answers on {} or on {}; start one on each host with `etcd-manager agent \
          --config agent.toml` (docs/agent-toml.md)",
         socket.display(),
-        silent.join(", ")
+        unreachable.join(", ")
     )
 }
 
@@ -402,15 +402,15 @@ fn last_lines(log: &Path, err: &Path) -> String {
 }
 
 /// Loads the spec file. If it is missing, returns the applied spec and the agent that supplied it.
-pub(crate) async fn spec_or_in_force(
+pub(crate) async fn spec_or_applied(
     file: &Path,
     reach: &AgentOption,
 ) -> Result<(ClusterSpec, Option<AgentClient<Channel>>), Failure> {
     if is_missing(file)
         && let Some(mut agent) = agent_without_spec(reach).await?
-        && let Some(told) = in_force(&mut agent, "").await?
+        && let Some(applied) = applied_spec(&mut agent, "").await?
     {
-        return Ok((spec::parse(told.source.as_ref(), &told.text)?.spec, Some(agent)));
+        return Ok((spec::parse(applied.source.as_ref(), &applied.text)?.spec, Some(agent)));
     }
     Ok((spec::load(file)?.spec, None))
 }
@@ -431,7 +431,7 @@ pub(crate) async fn agent_for(
 
 /// Fetches the applied spec and how `text` relates to it. Returns `None` if no spec is applied or
 /// the agent is too old to report it.
-pub(crate) async fn in_force(
+pub(crate) async fn applied_spec(
     agent: &mut AgentClient<Channel>,
     text: &str,
 ) -> Result<Option<SpecResponse>, Failure> {

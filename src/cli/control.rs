@@ -14,7 +14,7 @@ use crate::{
     screen::Screen,
 };
 
-const LOOK_PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const JOINS: &str = "This host's control group will be dissolved. Its agents will join the newer \
                      group and use that group's spec. Data written only on this side of the \
                      split will remain only in the archives.";
@@ -73,7 +73,7 @@ pub(crate) async fn control(arguments: &Control, screen: &mut Screen) -> Result<
 async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Failure> {
     let spec = spec::load_despite_mistakes(&arguments.spec.file())?;
     let answers = connect::answering(&spec, &arguments.confirm_lost, &arguments.reach);
-    let (found, answers) = tokio::join!(look(arguments, &spec), answers);
+    let (found, answers) = tokio::join!(inspect_group(arguments, &spec), answers);
     let (mut found, reach) = found?;
     if found.refused.is_empty() {
         found.refused = answers.unwrap_or_default();
@@ -133,7 +133,7 @@ fn request(arguments: &Recover, spec: &ClusterSpec) -> MajorityRequest {
 
 /// Gets the state of the group from the agent that would start the new one, and returns how to
 /// reach that agent.
-async fn look(
+async fn inspect_group(
     arguments: &Recover,
     spec: &ClusterSpec,
 ) -> Result<(MajorityResponse, AgentOption), Failure> {
@@ -208,7 +208,7 @@ async fn follow(
                     return;
                 }
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let is_in_time = tokio::time::timeout(arguments.timeout, all_there).await.is_ok();

@@ -30,9 +30,9 @@ pub(crate) async fn defrag(arguments: &Defrag, screen: &mut Screen) -> Result<Ou
     let Defrag { compact, output, reach, spec } = arguments;
     let mut agent = connect::agent_for(&spec.file, reach).await?;
     let lines = agent.defragment(DefragmentRequest { compact: *compact }).await.map_err(refused)?;
-    let goes_on =
+    let interrupted =
         "interrupted; the agents continue defragmenting. Run `etcd-manager events` for the result";
-    screen::follow_saying(goes_on, lines.into_inner(), *output, screen).await
+    screen::follow_with_message(interrupted, lines.into_inner(), *output, screen).await
 }
 
 fn refused(status: Status) -> Failure {

@@ -111,12 +111,12 @@ fn show(event: &Event, output: Output, screen: &mut Screen) -> Result<bool, Fail
         Output::Json => {
             serde_json::to_string(event).map_err(|error| Failure::failed(error.to_string()))?
         }
-        Output::Text => in_words(event),
+        Output::Text => as_text(event),
     };
     Ok(screen.copy(format!("{line}\n").as_bytes()))
 }
 
-fn in_words(event: &Event) -> String {
+fn as_text(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
     let at = humantime::format_rfc3339_millis(at);
     let place: Vec<&str> = [&event.host, &event.node]

@@ -325,7 +325,7 @@ async fn ask_agents(
         let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
         let asked = async {
             let mut agent = agent?;
-            if connect::in_force(&mut agent, "").await?.is_none() {
+            if connect::applied_spec(&mut agent, "").await?.is_none() {
                 agents::extend_without_group(listing, spec, &place.reach, environment).await;
                 return Ok(false);
             }
@@ -345,7 +345,7 @@ async fn ask_agents(
 }
 
 pub(crate) async fn spec_of(place: &Where) -> Result<ClusterSpec, Failure> {
-    let (spec, _) = connect::spec_or_in_force(&place.spec.file, &place.reach).await?;
+    let (spec, _) = connect::spec_or_applied(&place.spec.file, &place.reach).await?;
     if spec.backup.is_none() {
         let text = "the spec has no [backup] section; pass `--from DIR` to read backups from a directory (docs/backups.md)";
         return Err(Failure::new(USAGE, text));
@@ -379,10 +379,11 @@ impl<'a> Reader<'a> {
 
     fn object_store(&self, url: &StoreUrl, screen: &mut Screen) -> Result<Vec<Source>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
-        let told = |why: String| Failure::failed(format!("{url}: {why}"));
+        let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
         let credentials = Credentials::load(url, &**disk, self.credentials_file, variables);
-        let bucket =
-            credentials.and_then(|it| Bucket::open(url, &it)).map_err(|it| told(it.to_string()))?;
+        let bucket = credentials
+            .and_then(|it| Bucket::open(url, &it))
+            .map_err(|it| to_failure(it.to_string()))?;
         let mut warnings = Vec::new();
         let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
             warnings.extend(skipped);
@@ -390,7 +391,7 @@ impl<'a> Reader<'a> {
         });
         warnings.dedup();
         warnings.iter().for_each(|warning| screen.error(&format!("warning: {url}: {warning}")));
-        let mut found = found.map_err(|error| told(error.to_string()))?;
+        let mut found = found.map_err(|error| to_failure(error.to_string()))?;
         found.retain(|it| !it.inventory.backups.is_empty());
         Ok(found)
     }

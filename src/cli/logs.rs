@@ -44,7 +44,7 @@ impl Logs {
 }
 
 pub(crate) async fn logs(logs: &Logs, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_in_force(logs.spec_file(), &logs.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(logs.spec_file(), &logs.reach).await?;
     let node = variables::node(&spec, &logs.node)?;
     if logs.reach.agent.is_some() || remote_hosts(&spec).contains(&node.host) {
         let agent = match agent {
@@ -54,8 +54,8 @@ pub(crate) async fn logs(logs: &Logs, screen: &mut Screen) -> Result<Outcome, Fa
         return logs_elsewhere(logs, agent, screen).await;
     }
     let path = found::log_of(&spec, &logs.node);
-    let told = |error| Failure::failed(format!("{}: {error}", path.display()));
-    let mut log = LogReader::open(&path, logs.lines, logs.follow).map_err(told)?;
+    let to_failure = |error| Failure::failed(format!("{}: {error}", path.display()));
+    let mut log = LogReader::open(&path, logs.lines, logs.follow).map_err(to_failure)?;
     let mut interrupts = signal(SignalKind::interrupt())?;
     loop {
         let piece = tokio::select! {

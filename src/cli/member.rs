@@ -222,7 +222,7 @@ async fn newest(
     let Some(mut agent) = connect::find_agent(&own.spec, reach).await else {
         return Ok((own, None));
     };
-    let Some(newest) = connect::in_force(&mut agent, &own.text).await? else {
+    let Some(newest) = connect::applied_spec(&mut agent, &own.text).await? else {
         return Ok((own, None));
     };
     let SpecResponse { text, revision, copy_of, outdated, .. } = newest;
@@ -261,7 +261,7 @@ async fn is_overtaken(
     reach: &AgentOption,
 ) -> bool {
     let Some(mut agent) = connect::find_agent(&own.spec, reach).await else { return false };
-    let newest = connect::in_force(&mut agent, "").await.ok().flatten();
+    let newest = connect::applied_spec(&mut agent, "").await.ok().flatten();
     newest.is_some_and(|newest| Some(newest.revision) != revision && newest.text != text)
 }
 

@@ -104,8 +104,8 @@ pub(crate) async fn recover(
         snapshot: snapshot.clone(),
         ..EvidenceRequest::default()
     };
-    let looks = connect::answering(&spec, &confirm_lost, &arguments.reach);
-    let (evidence, answers) = tokio::join!(agent.evidence(request), looks);
+    let probes = connect::answering(&spec, &confirm_lost, &arguments.reach);
+    let (evidence, answers) = tokio::join!(agent.evidence(request), probes);
     let mut evidence = evidence?.into_inner();
     if evidence.verdict != "serves" && evidence.refused.is_empty() {
         evidence.refused = answers.unwrap_or_default();
@@ -126,10 +126,10 @@ pub(crate) async fn recover(
             Output::Text => screen.line(evidence.text.trim_end()),
         }
         if is_last {
-            return judge(&evidence).map(|()| Outcome::Done);
+            return check_possible(&evidence).map(|()| Outcome::Done);
         }
-        let agreed =
-            judge(&evidence).and_then(|()| consent(arguments, &spec.name, &evidence, screen));
+        let agreed = check_possible(&evidence)
+            .and_then(|()| consent(arguments, &spec.name, &evidence, screen));
         if agreed.is_err() && arguments.output == Output::Json {
             screen.line(&evidence.json);
         }
@@ -146,8 +146,8 @@ pub(crate) async fn recover(
         ..RecoverRequest::default()
     };
     let lines = agent.recover(request).await?.into_inner();
-    let goes_on = "interrupted; the recovery continues. Run the same command to follow it";
-    let followed = screen::follow_saying(goes_on, lines, arguments.output, screen).await;
+    let interrupted = "interrupted; the recovery continues. Run the same command to follow it";
+    let followed = screen::follow_with_message(interrupted, lines, arguments.output, screen).await;
     followed.map_err(|failure| {
         let text =
             format!("{}. Nodes may still be stopped; run the same command to resume", failure.text);
@@ -239,7 +239,7 @@ fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
 }
 
 /// Fails if a recovery is needed but not possible.
-fn judge(evidence: &EvidenceResponse) -> Result<(), Failure> {
+fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if !evidence.refused.is_empty() {
         return Err(Failure::new(REFUSED, evidence.refused.clone()));
     }

@@ -20,7 +20,7 @@ use crate::{
     screen::{self, Screen},
 };
 
-const NOT_TOLD: &str = "no spec has been applied yet, or the agent is too old to report it";
+const NO_APPLIED_SPEC: &str = "no spec has been applied yet, or the agent is too old to report it";
 /// The default `--timeout` of `apply`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
@@ -325,9 +325,9 @@ pub(crate) fn check(file: &Path, screen: &mut Screen) -> Result<Outcome, Failure
 /// Prints the applied spec.
 pub(crate) async fn spec(arguments: &Spec, screen: &mut Screen) -> Result<Outcome, Failure> {
     let mut agent = connect::agent_for(&arguments.spec.file(), &arguments.reach).await?;
-    match connect::in_force(&mut agent, "").await? {
+    match connect::applied_spec(&mut agent, "").await? {
         Some(spec) => screen.print(&spec.text),
-        None => return Err(Failure::failed(NOT_TOLD)),
+        None => return Err(Failure::failed(NO_APPLIED_SPEC)),
     }
     Ok(Outcome::Done)
 }

@@ -165,7 +165,7 @@ async fn restore_cluster(
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
         staged = Box::pin(staged) => staged,
     }?;
-    let done = put_back(&mut agent, &staged, arguments, screen).await;
+    let done = run_restore(&mut agent, &staged, arguments, screen).await;
     // Without a final result, the recovery may be about to begin.
     let is_over = matches!(&done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
     let may_remove = is_over && !is_needed(&mut agent).await;
@@ -315,9 +315,10 @@ async fn refuse_repetition(
     file: &Path,
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let in_force = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
+    let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
     let last = last_recovery(agent).await?;
-    let last = last.filter(|last| last.question.restores() && Some(last.attempt.epoch) == in_force);
+    let last =
+        last.filter(|last| last.question.restores() && Some(last.attempt.epoch) == current_epoch);
     let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
     if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
         return Ok(());
@@ -329,7 +330,7 @@ async fn refuse_repetition(
 }
 
 /// Asks the agents to restore the snapshot, and follows their progress.
-async fn put_back(
+async fn run_restore(
     agent: &mut AgentClient<Channel>,
     snapshot: &Staged,
     arguments: &Restore,
@@ -346,8 +347,9 @@ async fn put_back(
     };
     let done = match agent.recover(request).await {
         Ok(lines) => {
-            let goes_on = "interrupted. If nodes were already stopped, the restore continues: run `etcd-manager recover` to follow it. Otherwise nothing was changed";
-            screen::follow_saying(goes_on, lines.into_inner(), arguments.output, screen).await
+            let interrupted = "interrupted. If nodes were already stopped, the restore continues: run `etcd-manager recover` to follow it. Otherwise nothing was changed";
+            screen::follow_with_message(interrupted, lines.into_inner(), arguments.output, screen)
+                .await
         }
         Err(status) => Err(status.into()),
     };

@@ -137,11 +137,11 @@ pub(crate) async fn follow(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let holds = "interrupted; the agent finishes the current step and then stops. Run `etcd-manager apply` to resume";
-    follow_saying(holds, lines, output, screen).await
+    follow_with_message(holds, lines, output, screen).await
 }
 
 /// Like [`follow`], with the message to print after Ctrl-C.
-pub(crate) async fn follow_saying(
+pub(crate) async fn follow_with_message(
     interrupted: &str,
     mut lines: Streaming<Progress>,
     output: Output,

@@ -71,7 +71,7 @@ pub(crate) async fn environment(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_in_force(&env.spec.file, &env.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.reach).await?;
     let node = node(&spec, &env.node)?;
     let lineage = lineage(&spec, agent, &env.reach, environment).await?;
     let variables = spec::environment(&spec, node, &lineage);
@@ -88,7 +88,7 @@ pub(crate) async fn flags(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_in_force(&flags.spec.file, &flags.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.reach).await?;
     let node = node(&spec, &flags.node)?;
     let lineage = lineage(&spec, agent, &flags.reach, environment).await?;
     let words = spec::command_line(&spec, node, &lineage, &environment.manager);

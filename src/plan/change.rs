@@ -67,7 +67,12 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     in_flight(assessment, forecast, &dropped)?;
     let finished = peer_urls::finish(assessment, forecast);
     for gone in dropped.iter().filter(|it| it.listed.is_none()) {
-        put_away(assessment, forecast, gone.node, "it is no longer in the member list or the spec");
+        archive_former_member(
+            assessment,
+            forecast,
+            gone.node,
+            "it is no longer in the member list or the spec",
+        );
     }
     let healthy = |forecast: &Forecast, it: &DroppedMember<'_>| forecast.is_healthy(it.node);
     // `in_flight` has already removed the learners.
@@ -301,7 +306,7 @@ fn leave_behind(
             "the spec moves it to another host, and its old host is unreachable",
         )?;
     }
-    put_away(assessment, forecast, &node.name, "it is no longer a member");
+    archive_former_member(assessment, forecast, &node.name, "it is no longer a member");
     None
 }
 
@@ -315,7 +320,7 @@ fn remove(
         preconditions::can_leave(assessment, forecast, it.node)?;
     }
     leave(assessment, forecast, it, "it is no longer in the spec")?;
-    put_away(assessment, forecast, it.node, "it is no longer a member");
+    archive_former_member(assessment, forecast, it.node, "it is no longer a member");
     Some(())
 }
 
@@ -344,7 +349,12 @@ fn leave(
 
 /// Archives a former member's data. If its host is unreachable, this waits without blocking other
 /// steps.
-fn put_away(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str, why: &str) {
+fn archive_former_member(
+    assessment: &Assessment<'_>,
+    forecast: &mut Forecast,
+    node: &str,
+    why: &str,
+) {
     let unknown = match assessment.observation.node(node).map(|seen| &seen.process) {
         Some(Fact::Known(_)) => {
             if preconditions::can_leave(assessment, forecast, node).is_some() {

@@ -160,7 +160,7 @@ fn bootstraps<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a [String]> {
 }
 
 /// For a `destroy` plan: the nodes that it archives, and whether it ends the lineage.
-fn put_away<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
+fn archived_by_destroy<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
     let nodes: BTreeSet<&str> = case
         .actions()
         .filter_map(|action| match action {
@@ -245,7 +245,7 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
 /// R2: ending a lineage is the last step, and follows the archiving of every node. Any remaining
 /// data could be started alongside a new cluster.
 fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
-    let Some((nodes, ends)) = put_away(case) else { return Vec::new() };
+    let Some((nodes, ends)) = archived_by_destroy(case) else { return Vec::new() };
     let is_end = |action: &Action| {
         matches!(action, Action::PutAway { .. } | Action::EndLineage | Action::StartAgent)
     };
@@ -304,7 +304,7 @@ fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
 /// R4, R12: `destroy` archives nothing while any node runs or answers, and never archives foreign
 /// data.
 fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
-    let Some((nodes, _)) = put_away(case) else { return Vec::new() };
+    let Some((nodes, _)) = archived_by_destroy(case) else { return Vec::new() };
     let mut notes = Vec::new();
     for node in &case.observation.nodes {
         if !matches!(node.process, Fact::Known(Process::Stopped { .. } | Process::Removed)) {

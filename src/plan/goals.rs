@@ -389,7 +389,11 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
         }
     }
     forecast.notes.extend(
-        assessment.observation.nodes.iter().filter_map(|node| in_the_way(assessment, &node.name)),
+        assessment
+            .observation
+            .nodes
+            .iter()
+            .filter_map(|node| destroy_obstacle(assessment, &node.name)),
     );
     if !forecast.notes.is_empty() {
         return forecast;
@@ -405,13 +409,13 @@ pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
     }
     let forecast = stop(assessment, &all);
     if forecast.steps.is_empty() && forecast.notes.is_empty() {
-        put_away(assessment, forecast)
+        archive_all(assessment, forecast)
     } else {
         forecast
     }
 }
 
-fn put_away(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
+fn archive_all(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
     if assessment.observation.members.known().is_some() {
         let text = "the cluster still answers, although all managed nodes are stopped".to_owned();
         let remedy = "stop the unmanaged member, or remove it with `etcdctl member remove`";
@@ -427,7 +431,7 @@ fn put_away(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast {
 }
 
 /// Refuses to archive a directory that is not known to be the node's own.
-fn in_the_way(assessment: &Assessment<'_>, name: &str) -> Option<Note> {
+fn destroy_obstacle(assessment: &Assessment<'_>, name: &str) -> Option<Note> {
     let (kind, text, remedy) = match assessment.condition(name)?.dir {
         DirState::Foreign => (
             NoteKind::Blocked,

@@ -146,7 +146,7 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
 }
 
 /// Whether the member list is known and has different peer URLs for this node from the spec.
-pub(crate) fn is_untold(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
+pub(crate) fn has_outdated_peer_urls(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
     listed(assessment, &node.name)
         .is_some_and(|member| !same_set(&member.peer_urls, &node.advertise_peer_urls))
 }
@@ -161,7 +161,7 @@ pub(crate) fn permitted(
     if !may_change_members(assessment) {
         return None;
     }
-    let text = match ill_beside(assessment, forecast, target) {
+    let text = match unhealthy_others(assessment, forecast, target) {
         ..=0 => return Some(()),
         1 => "its membership change is waiting for an unhealthy voter to recover".to_owned(),
         ill => {
@@ -174,11 +174,11 @@ pub(crate) fn permitted(
 
 /// Like [`permitted`], but adds no note.
 pub(crate) fn is_permitted(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> bool {
-    may_change_members(assessment) && ill_beside(assessment, forecast, target) <= 0
+    may_change_members(assessment) && unhealthy_others(assessment, forecast, target) <= 0
 }
 
 /// The number of unhealthy voters that block a change to `target`.
-fn ill_beside(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> i64 {
+fn unhealthy_others(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> i64 {
     let healthy = i64::try_from(forecast.healthy().len()).unwrap_or(i64::MAX);
     let is_voter = listed(assessment, target).is_some_and(|member| !member.learner);
     let excused = i64::from(is_voter && !forecast.is_healthy(target));

@@ -8,7 +8,7 @@ use crate::{
     action::Action,
     assessment::Assessment,
     forecast::Forecast,
-    membership::{is_permitted, is_untold, listed, permitted},
+    membership::{has_outdated_peer_urls, is_permitted, listed, permitted},
     relocate, restart,
     table::NodeDecision,
 };
@@ -23,9 +23,9 @@ pub(crate) fn finish(assessment: &Assessment<'_>, forecast: &mut Forecast) -> bo
     let mut is_done = true;
     for node in assessment.with(|decision| decision == NodeDecision::Restart) {
         let changes = assessment.changes(&node.name);
-        let is_told =
-            changes.iter().any(|change| change.what == FLAG) && !is_untold(assessment, node);
-        if is_told {
+        let is_updated = changes.iter().any(|change| change.what == FLAG)
+            && !has_outdated_peer_urls(assessment, node);
+        if is_updated {
             let before = forecast.steps.len();
             let reason = SERVES.to_owned();
             restart::one(
@@ -49,15 +49,16 @@ pub(crate) fn begin(
 ) -> Option<()> {
     let leader = assessment.leader();
     for node in assessment.with(|decision| decision == NodeDecision::Keep) {
-        if is_untold(assessment, node) {
+        if has_outdated_peer_urls(assessment, node) {
             permitted(assessment, forecast, &node.name)?;
-            tell(assessment, forecast, node);
+            update_member(assessment, forecast, node);
         }
     }
     let mut nodes = assessment.with(|decision| decision == NodeDecision::Restart);
     nodes.sort_by_key(|node| Some(node.name.as_str()) == leader);
     for node in nodes {
-        if !is_untold(assessment, node) || !finished && forecast.is_healthy(&node.name) {
+        if !has_outdated_peer_urls(assessment, node) || !finished && forecast.is_healthy(&node.name)
+        {
             continue;
         }
         if relocate::is_hindered(assessment, forecast, node)
@@ -67,7 +68,7 @@ pub(crate) fn begin(
         }
         permitted(assessment, forecast, &node.name)?;
         restart::hand_over(assessment, forecast, &node.name, &|other| other != node.name);
-        tell(assessment, forecast, node);
+        update_member(assessment, forecast, node);
         let changes = assessment.changes(&node.name);
         forecast.step(restart::again(assessment, node, changes, None), SERVES);
     }
@@ -76,12 +77,12 @@ pub(crate) fn begin(
 
 /// Updates a stopped node's peer URLs before it starts, so that its peers can reach it.
 pub(crate) fn before_start(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
-    if is_untold(assessment, node) && is_permitted(assessment, forecast, &node.name) {
-        tell(assessment, forecast, node);
+    if has_outdated_peer_urls(assessment, node) && is_permitted(assessment, forecast, &node.name) {
+        update_member(assessment, forecast, node);
     }
 }
 
-fn tell(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
+fn update_member(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
     let Some(member) = listed(assessment, &node.name) else { return };
     let reason =
         format!("its peer URLs in the spec have changed from {}", member.peer_urls.join(","));

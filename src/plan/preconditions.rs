@@ -15,7 +15,7 @@ use crate::{
 /// The minimum space that a member needs in addition to its database: one WAL segment.
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
 const OUTSIDE: &str = "stop the node, mount that file system outside the data directory, set `wal-dir` to it, then apply again";
-const MAKE_ROOM: &str =
+const FREE_SPACE: &str =
     "free disk space (`etcd-manager archives list` shows archived data), then apply again";
 const MIB: u64 = 1024 * 1024;
 
@@ -70,7 +70,7 @@ pub(crate) fn note_changes(assessment: &Assessment<'_>, forecast: &mut Forecast)
         comes.map(Some).contains(&decision)
             || assessment.is_renewed(&node.name)
             || membership::listed(assessment, &node.name).is_some_and(|member| member.learner)
-            || membership::is_untold(assessment, node)
+            || membership::has_outdated_peer_urls(assessment, node)
     };
     let changed = assessment.spec.nodes.iter().filter(is_changed).map(|node| node.name.as_str());
     let is_list_known = assessment.observation.members.known().is_some();
@@ -179,7 +179,7 @@ pub(crate) fn can_join(
         needed.div_ceil(MIB),
         free / MIB
     );
-    forecast.notes.push(blocked(node, text, MAKE_ROOM));
+    forecast.notes.push(blocked(node, text, FREE_SPACE));
     None
 }
 

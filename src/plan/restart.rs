@@ -20,7 +20,7 @@ use crate::{
 pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let done = |name: &str| forecast.steps.iter().any(|step| step.action.restarted() == Some(name));
     let mut nodes = assessment.with(|decision| decision == NodeDecision::Restart);
-    nodes.retain(|node| !done(&node.name) && !membership::is_untold(assessment, node));
+    nodes.retain(|node| !done(&node.name) && !membership::has_outdated_peer_urls(assessment, node));
     restart_order(assessment, &mut nodes, |name| forecast.is_healthy(name));
     let soaked = soaked(assessment, &nodes).map(str::to_owned);
     for node in nodes {

@@ -134,7 +134,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
         && tls.is_none()
         && !listen.value.ip().is_loopback()
     {
-        judge_plain_text(listen, insecure, report);
+        check_plaintext(listen, insecure, report);
     }
     let metrics = places::metrics(agent, report);
     let state_dir = state_dir?.value;
@@ -166,7 +166,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
 }
 
 /// Plaintext beyond loopback is an error, or a warning with `insecure`.
-fn judge_plain_text(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
+fn check_plaintext(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
     let address = listen.value;
     if insecure {
         let reason = format!(

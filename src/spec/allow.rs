@@ -53,7 +53,7 @@ impl Allow {
 
     /// Checks that this host may run a node of the spec.
     pub fn permits(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<(), String> {
-        self.judge(&Asked::of_spec(spec, node), &node.host)
+        self.check(&Asked::of_spec(spec, node), &node.host)
     }
 
     /// Checks that this host may start a process, whatever requested it. `in_tree` is the path of
@@ -66,13 +66,13 @@ impl Allow {
         in_tree: &Path,
         host: &str,
     ) -> Result<(), String> {
-        self.judge(&Asked::of_start(launch, place, log, in_tree), host)
+        self.check(&Asked::of_start(launch, place, log, in_tree), host)
     }
 
     /// Checks that a directory may be archived. Links are resolved again, because they may have
     /// changed since the node started.
     pub fn permits_archive(&self, dir: &Path, host: &str) -> Result<(), String> {
-        self.judge_dir(dir, host)?;
+        self.check_dir(dir, host)?;
         let folder = Folder::find(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         is_no_link(&folder.archive_root())
     }
@@ -82,27 +82,27 @@ impl Allow {
         if folder.file_name() != Some(ARCHIVE.as_ref()) {
             return Err(format!("{} is not named {ARCHIVE:?}", folder.display()));
         }
-        self.judge_written(folder, host)?;
+        self.check_written(folder, host)?;
         is_no_link(folder)
     }
 
     /// Checks that backups may be written to a directory.
     pub fn permits_backup(&self, folder: &Path, host: &str) -> Result<(), String> {
-        self.judge_dir(folder, host).map(drop)
+        self.check_dir(folder, host).map(drop)
     }
 
     /// Checks that the agent may read a file that the spec names.
     pub fn permits_read(&self, file: &Path, host: &str) -> Result<(), String> {
-        self.judge_read(file, host)
+        self.check_read(file, host)
     }
 
-    fn judge(&self, asked: &Asked, host: &str) -> Result<(), String> {
+    fn check(&self, asked: &Asked, host: &str) -> Result<(), String> {
         if let Some(binary) = &asked.binary
             && !self.binaries.iter().any(|allowed| binary.starts_with(allowed))
         {
             return Err(refusal(&binary.display().to_string(), "binaries", host));
         }
-        self.judge_user(asked.user.as_deref(), Uid::effective(), host)?;
+        self.check_user(asked.user.as_deref(), Uid::effective(), host)?;
         if let Some(allowed) = &self.environment {
             let is_allowed = |name: &String| variables::is_harmless(name) || allowed.contains(name);
             if let Some(name) = asked.variables.iter().find(|name| !is_allowed(name)) {
@@ -110,20 +110,20 @@ impl Allow {
             }
         }
         for dir in &asked.dirs {
-            self.judge_dir(dir, host)?;
+            self.check_dir(dir, host)?;
         }
         for file in &asked.written {
             let file = file.as_ref().map_err(|reason| {
                 format!("{reason}, so it cannot be checked against the paths that agent.toml on {host} allows")
             })?;
-            self.judge_written(file, host)?;
+            self.check_written(file, host)?;
         }
-        asked.read.iter().try_for_each(|file| self.judge_read(file, host))
+        asked.read.iter().try_for_each(|file| self.check_read(file, host))
     }
 
     /// Checks a directory that a node will own entirely.
-    fn judge_dir(&self, dir: &Path, host: &str) -> Result<(), String> {
-        let found = self.judge_written(dir, host)?;
+    fn check_dir(&self, dir: &Path, host: &str) -> Result<(), String> {
+        let found = self.check_written(dir, host)?;
         match self.own.iter().filter_map(|own| real(own).ok()).find(|own| own.starts_with(&found)) {
             Some(own) => Err(format!(
                 "{} contains {}, which is reserved for the agent",
@@ -135,9 +135,9 @@ impl Allow {
     }
 
     /// Checks a path that will be written, and returns it with links resolved.
-    fn judge_written(&self, path: &Path, host: &str) -> Result<PathBuf, String> {
+    fn check_written(&self, path: &Path, host: &str) -> Result<PathBuf, String> {
         let found = real(path)?;
-        self.judge_own(path, &found)?;
+        self.check_not_reserved(path, &found)?;
         if self.data_roots.as_ref().is_some_and(|roots| !is_below(&found, roots)) {
             return Err(format!(
                 "{} is outside the `data-roots` that agent.toml on {host} allows",
@@ -147,23 +147,23 @@ impl Allow {
         Ok(found)
     }
 
-    fn judge_read(&self, path: &Path, host: &str) -> Result<(), String> {
+    fn check_read(&self, path: &Path, host: &str) -> Result<(), String> {
         let found = real(path)?;
-        self.judge_own(path, &found)?;
+        self.check_not_reserved(path, &found)?;
         if self.files.as_ref().is_some_and(|files| !is_below(&found, files)) {
             return Err(refusal(&with_target(path, &found), "files", host));
         }
         Ok(())
     }
 
-    fn judge_own(&self, path: &Path, found: &Path) -> Result<(), String> {
+    fn check_not_reserved(&self, path: &Path, found: &Path) -> Result<(), String> {
         if is_below(found, &self.own) {
             return Err(format!("{} is reserved for the agent", with_target(path, found)));
         }
         Ok(())
     }
 
-    fn judge_user(&self, wanted: Option<&str>, agent: Uid, host: &str) -> Result<(), String> {
+    fn check_user(&self, wanted: Option<&str>, agent: Uid, host: &str) -> Result<(), String> {
         let Some(users) = &self.users else { return Ok(()) };
         let own = || match User::from_uid(agent) {
             Ok(Some(user)) => user.name,

@@ -44,7 +44,7 @@ codes! {
     FoldersOverlap = "E-SPEC-11",
     UnknownFlag = "E-SPEC-12",
     FlagValue = "E-SPEC-13",
-    FlagNotYours = "E-SPEC-14",
+    ReservedFlag = "E-SPEC-14",
     NoNodes = "E-SPEC-15",
     MemberCount = "E-SPEC-16",
     IllegalUser = "E-SPEC-17",

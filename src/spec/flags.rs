@@ -52,7 +52,7 @@ pub(crate) const PRODUCT_DEFAULTS: &[(&str, &str, &str)] = &[
 ];
 
 /// Flags that a spec may not set, each with the alternative.
-const NOT_YOURS: &[(&str, &str)] = &[
+const RESERVED: &[(&str, &str)] = &[
     ("name", "use `name` of the [[node]]"),
     ("data-dir", "use `data-dir` of the [[node]]"),
     ("wal-dir", "use `wal-dir` of the [[node]]"),
@@ -91,8 +91,8 @@ const ELECTION_MS: u64 = 1000;
 const ELECTION_MS_MAX: u64 = 50_000;
 
 /// Whether a spec may not set this flag.
-pub(crate) fn is_not_yours(name: &str) -> bool {
-    NOT_YOURS.iter().any(|(flag, _)| *flag == name)
+pub(crate) fn is_reserved(name: &str) -> bool {
+    RESERVED.iter().any(|(flag, _)| *flag == name)
 }
 
 /// Checks `[defaults.flags]` and `[defaults.environment]`, once for all nodes.
@@ -139,9 +139,9 @@ fn check_flags(section: &Section, report: &mut Report<'_>) {
     let Some(flags) = section.pairs("flags") else { return };
     for (name, value) in flags.value {
         let bare = name.value.trim_start_matches('-');
-        if let Some((_, instead)) = NOT_YOURS.iter().find(|(flag, _)| *flag == bare) {
+        if let Some((_, instead)) = RESERVED.iter().find(|(flag, _)| *flag == bare) {
             let reason = format!("the flag `{bare}` cannot be set in the spec");
-            report.error(Code::FlagNotYours, &name.span, reason, *instead);
+            report.error(Code::ReservedFlag, &name.span, reason, *instead);
             continue;
         }
         match table::find(&name.value) {

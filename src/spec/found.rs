@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::{
     ClusterSpec, Lineage,
-    flags::{PRODUCT_DEFAULTS, is_not_yours},
+    flags::{PRODUCT_DEFAULTS, is_reserved},
     launch::{Launch, LaunchChange, launch},
     places::AGENT_PORT,
     tls::{CLIENT_FLAGS, FILES, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare},
@@ -90,7 +90,7 @@ impl FoundNode {
             environment.insert(name.clone(), value);
         }
         for (name, value) in &self.flags {
-            let Some(flag) = flags::find(name).filter(|flag| !is_not_yours(flag.name)) else {
+            let Some(flag) = flags::find(name).filter(|flag| !is_reserved(flag.name)) else {
                 continue;
             };
             if !flag.is_same(value, flag.default_of(&self.version)) {
@@ -105,7 +105,7 @@ impl FoundNode {
         let is_of_tls =
             |name: &str| has_tls && (CLIENT_FLAGS.contains(&name) || PEER_FLAGS.contains(&name));
         let given = self.flags.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let given = given.filter(|(name, _)| !is_not_yours(name) && !is_of_tls(name));
+        let given = given.filter(|(name, _)| !is_reserved(name) && !is_of_tls(name));
         let unset = PRODUCT_DEFAULTS.iter().filter_map(|(name, ours, _)| {
             let flag = flags::find(name).filter(|_| !self.flags.contains_key(*name))?;
             let value = flag.default_of(&self.version);

@@ -49,7 +49,7 @@ pub(crate) async fn gather(
     environment: &Environment,
 ) -> Result<Vec<Adoptee>, Failure> {
     let mut hosts: BTreeMap<String, HostFound> = BTreeMap::new();
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     for endpoint in &arguments.endpoints {
         let Some((host, port)) = host_and_port(endpoint) else {
             let text = format!(
@@ -57,18 +57,18 @@ pub(crate) async fn gather(
             );
             return Err(Failure::new(USAGE, text));
         };
-        match look_at(host, arguments, environment).await {
+        match inspect_host(host, arguments, environment).await {
             Ok(found) => {
                 let first = serving(&found, port).cloned();
-                let nobody = || Failure::failed(nothing_runs(host, &found));
-                let first = first.ok_or_else(nobody)?;
+                let not_found = || Failure::failed(explain_missing(host, &found));
+                let first = first.ok_or_else(not_found)?;
                 hosts.insert(host.to_owned(), found);
                 return members(&first, hosts, arguments, environment).await;
             }
-            Err(reason) => silent.push(reason),
+            Err(reason) => unreachable.push(reason),
         }
     }
-    Err(Failure::new(NO_AGENT, silent.join("; ")))
+    Err(Failure::new(NO_AGENT, unreachable.join("; ")))
 }
 
 async fn members(
@@ -105,9 +105,9 @@ async fn members(
     }
     // If all members are on one machine, the adoption starts the agent itself.
     let places: BTreeSet<&String> = adoptees.iter().map(|adoptee| &adoptee.host).collect();
-    let silent = adoptees.iter().filter(|it| places.len() > 1 && it.agent.is_none());
+    let unreachable = adoptees.iter().filter(|it| places.len() > 1 && it.agent.is_none());
     missing.extend(
-        silent
+        unreachable
             .map(|it| format!("{}: no agent answers on {}; {START_ONE}", it.listed.name, it.host)),
     );
     if missing.is_empty() { Ok(adoptees) } else { Err(Failure::new(NO_AGENT, missing.join("\n"))) }
@@ -127,7 +127,7 @@ async fn host_of(
     let mut reasons = Vec::new();
     for host in places {
         if !hosts.contains_key(host) {
-            match look_at(host, arguments, environment).await {
+            match inspect_host(host, arguments, environment).await {
                 Ok(found) => drop(hosts.insert(host.to_owned(), found)),
                 Err(reason) => {
                     reasons.push(reason);
@@ -141,7 +141,7 @@ async fn host_of(
             let (host, agent) = (there.host.clone(), there.agent.clone());
             return Ok(Adoptee { host, agent, listed: member.clone(), found: found.clone() });
         }
-        reasons.push(nothing_runs(host, there));
+        reasons.push(explain_missing(host, there));
     }
     Err(reasons.join("; "))
 }
@@ -159,7 +159,7 @@ fn serving<'a>(found: &'a HostFound, port: &str) -> Option<&'a FoundMember> {
 }
 
 /// Explains why a member was not found on a host.
-fn nothing_runs(host: &str, there: &HostFound) -> String {
+fn explain_missing(host: &str, there: &HostFound) -> String {
     if !there.trouble.is_empty() {
         return format!("{host}: {}", there.trouble.join("; "));
     }
@@ -188,7 +188,7 @@ fn nothing_runs(host: &str, there: &HostFound) -> String {
 }
 
 /// Asks the host's agent for its etcd processes. Inspects this machine directly if it has no agent.
-async fn look_at(
+async fn inspect_host(
     host: &str,
     arguments: &Adopt,
     environment: &Environment,
@@ -218,15 +218,15 @@ async fn ask(
     mut agent: AgentClient<Channel>,
     trusted: Option<PathBuf>,
 ) -> Result<HostFound, String> {
-    let told = |status: tonic::Status| {
+    let describe = |status: tonic::Status| {
         if status.code() == tonic::Code::Unimplemented {
             return format!("the agent on {host} is too old to adopt a cluster; upgrade it first");
         }
         format!("agent on {host}: {}", status.message())
     };
-    let name = agent.hello(HelloRequest {}).await.map_err(told)?.into_inner().host;
+    let name = agent.hello(HelloRequest {}).await.map_err(describe)?.into_inner().host;
     let trusted = trusted.map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
-    let answer = agent.found(FoundRequest { trusted }).await.map_err(told)?.into_inner();
+    let answer = agent.found(FoundRequest { trusted }).await.map_err(describe)?.into_inner();
     let members = serde_json::from_str(&answer.json).map_err(|error| {
         format!("cannot parse the process list from the agent on {host}: {error}")
     })?;

@@ -195,7 +195,7 @@ impl Store {
     }
 
     /// Moves a file or directory into the archive under an unused name.
-    pub(crate) fn put_away(&self, from: &str, label: &str) -> Result<(), PkiError> {
+    pub(crate) fn move_to_archive(&self, from: &str, label: &str) -> Result<(), PkiError> {
         let archive = self.dir.join(ARCHIVE);
         let made = self.disk.create_dir_all(&archive);
         made.map_err(|source| PkiError::Disk { path: archive.clone(), source })?;

@@ -126,7 +126,7 @@ impl Store {
         } else if self.exists(&key)? {
             // An orphaned key, perhaps from an interrupted run, is never overwritten.
             let label = format!("{}-{stem}-key", folder.replace('/', "-"));
-            self.put_away(&format!("{folder}/{stem}-key.pem"), &label)?;
+            self.move_to_archive(&format!("{folder}/{stem}-key.pem"), &label)?;
         }
         authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
         Ok(IssuedFile {

@@ -78,7 +78,7 @@ impl Store {
                  certificates and keys to their hosts, then run `pki rotate drop --carried`",
             ),
             (RotationPhase::Reissue, RotationState::Trusting) => {
-                self.put_away(AUTHORITY, AUTHORITY)?;
+                self.move_to_archive(AUTHORITY, AUTHORITY)?;
                 self.rename(NEXT, AUTHORITY)?;
                 self.reissue()
             }

@@ -165,7 +165,7 @@ pub(super) async fn form(
         _ => status.into(),
     };
     let lines = agent.prepare_restore(request).await.map_err(refused)?.into_inner();
-    let formed = screen::follow_saying("interrupted", lines, arguments.output, screen).await;
+    let formed = screen::follow_with_message("interrupted", lines, arguments.output, screen).await;
     // This also fails if the agents have finished an earlier restore in the meantime.
     if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
         && is_new(&loaded.spec, reach, environment).await.unwrap_or(false)

@@ -44,26 +44,26 @@ impl Source<'_> {
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let disk = &*environment.disk;
-        let told = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
-        let path = fs::canonicalize(path).map_err(told)?;
+        let to_failure = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
+        let path = fs::canonicalize(path).map_err(to_failure)?;
         if path.is_dir() {
-            let saved = look_into(disk, &path).map_err(told)?;
+            let saved = look_into(disk, &path).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             return Ok(Self::Folder { folder: path, saved, bytes });
         }
         let read = |file: &Path| -> io::Result<_> {
             Ok((read_saved_file(disk, file, skip_hash_check)?, disk.open(file, Open::Read)?.len()?))
         };
-        let packing = Packing::of(disk, &path).map_err(told)?;
+        let packing = Packing::of(disk, &path).map_err(to_failure)?;
         let (facts, bytes) = if let Some(packing) = packing {
             // It is unpacked again after the confirmation, so that a refusal leaves no plaintext
             // copy behind.
             let plain = in_scratch(spec, 0, environment, |to| extract(disk, packing, &path, to))?;
             let found = read(&plain);
             disk.remove_file(&plain)?;
-            found.map_err(told)?
+            found.map_err(to_failure)?
         } else {
-            read(&path).map_err(told)?
+            read(&path).map_err(to_failure)?
         };
         Ok(Self::File { file: path, facts, bytes, form: Form { packing, skip_hash_check } })
     }

@@ -54,7 +54,7 @@ impl Host {
 
     /// Checks a modified node both as a spec and as a start request, and asserts that the results
     /// agree.
-    fn says(&self, change: impl Fn(&mut ClusterSpec, &mut NodeSpec)) -> Result<(), String> {
+    fn check(&self, change: impl Fn(&mut ClusterSpec, &mut NodeSpec)) -> Result<(), String> {
         let (mut spec, mut node) = self.spec();
         change(&mut spec, &mut node);
         spec.nodes[0] = node.clone();
@@ -69,48 +69,48 @@ impl Host {
         by_order
     }
 
-    fn says_to_flag(&self, flag: &str, value: &str) -> Result<(), String> {
-        self.says(|_, node| drop(node.flags.insert(flag.to_owned(), value.to_owned())))
+    fn check_flag(&self, flag: &str, value: &str) -> Result<(), String> {
+        self.check(|_, node| drop(node.flags.insert(flag.to_owned(), value.to_owned())))
     }
 }
 
 #[test]
 fn a_spec_may_only_choose_among_what_the_host_allows() {
     let host = Host::new();
-    assert_eq!(host.says(|_, _| {}), Ok(()));
-    assert_eq!(host.says(|_, node| node.binary = Binary::Path("/usr/bin/etcd".into())), Ok(()));
-    let refused = host.says(|_, node| node.binary = Binary::Path("/tmp/etcd".into())).unwrap_err();
+    assert_eq!(host.check(|_, _| {}), Ok(()));
+    assert_eq!(host.check(|_, node| node.binary = Binary::Path("/usr/bin/etcd".into())), Ok(()));
+    let refused = host.check(|_, node| node.binary = Binary::Path("/tmp/etcd".into())).unwrap_err();
     assert!(refused.contains("/tmp/etcd is not among the `binaries`"), "{refused}");
     let beside = host.text("srvx/n1");
-    let refused = host.says(|_, node| node.data_dir = beside.clone().into()).unwrap_err();
+    let refused = host.check(|_, node| node.data_dir = beside.clone().into()).unwrap_err();
     assert!(refused.contains("data-roots"), "{refused}");
-    assert!(host.says(|_, node| node.wal_dir = Some("/var/w".into())).is_err());
-    assert!(host.says(|spec, _| spec.log.dir = "/var/log".into()).is_err());
+    assert!(host.check(|_, node| node.wal_dir = Some("/var/w".into())).is_err());
+    assert!(host.check(|spec, _| spec.log.dir = "/var/log".into()).is_err());
 }
 
 #[test]
 fn variables_are_harmless_or_named_where_the_host_has_a_list() {
     let mut host = Host::new();
-    let says = |host: &Host, name: &str| {
+    let check = |host: &Host, name: &str| {
         let set = |_: &mut ClusterSpec, node: &mut NodeSpec| {
             node.environment.insert(name.to_owned(), "x".to_owned());
         };
-        host.says(set).is_ok()
+        host.check(set).is_ok()
     };
     for (name, allowed) in
         [("GOGC", true), ("PATH", true), ("HTTP_PROXY", false), ("LD_PRELOAD", false)]
     {
-        assert_eq!(says(&host, name), allowed, "{name}");
+        assert_eq!(check(&host, name), allowed, "{name}");
     }
     host.allow.environment = None;
-    assert!(says(&host, "HTTP_PROXY") && says(&host, "LD_PRELOAD"), "not limited");
+    assert!(check(&host, "HTTP_PROXY") && check(&host, "LD_PRELOAD"), "not limited");
 }
 
 #[test]
 fn outputs_of_the_log_are_streams_or_plain_paths_below_the_roots() {
     let host = Host::new();
     for good in ["stderr", "default", "stdout,systemd/journal", &host.text("srv/n1.log")] {
-        assert_eq!(host.says_to_flag("log-outputs", good), Ok(()), "{good}");
+        assert_eq!(host.check_flag("log-outputs", good), Ok(()), "{good}");
     }
     for bad in [
         "/etc/cron.d/x".to_owned(),
@@ -121,7 +121,7 @@ fn outputs_of_the_log_are_streams_or_plain_paths_below_the_roots() {
         host.text("srv/../else/x"),
         "x.log".to_owned(),
     ] {
-        assert!(host.says_to_flag("log-outputs", &bad).is_err(), "{bad}");
+        assert!(host.check_flag("log-outputs", &bad).is_err(), "{bad}");
     }
 }
 
@@ -133,13 +133,13 @@ fn links_are_checked_by_their_targets() {
     symlink(host.at("nowhere"), host.at("srv/dangling")).unwrap();
     fs::create_dir_all(host.at("srv/in")).unwrap();
     for dir in ["srv/out", "srv/out/n1", "srv/dangling", "srv/dangling/n1"] {
-        let refused = host.says(|_, node| node.data_dir = host.at(dir)).unwrap_err();
+        let refused = host.check(|_, node| node.data_dir = host.at(dir)).unwrap_err();
         assert!(refused.contains(&host.text(dir)), "{refused}");
-        assert!(host.says(|_, node| node.wal_dir = Some(host.at(dir))).is_err());
+        assert!(host.check(|_, node| node.wal_dir = Some(host.at(dir))).is_err());
     }
-    let refused = host.says(|_, node| node.data_dir = host.at("srv/out/n1")).unwrap_err();
+    let refused = host.check(|_, node| node.data_dir = host.at("srv/out/n1")).unwrap_err();
     assert!(refused.contains(&format!("which resolves to {}", host.text("else/n1"))), "{refused}");
-    assert_eq!(host.says(|_, node| node.data_dir = host.at("in/n1")), Ok(()));
+    assert_eq!(host.check(|_, node| node.data_dir = host.at("in/n1")), Ok(()));
 }
 
 #[test]
@@ -159,39 +159,39 @@ fn a_directory_replaced_by_a_link_is_not_archived() {
 #[test]
 fn reads_are_limited_and_the_agents_paths_are_reserved() {
     let host = Host::new();
-    assert_eq!(host.says_to_flag("client-crl-file", &host.text("pki/crl.pem")), Ok(()));
-    assert!(host.says_to_flag("client-crl-file", "/etc/shadow").is_err());
+    assert_eq!(host.check_flag("client-crl-file", &host.text("pki/crl.pem")), Ok(()));
+    assert!(host.check_flag("client-crl-file", "/etc/shadow").is_err());
     let jwt = |key: String| format!("jwt,pub-key={key},sign-method=RS256");
-    assert_eq!(host.says_to_flag("auth-token", &jwt(host.text("pki/jwt.pem"))), Ok(()));
-    assert!(host.says_to_flag("auth-token", &jwt("/root/key".to_owned())).is_err());
-    let refused = host.says_to_flag("cert-file", &host.text("pki/agent-key.pem")).unwrap_err();
+    assert_eq!(host.check_flag("auth-token", &jwt(host.text("pki/jwt.pem"))), Ok(()));
+    assert!(host.check_flag("auth-token", &jwt("/root/key".to_owned())).is_err());
+    let refused = host.check_flag("cert-file", &host.text("pki/agent-key.pem")).unwrap_err();
     assert!(refused.contains("reserved for the agent"), "{refused}");
     let mut open = Host::new();
     open.allow.data_roots = None;
     open.allow.files = None;
-    assert_eq!(open.says_to_flag("client-crl-file", "/etc/crl.pem"), Ok(()), "not limited");
+    assert_eq!(open.check_flag("client-crl-file", "/etc/crl.pem"), Ok(()), "not limited");
     for own in ["agent", "agent/control"] {
-        assert!(open.says(|_, node| node.data_dir = open.at(own)).is_err(), "{own}");
-        assert!(open.says_to_flag("log-outputs", &open.text(own)).is_err(), "{own}");
+        assert!(open.check(|_, node| node.data_dir = open.at(own)).is_err(), "{own}");
+        assert!(open.check_flag("log-outputs", &open.text(own)).is_err(), "{own}");
     }
     let whole = open.root.path().to_owned();
-    let refused = open.says(|_, node| node.data_dir = whole.clone()).unwrap_err();
+    let refused = open.check(|_, node| node.data_dir = whole.clone()).unwrap_err();
     assert!(refused.contains("contains"), "{refused}");
 }
 
 #[test]
 fn unix_sockets_are_not_listened_on() {
     let host = Host::new();
-    assert!(host.says_to_flag("listen-metrics-urls", "unix://etc:1").is_err());
-    assert_eq!(host.says_to_flag("listen-metrics-urls", "http://127.0.0.1:2"), Ok(()));
+    assert!(host.check_flag("listen-metrics-urls", "unix://etc:1").is_err());
+    assert_eq!(host.check_flag("listen-metrics-urls", "http://127.0.0.1:2"), Ok(()));
 }
 
 #[test]
 fn a_node_runs_as_a_user_of_the_hosts_list() {
     let (root, other) = (Uid::from_raw(0), Uid::from_raw(12345));
-    let judge = |users: Option<&[&str]>, wanted: Option<&str>, agent: Uid| {
+    let check = |users: Option<&[&str]>, wanted: Option<&str>, agent: Uid| {
         let users = users.map(|users| users.iter().map(|&user| user.to_owned()).collect());
-        Allow { users, ..Allow::default() }.judge_user(wanted, agent, "h").is_ok()
+        Allow { users, ..Allow::default() }.check_user(wanted, agent, "h").is_ok()
     };
     for (users, wanted, agent, allowed) in [
         (None, None, root, true),
@@ -206,7 +206,7 @@ fn a_node_runs_as_a_user_of_the_hosts_list() {
         (Some(&["etcd"][..]), Some("etcd"), root, true),
         (Some(&["12345"][..]), None, other, true),
     ] {
-        assert_eq!(judge(users, wanted, agent), allowed, "{users:?} {wanted:?} {agent}");
+        assert_eq!(check(users, wanted, agent), allowed, "{users:?} {wanted:?} {agent}");
     }
 }
 
@@ -236,9 +236,9 @@ fn every_path_flag_is_checked() {
 #[test]
 fn archive_directories_must_be_under_data_roots() {
     let host = Host::new();
-    let says = |folder: &str| host.allow.permits_archive_folder(&host.at(folder), "h1");
-    says("srv/archive").unwrap();
-    says("srv/deep/archive").unwrap();
+    let check = |folder: &str| host.allow.permits_archive_folder(&host.at(folder), "h1");
+    check("srv/archive").unwrap();
+    check("srv/deep/archive").unwrap();
     for (folder, why) in [
         ("srv", "is not named"),
         ("srv/archive/..", "is not named"),
@@ -246,12 +246,12 @@ fn archive_directories_must_be_under_data_roots() {
         ("srv/../else/archive", "without `..`"),
         ("agent/archive", "reserved for the agent"),
     ] {
-        let said = says(folder).unwrap_err();
+        let said = check(folder).unwrap_err();
         assert!(said.contains(why), "{folder}: {said}");
     }
     fs::create_dir_all(host.at("else/archive")).unwrap();
     symlink(host.at("srv"), host.at("srv/x")).unwrap();
     fs::create_dir_all(host.at("srv/l")).unwrap();
     symlink(host.at("srv/x"), host.at("srv/l/archive")).unwrap();
-    assert!(says("srv/l/archive").unwrap_err().contains("is a symbolic link"));
+    assert!(check("srv/l/archive").unwrap_err().contains("is a symbolic link"));
 }

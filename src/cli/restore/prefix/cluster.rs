@@ -1,4 +1,4 @@
-//! The connection of a prefix restore to the running cluster. It uses the spec that is in force, checks the cluster ID of each member
+//! The connection of a prefix restore to the running cluster. It uses the applied spec, checks the cluster ID of each member
 //! before using it, and moves to the next member after a transient error.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
@@ -55,13 +55,13 @@ impl Cluster {
         let status = connect::status(&mut agent).await?;
         let id = status.cluster_id.filter(|_| !status.awaits_restore);
         let id = id.and_then(|id| u64::from_str_radix(&id, 16).ok());
-        let (lineage, in_force) =
-            (connect::lineage(&mut agent).await?, connect::in_force(&mut agent, "").await?);
-        let (Some(id), Some(lineage), Some(in_force)) = (id, lineage, in_force) else {
+        let (lineage, applied_spec) =
+            (connect::lineage(&mut agent).await?, connect::applied_spec(&mut agent, "").await?);
+        let (Some(id), Some(lineage), Some(applied_spec)) = (id, lineage, applied_spec) else {
             let text = "`restore --prefix` needs a running cluster; nothing was written. Check `etcd-manager status`. To rebuild a lost cluster, run `restore` without --prefix.";
             return Err(Failure::new(REFUSED, text));
         };
-        let spec = spec::parse(in_force.source.as_ref(), &in_force.text)?.spec;
+        let spec = spec::parse(applied_spec.source.as_ref(), &applied_spec.text)?.spec;
         let launch = |node| spec::launch(&spec, node, &lineage, &environment.manager);
         let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
         let options =
