@@ -4,6 +4,9 @@ use std::{fmt, time::Duration};
 
 use crate::action::{Action, Note, NoteKind, Plan};
 
+const LEGEND: &str =
+    "tolerance = member failures survived before -> during -> after, of the maximum";
+
 /// The numbered steps with their reasons and failure tolerance, followed by the notes.
 #[must_use]
 pub fn text(plan: &Plan) -> String {
@@ -14,16 +17,8 @@ pub fn text(plan: &Plan) -> String {
     let verdict = if plan.is_refused() { " (refused: none will run)" } else { "" };
     match plan.steps.len() {
         0 => {}
-        1 => {
-            page += &format!(
-                "1 step{verdict}; tolerance = member failures survived before -> during -> after, of the maximum\n\n"
-            )
-        }
-        count => {
-            page += &format!(
-                "{count} steps{verdict}; tolerance = member failures survived before -> during -> after, of the maximum\n\n"
-            )
-        }
+        1 => page += &format!("1 step{verdict}; {LEGEND}\n\n"),
+        count => page += &format!("{count} steps{verdict}; {LEGEND}\n\n"),
     }
     let width = plan.steps.iter().map(|step| step.action.to_string().len()).max().unwrap_or(0);
     for (at, step) in plan.steps.iter().enumerate() {
