@@ -18,6 +18,9 @@ use crate::{
     screen::{self, Screen},
 };
 
+const NO_LOG: &str = "no member's log remains, so the cluster can only be restored from a backup";
+const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--output json` to see which backup it would restore";
+
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     #[command(flatten)]
@@ -117,7 +120,10 @@ pub(crate) async fn recover(
     } else {
         file?;
         if spec.backup.is_some() && needs_backup(arguments, &evidence) {
-            return Box::pin(from_backup(arguments, &spec.name, environment, screen)).await;
+            if arguments.output == Output::Text {
+                return Box::pin(from_backup(arguments, &spec.name, environment, screen)).await;
+            }
+            screen.error(&format!("{NO_LOG}. {PREVIEW_RESTORE}"));
         }
         let is_last = arguments.dry_run || evidence.verdict == "serves";
         match arguments.output {
@@ -194,7 +200,8 @@ async fn from_backup(
         let text = "nothing was changed: no member's log remains, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
         return Err(Failure::new(REFUSED, text));
     }
-    screen.error("no member's log remains; restoring from the backups instead");
+    let verb = if arguments.dry_run { "would restore" } else { "will restore" };
+    screen.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
     let restore = Restore {
         which: Which::latest_restorable(),
         from_snapshot: None,
@@ -213,9 +220,8 @@ async fn from_backup(
     restore::restore(&restore, environment, screen).await
 }
 
-/// Whether every voter has lost its data and the operator named no other source. Not with JSON
-/// output, where the evidence is the result, nor with `--agent`, which may belong to a different
-/// cluster from this machine's backups.
+/// Whether every voter has lost its data and the operator named no other source. Not with
+/// `--agent`, which may belong to a different cluster from this machine's backups.
 fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
     /// The part of the evidence document that is needed here.
     #[derive(Deserialize)]
@@ -228,8 +234,7 @@ fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
     }
     let is_asked = arguments.from_snapshot.is_none()
         && arguments.confirm_lost.is_empty()
-        && arguments.reach.agent.is_none()
-        && arguments.output == Output::Text;
+        && arguments.reach.agent.is_none();
     let is_possible = evidence.has_majority && evidence.refused.is_empty();
     is_asked
         && is_possible

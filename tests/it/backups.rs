@@ -234,6 +234,9 @@ fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     let said = managed.ended(&["recover", "--dry-run"], 0)?;
     ensure!(said.contains("no member's log remains") && said.contains("revision "), "{said}");
+    ensure!(said.contains("would restore this backup"), "{said}");
+    let json = managed.run(&["recover", "--dry-run", "--output", "json"])?;
+    ensure!(json.code == 5 && json.err.contains("no member's log remains"), "{json:?}");
     // An agent that is named need not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
     let said =
