@@ -11,7 +11,7 @@ use std::{
 use clap::{Args, Subcommand};
 use similar::TextDiff;
 use spec::{
-    Loaded,
+    ClusterSpec, Lineage, Loaded,
     edit::{self, Edit, EditError},
 };
 use wire::agentpb::SpecResponse;
@@ -196,19 +196,59 @@ pub(crate) async fn member(
         now: how.now,
     };
     let is_edited = own.text != after.text;
-    let text = after.text.clone();
+    let (text, wanted) = (after.text.clone(), after.spec.clone());
     let ended = requests::apply_loaded(after, how, environment, screen).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     if is_edited && code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;
         screen.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
     } else if is_edited && code != OK {
-        let file = file.display();
-        screen.error(&format!(
-            "{file} still contains this edit, and the next `apply` will carry it out. To cancel it, revert the edit and run `apply`"
-        ));
+        screen.error(&after_failure(file, &edit, &before.spec, &wanted, reach).await);
     }
     ended
+}
+
+/// Explains the state of an edit whose apply failed. An apply also fails because of other nodes,
+/// after the edit itself has taken effect.
+async fn after_failure(
+    file: &Path,
+    edit: &Edit,
+    before: &ClusterSpec,
+    wanted: &ClusterSpec,
+    reach: &AgentOption,
+) -> String {
+    let lineage = match connect::find_agent(wanted, reach).await {
+        Some(mut agent) => connect::lineage(&mut agent).await.ok().flatten(),
+        None => None,
+    };
+    let (node, file) = (edit.name(), file.display());
+    match lineage.and_then(|lineage| completed(node, before, wanted, &lineage)) {
+        Some(done) => format!(
+            "{node} was {done}, but the cluster still has the problem reported above. Run `etcd-manager status` for details"
+        ),
+        None => format!(
+            "{file} still contains this edit. `etcd-manager plan` shows the remaining steps, and the next `apply` runs them. To cancel those steps, revert the edit and run `apply`"
+        ),
+    }
+}
+
+/// The past participle of a node's membership change, if the lineage record shows it complete.
+fn completed(
+    node: &str,
+    before: &ClusterSpec,
+    wanted: &ClusterSpec,
+    lineage: &Lineage,
+) -> Option<&'static str> {
+    let incarnation = |spec: &ClusterSpec| spec.node(node).map(|node| node.incarnation);
+    let voter = lineage.joined.get(node).filter(|joined| joined.votes);
+    let is_voter = voter.map(|joined| joined.incarnation) == incarnation(wanted);
+    match (incarnation(before), incarnation(wanted)) {
+        (_, None) => {
+            (lineage.left.contains(node) && lineage.member(node).is_none()).then_some("removed")
+        }
+        (None, Some(_)) => is_voter.then_some("added"),
+        (Some(old), Some(new)) => (new > old && is_voter).then_some("replaced"),
+    }
 }
 
 /// Returns the spec to edit and the applied revision. If the file is a copy of an earlier revision,
@@ -330,4 +370,35 @@ fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
         };
         Failure::failed(text)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use spec::Joined;
+
+    use super::*;
+    use crate::fixture;
+
+    #[test]
+    fn a_membership_change_is_complete_only_once_the_record_shows_it() {
+        let (two, three) = (fixture::spec(2, ""), fixture::spec(3, ""));
+        let mut replaced = three.clone();
+        replaced.nodes[2].incarnation = 2;
+        let mut lineage = Lineage::first(&three, uuid::Uuid::nil());
+        assert_eq!(completed("n3", &three, &two, &lineage), None);
+        assert_eq!(completed("n3", &three, &replaced, &lineage), None);
+
+        lineage.left.insert("n3".to_owned());
+        assert_eq!(completed("n3", &three, &two, &lineage), Some("removed"));
+
+        let learner =
+            Joined { member: 7, votes: false, incarnation: 2, initial_cluster: Vec::new() };
+        lineage.joined.insert("n3".to_owned(), learner.clone());
+        assert_eq!(completed("n3", &three, &replaced, &lineage), None);
+
+        lineage.joined.insert("n3".to_owned(), Joined { votes: true, ..learner });
+        assert_eq!(completed("n3", &three, &replaced, &lineage), Some("replaced"));
+        assert_eq!(completed("n3", &two, &replaced, &lineage), Some("added"));
+        assert_eq!(completed("n3", &replaced, &replaced, &lineage), None, "a change of address");
+    }
 }
