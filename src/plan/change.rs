@@ -9,6 +9,7 @@ use spec::NodeSpec;
 use crate::{
     action::{Action, Note, NoteKind, Rule},
     assessment::Assessment,
+    condition::DirState,
     forecast::Forecast,
     membership::{self, DroppedMember, change_waits, permitted},
     observation::Fact,
@@ -18,7 +19,9 @@ use crate::{
 
 const AWAITED: &str = "the learner must be following the leader before it is promoted";
 
-const LOST: &str = "its data is lost or damaged, and the other members are healthy";
+const EMPTY: &str =
+    "its data directory is missing or empty; if its disk is only unmounted, mount it instead";
+const DAMAGED: &str = "its data is damaged or outdated, and the other members are healthy";
 const DIVERGENT: &str = "its data differs from that of the majority";
 const RENEWED: &str = "the spec increments its incarnation, so the member is replaced";
 
@@ -260,7 +263,12 @@ fn replace(
         } else if assessment.history.divergent.contains(it.node) {
             (DIVERGENT, "its data is kept for examination, and it rejoins empty")
         } else {
-            (LOST, "any remaining data is kept, and it rejoins empty")
+            let dir = assessment.condition(it.node).map(|condition| condition.dir);
+            let is_empty = matches!(dir, Some(DirState::Empty | DirState::Lost));
+            (
+                if is_empty { EMPTY } else { DAMAGED },
+                "any remaining data is kept, and it rejoins empty",
+            )
         };
         leave(assessment, forecast, it, why)?;
         archive(forecast, it.node, then);
