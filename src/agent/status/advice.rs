@@ -24,6 +24,8 @@ pub(super) struct Situation {
     has_steps: bool,
     /// Whether changes wait for a maintenance window.
     has_windows: bool,
+    /// Members whose data directory is missing or empty while the others have a quorum.
+    without_data: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -68,10 +70,18 @@ impl Situation {
         let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
         let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
         let stopped = state.stopped();
+        let lacks_data = |name: &String| {
+            let dir = observation.node(name).and_then(|node| node.data_dir.known());
+            voters.contains(name) && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
+        };
         Self {
             quorum_loss: grounds.map(|grounds| QuorumLoss { grounds, recovery }),
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             has_stopped_nodes: spec.nodes.iter().any(|node| stopped.contains(&node.name)),
+            without_data: suspicion::lost_beside_a_quorum(observation)
+                .into_iter()
+                .filter(lacks_data)
+                .collect(),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
@@ -132,7 +142,10 @@ pub(super) fn next_step(
         } else {
             format!("'{}'", source.replace('\'', r"'\''"))
         };
-        return Some(Advice::run("apply the steps above", &format!("apply {file}")));
+        return Some(Advice::run(
+            apply_text(&situation.without_data, report),
+            &format!("apply {file}"),
+        ));
     }
     if situation.has_stopped_nodes {
         return Some(Advice::run("start the nodes that were stopped", "start"));
@@ -141,6 +154,27 @@ pub(super) fn next_step(
         let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
         Advice::run(text, "defrag --compact")
     })
+}
+
+/// `apply` replaces a member without data, so an unmounted disk must be ruled out first.
+fn apply_text(without_data: &[String], report: &StatusReport) -> String {
+    let members = report.members.iter().filter(|member| without_data.contains(&member.name));
+    let paths: Vec<String> = members
+        .map(|member| {
+            format!(
+                "{} ({})",
+                member.data_dir.as_deref().unwrap_or("the data directory"),
+                member.name
+            )
+        })
+        .collect();
+    if paths.is_empty() {
+        return "apply the steps above".to_owned();
+    }
+    format!(
+        "no data found in {}. If a disk is only unmounted, mount it first; otherwise `apply` replaces the member",
+        paths.join(", ")
+    )
 }
 
 fn without_control_group(unreachable: &str) -> Advice {
@@ -193,6 +227,15 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice>
 mod tests {
     use super::*;
     use crate::status::tests::report;
+
+    #[test]
+    fn a_missing_data_directory_is_named_before_apply_replaces_its_member() {
+        assert_eq!(apply_text(&[], &report()), "apply the steps above");
+        let text = apply_text(&["n1".to_owned()], &report());
+        assert!(
+            text.starts_with("no data found in /d/n1 (n1).") && text.contains("mount it first")
+        );
+    }
 
     #[test]
     fn quorum_loss_has_one_remedy_per_situation() {
