@@ -5,6 +5,7 @@ mod advice;
 pub(crate) mod backups;
 mod comparison;
 pub(crate) mod gather;
+mod recovery;
 mod restorable;
 mod space;
 pub(crate) mod table;

@@ -7,7 +7,11 @@ use spec::{ClusterSpec, RecoveryMode};
 use crate::{
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
-    status::{Advice, StatusReport, space::is_quota_full},
+    status::{
+        Advice, StatusReport,
+        recovery::{STOCK_GUIDE, has_stock_etcd},
+        space::is_quota_full,
+    },
 };
 
 /// Facts that the status document does not contain.
@@ -54,9 +58,7 @@ impl Situation {
     ) -> Self {
         let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
         let voters: Vec<String> = members.map(str::to_owned).collect();
-        let is_stock =
-            |node: &plan::NodeObservation| node.program.known().is_some() && !node.is_program_ours;
-        let recovery = if observation.nodes.iter().any(is_stock) {
+        let recovery = if has_stock_etcd(observation) {
             Recovery::ByHand
         } else if spec.recovery.mode == RecoveryMode::Auto
             && suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
@@ -204,9 +206,9 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice>
             "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
              snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
         ),
-        (_, Recovery::ByHand) => Advice::manual(
-            "mount any missing disks. Otherwise recover this stock etcd cluster manually (docs/recovery.md)",
-        ),
+        (_, Recovery::ByHand) => {
+            Advice::manual(format!("mount any missing disks. Otherwise {STOCK_GUIDE}"))
+        }
         (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Advice::run(
             "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
             "backup list",

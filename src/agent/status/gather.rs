@@ -1,18 +1,11 @@
 //! Builds the status document from the hosts' reports and the control state.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::collections::BTreeMap;
 
-use control::{
-    ControlState,
-    recovery::{Phase, Recovery},
-};
+use control::ControlState;
 use host::{MemberReport, health_words, serde_word, unknown_member};
-use lineage::Loss;
 use plan::{Fact, Member, NodeObservation, NoteKind, Observation, Plan, Process, Role};
-use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec, RecoveryMode};
+use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
 
 use crate::{
@@ -21,12 +14,12 @@ use crate::{
     group_membership::current,
     hosts::{self, HostAnswer},
     progress,
-    recovery::suspicion,
     status::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport, advice,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
         comparison::add_comparison,
+        recovery::{loss_warning, recovery_note},
         restorable::add_restorable,
         space::{mark_full_quota, space_warnings},
         unmanaged, warnings,
@@ -35,8 +28,6 @@ use crate::{
 
 /// The number of journal lines in the document.
 const JOURNAL_SHOWN: usize = 20;
-/// How long `status` warns about a recovery's possible data loss.
-const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
 async fn add_backups(
     report: &mut StatusReport,
@@ -407,55 +398,6 @@ fn several_builds(hosts: &[HostReport]) -> Option<String> {
     let limit =
         if differ { ": newer features are unavailable until all agents are upgraded" } else { "" };
     Some(format!("agents run different builds: {list}{limit}"))
-}
-
-/// A note about a recovery that is in progress or needed.
-fn recovery_note(
-    state: &ControlState,
-    spec: &ClusterSpec,
-    observation: &Observation,
-    now_ms: u64,
-) -> Option<String> {
-    if let Some(recovery) = &state.recovery {
-        let last =
-            recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
-        let (id, phase) = (recovery.id, recovery.phase.word());
-        return Some(format!(
-            "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
-        ));
-    }
-    let voters: Vec<String> = state.formed_lineage()?.members().map(str::to_owned).collect();
-    if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
-        return None;
-    }
-    let grounds = suspicion::grounds(&voters, observation)?;
-    let then = match spec.recovery.mode {
-        RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
-            "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
-        }
-        RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
-        {
-            Ok(()) => {
-                "the cluster will recover automatically; follow it with `etcd-manager events`"
-            }
-            Err(why_not) => return Some(format!("{grounds}; {why_not}")),
-        },
-        RecoveryMode::Ask | RecoveryMode::Off => {
-            "run `etcd-manager recover --dry-run` to see the options"
-        }
-    };
-    Some(format!("{grounds}; {then}"))
-}
-
-/// A warning if a recent recovery may have lost data.
-fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
-    let is_unwanted = |it: &&Recovery| it.phase == Phase::Closed && !it.question.restores();
-    let last = state.recoveries.iter().rfind(is_unwanted)?;
-    let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
-    let loss = last.chosen.as_ref().map(|chosen| chosen.loss).filter(|loss| *loss != Loss::None)?;
-    let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
-    let id = last.id;
-    Some(format!("recovery {id} finished at {at}; lost: {loss}. See `etcd-manager report {id}`"))
 }
 
 #[cfg(test)]

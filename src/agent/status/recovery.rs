@@ -1,0 +1,124 @@
+//! The notes and warnings of `status` about recovery from quorum loss. Pure.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use control::{ControlState, recovery::Phase};
+use lineage::Loss;
+use plan::Observation;
+use spec::{ClusterSpec, RecoveryMode};
+
+use crate::recovery::{
+    outcome::{Outcome, Revisions},
+    suspicion,
+};
+
+/// How long `status` warns about a recovery's possible data loss.
+const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// `etcd-manager recover` does not support stock etcd.
+pub(super) const STOCK_GUIDE: &str =
+    "recover this stock etcd cluster manually (docs/recovery.md, section \"Stock etcd\")";
+
+pub(super) fn has_stock_etcd(observation: &Observation) -> bool {
+    observation.nodes.iter().any(|node| node.program.known().is_some() && !node.is_program_ours)
+}
+
+/// A note about a recovery that is in progress or needed.
+pub(super) fn recovery_note(
+    state: &ControlState,
+    spec: &ClusterSpec,
+    observation: &Observation,
+    now_ms: u64,
+) -> Option<String> {
+    if let Some(recovery) = &state.recovery {
+        let last =
+            recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
+        let (id, phase) = (recovery.id, recovery.phase.word());
+        return Some(format!(
+            "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
+        ));
+    }
+    let voters: Vec<String> = state.formed_lineage()?.members().map(str::to_owned).collect();
+    if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
+        return None;
+    }
+    let grounds = suspicion::grounds(&voters, observation)?;
+    if has_stock_etcd(observation) {
+        return Some(format!("{grounds}; {STOCK_GUIDE}"));
+    }
+    let then = match spec.recovery.mode {
+        RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
+            "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
+        }
+        RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
+        {
+            Ok(()) => {
+                "the cluster will recover automatically; follow it with `etcd-manager events`"
+            }
+            Err(why_not) => return Some(format!("{grounds}; {why_not}")),
+        },
+        RecoveryMode::Ask | RecoveryMode::Off => {
+            "run `etcd-manager recover --dry-run` to see the options"
+        }
+    };
+    Some(format!("{grounds}; {then}"))
+}
+
+/// A warning if a recent recovery may have lost data, and no restore has replaced the data since.
+pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
+    let last = state.recoveries.iter().rfind(|it| it.phase == Phase::Closed);
+    let last = last.filter(|it| !it.question.restores())?;
+    let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
+    let loss = match Outcome::of(last) {
+        Some(outcome) => describe_loss(&outcome)?,
+        None => {
+            let loss = last.chosen.as_ref().map(|it| it.loss).filter(|it| *it != Loss::None)?;
+            format!("possibly lost: {loss}")
+        }
+    };
+    let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
+    let id = last.id;
+    Some(format!("recovery {id} finished at {at}; {loss}. See `etcd-manager report {id}`"))
+}
+
+/// `None` if it is certain that nothing was lost.
+fn describe_loss(outcome: &Outcome) -> Option<String> {
+    let known = outcome
+        .known_lost
+        .map(|Revisions { first, last }| format!("known lost: revisions {first} to {last}"));
+    let possibly = match outcome.possibly_lost_entries {
+        Some(0) => None,
+        Some(entries) => Some(format!("possibly lost: at most {entries} later log entries")),
+        None => Some("possibly lost: an unknown number of later log entries".to_owned()),
+    };
+    let parts: Vec<String> = known.into_iter().chain(possibly).collect();
+    let revision = outcome.recovered_revision;
+    (!parts.is_empty())
+        .then(|| format!("recovered up to revision {revision}; {}", parts.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_and_possible_loss_are_reported_separately() {
+        let describe = |known_lost, possibly_lost_entries| {
+            describe_loss(&Outcome {
+                recovered_revision: 70,
+                recovered_time: None,
+                known_lost,
+                possibly_lost_entries,
+            })
+        };
+        assert_eq!(describe(None, Some(0)), None);
+        assert_eq!(
+            describe(None, Some(9)).unwrap(),
+            "recovered up to revision 70; possibly lost: at most 9 later log entries"
+        );
+        assert_eq!(
+            describe(Some(Revisions { first: 71, last: 90 }), Some(0)).unwrap(),
+            "recovered up to revision 70; known lost: revisions 71 to 90"
+        );
+    }
+}
