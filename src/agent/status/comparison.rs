@@ -21,9 +21,13 @@ pub(super) fn add_comparison(
         let finding = divergence.finding.map(|it| format!("; {it}")).unwrap_or_default();
         let command = format!("`etcd-manager member replace {node}{now}`");
         let next = if is_auto && divergence.finding.is_none_or(Finding::confirms) {
-            format!(
-                "It will be replaced automatically once its host confirms this. To replace it now, run {command}"
-            )
+            let when = if divergence.finding.is_none() {
+                "once its host confirms this".to_owned()
+            } else {
+                let after = humantime::format_duration(spec.recovery.after);
+                format!("after a delay of {after} (`[recovery] after`)")
+            };
+            format!("It will be replaced automatically {when}. To replace it now, run {command}")
         } else {
             format!(
                 "Run {command} to archive its data, rebuild the member and clear the CORRUPT alarm"

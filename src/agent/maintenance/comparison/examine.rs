@@ -31,13 +31,19 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 Err(error) => Some(ErrorChain(&error).to_string()),
             };
             if let Some(cause) = cause {
-                failure = Some(format!("cannot examine the data of {node}: {cause}"));
+                failure = Some((node, format!("cannot examine the data of {node}: {cause}")));
             }
         }
-        cluster.comparison.examination_failure.lock().clone_from(&failure);
-        if let Some(failure) = failure {
-            tracing::warn!("{failure}");
-            tokio::time::sleep(RETRY_PAUSE).await;
+        *cluster.comparison.examination_failure.lock() =
+            failure.as_ref().map(|(_, text)| text.clone());
+        if let Some((node, text)) = failure {
+            tracing::warn!("{text}");
+            // The failure is obsolete as soon as the member has been replaced.
+            let mut states = cluster.control.watch();
+            let replaced = states.wait_for(|state| state.divergence(node).is_none());
+            if tokio::time::timeout(RETRY_PAUSE, replaced).await.is_ok() {
+                *cluster.comparison.examination_failure.lock() = None;
+            }
         }
     }
 }
