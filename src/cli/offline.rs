@@ -42,9 +42,7 @@ pub(crate) async fn plan(
     let state = state(&environment.disk, state_dir)?;
     let mut notes = check_backups(spec, &state, environment)
         .map_err(|why| Failure::new(REFUSED, format!("[backup]: {why}")))?;
-    if state.formed_lineage().is_none() {
-        notes += &agent::earlier_backups(&environment.disk, spec, &buckets(spec, environment));
-    }
+
     let v2 = spec.backup.as_ref().and_then(|_| agent::v2_warning(spec, None));
     notes.extend(v2.map(|warning| format!("warning: {warning}\n")));
     // Resolve links, as the agent does.
@@ -57,6 +55,13 @@ pub(crate) async fn plan(
         clock: environment.clock.clone(),
     };
     let observation = agent::observe_left_behind(&settings, spec, &state).await;
+    // Members that still have their data need `adopt`, not a restore.
+    let has_data = |node: &plan::NodeObservation| {
+        matches!(node.data_dir.known(), Some(plan::DataDir::Formed { .. }))
+    };
+    if state.formed_lineage().is_none() && !observation.nodes.iter().any(has_data) {
+        notes += &agent::earlier_backups(&environment.disk, spec, &buckets(spec, environment));
+    }
     // No step has been taken for a spec that exists only as a file.
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();

@@ -17,6 +17,10 @@ use crate::cluster::Cluster;
 pub(crate) async fn earlier_backups(cluster: &Cluster, spec: &ClusterSpec) -> String {
     let is_first = cluster.control.state().formed_lineage().is_none();
     let Some(wanted) = spec.backup.as_ref().filter(|_| is_first) else { return String::new() };
+    // The members have outlived the agent's state. They need `adopt`, not a restore.
+    if !host::find_orphans(&cluster.host).await.names.is_empty() {
+        return String::new();
+    }
     let mut buckets = Vec::new();
     for url in &wanted.stores {
         buckets.extend(remote::open(cluster, wanted, url).await.map(|(bucket, _)| bucket));
