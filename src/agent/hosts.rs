@@ -370,6 +370,7 @@ mod tests {
             members: scene.observation.members.clone(),
             reports: Vec::new(),
             takes_backup: false,
+            lacks_cluster: false,
             recorder_warnings: Vec::new(),
             trouble: Vec::new(),
             certificate: None,

@@ -285,6 +285,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         without_key_space: without_key_space(sources),
         reports: Vec::new(),
         takes_backup: false,
+        lacks_cluster: sources.state.lineage().is_none(),
         uploads: Vec::new(),
         recorder_warnings: Vec::new(),
         trouble: Vec::new(),

@@ -80,7 +80,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
         }
     };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
-    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
+    let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
+    let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
     let history = host::history(&state);
     let goal = Goal::Converge(ApplyOptions::default());
     let plan = plan::plan(&goal, &spec, &observation, &history);
@@ -105,6 +106,9 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
         .find_map(|node| node.status.known())
         .map(|status| status.cluster.to_string());
     report.members = members(&state, &spec, &observation, &answers);
+    for member in report.members.iter_mut().filter(|member| unknown.contains(&member.name)) {
+        "unknown".clone_into(&mut member.state);
+    }
     report.hosts = hosts(cluster, &state, &answers);
     report.builds = several_builds(&report.hosts);
     let is_current = current.is_ok();

@@ -149,8 +149,12 @@ fn heading(report: &StatusReport) -> String {
         (None, false) => "not converged".to_owned(),
     };
     let (healthy, voters) = (quorum.healthy, quorum.voters);
+    let unknown = match report.members.iter().filter(|member| member.health == "unknown").count() {
+        0 => String::new(),
+        count => format!(" ({count} unknown)"),
+    };
     format!(
-        "{heading}: {healthy} of {voters} voters healthy, {survives}; spec revision {}, {converged}",
+        "{heading}: {healthy} of {voters} voters healthy{unknown}, {survives}; spec revision {}, {converged}",
         report.spec_revision
     )
 }

@@ -248,6 +248,13 @@ Differences from the spec:
 }
 
 #[test]
+fn the_heading_counts_members_of_unknown_health() {
+    let mut report = report();
+    report.members[1].health = "unknown".to_owned();
+    assert!(table::status_table(&report).contains("1 of 2 voters healthy (1 unknown), "));
+}
+
+#[test]
 fn a_destroyed_cluster_is_shown_with_its_uuid() {
     let report = StatusReport { cluster: String::new(), ..report() };
     let text = table::status_table(&report);

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use control::ControlState;
 use futures::future::join_all;
 use host::{FoundMember, Orphans};
-use plan::Member;
+use plan::{DataDir, Fact, Member, NodeObservation, Observation, Process};
 use spec::host_and_port;
 
 use crate::{
     cluster::Cluster,
     group::connection::Target,
+    hosts::HostAnswer,
     status::{Advice, StatusReport},
 };
 
@@ -67,6 +68,35 @@ pub(super) async fn describe(
         ),
     });
     true
+}
+
+/// Marks the members on hosts whose agent has lost its state as unknown, and returns their names.
+/// Such an agent reports them as never started, although they may be running.
+pub(super) fn mark_unknown(
+    observation: &mut Observation,
+    state: &ControlState,
+    answers: &[HostAnswer],
+) -> Vec<String> {
+    if state.formed_lineage().is_none() {
+        return Vec::new();
+    }
+    let facts = answers.iter().flat_map(|answer| &answer.facts).filter(|facts| facts.lacks_cluster);
+    let names: BTreeSet<&String> =
+        facts.flat_map(|facts| &facts.nodes).map(|node| &node.name).collect();
+    let is_unobserved = |node: &&mut NodeObservation| {
+        names.contains(&node.name)
+            && matches!(node.process, Fact::Known(Process::Stopped { ended: None }))
+            && matches!(node.data_dir, Fact::Known(DataDir::Formed { .. }))
+    };
+    let reason = || "its agent has lost its state, so the member's state is unknown".to_owned();
+    let mut marked = Vec::new();
+    for node in observation.nodes.iter_mut().filter(is_unobserved) {
+        node.process = Fact::Unknown(reason());
+        node.health = Fact::Unknown(reason());
+        node.status = Fact::Unknown(reason());
+        marked.push(node.name.clone());
+    }
+    marked
 }
 
 fn client_url<'a>(found: &FoundMember, members: &'a [Member]) -> Option<&'a String> {

@@ -25,6 +25,9 @@ pub struct HostFacts {
     /// Whether the agent is working on a backup, which may read a member's whole database.
     #[serde(default)]
     pub takes_backup: bool,
+    /// Whether the agent's control state has no cluster, for example because the state was lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_cluster: bool,
     /// The object stores that the agent uploads to, or cannot use.
     #[serde(default)]
     pub uploads: Vec<UploadReport>,
