@@ -69,12 +69,11 @@ pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> 
     let last = state.recoveries.iter().rfind(|it| it.phase == Phase::Closed);
     let last = last.filter(|it| !it.question.restores())?;
     let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
-    let loss = match Outcome::of(last) {
-        Some(outcome) => describe_loss(&outcome)?,
-        None => {
-            let loss = last.chosen.as_ref().map(|it| it.loss).filter(|it| *it != Loss::None)?;
-            format!("possibly lost: {loss}")
-        }
+    let loss = if let Some(outcome) = Outcome::of(last) {
+        describe_loss(&outcome)?
+    } else {
+        let loss = last.chosen.as_ref().map(|it| it.loss).filter(|it| *it != Loss::None)?;
+        format!("possibly lost: {loss}")
     };
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
     let id = last.id;

@@ -33,17 +33,16 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
     for (file, advice) in [
         ("copied", "add --skip-hash-check"),
         ("copied-packed", "add --skip-hash-check"),
-        ("short", "cut short"),
+        ("short", "is truncated"),
     ] {
         let said = managed.ended(&["restore", "--dry-run", "--from-snapshot", file], 2)?;
         ensure!(said.contains(advice), "{said}");
         let said = ours(&[path(file), format!("--data-dir={}", path("node"))])?;
-        let advice = if file == "short" { "is truncated" } else { advice };
+
         ensure!(said.code == 1 && said.err.contains(advice), "{said:?}");
         ensure!(!managed.root().join("node").exists());
     }
     managed.ended(&["restore", "--dry-run", "--from-snapshot", "short", "--skip-hash-check"], 2)?;
-
     let said = ours(&[path("plain-packed"), format!("--data-dir={}", path("node"))])?;
     ensure!(said.code == 0 && fs::read_dir(path("node"))?.count() == 1, "{said:?}");
     assert_eq!(inspect(path("node").as_ref())?["backend"]["revision"], 2);
