@@ -99,6 +99,8 @@ pub(crate) enum Failure {
     Io(io::Error),
     #[error(transparent)]
     Probe(ProbeError),
+    #[error(transparent)]
+    Transfer(host::TransferError),
     #[error("{}", backup::no_room(path, *bytes))]
     NoSpace { path: PathBuf, bytes: u64 },
     #[error("{0}")]

@@ -144,15 +144,15 @@ async fn receive(
             progress.waiting(format!("receiving a snapshot from {node}: {report}"));
         }
         async move {
-            let (piece, pause, _) = counted.map_err(|error| error.to_string())?;
+            let (piece, pause, _) = counted?;
             tokio::time::sleep(pause).await;
-            Ok::<_, String>(piece)
+            Ok::<_, BackupError>(piece)
         }
     });
     let (disk, file) = (places.disk(), places.temporary("snapshot.db"));
     host::write_pieces(disk.clone(), file.clone(), Box::pin(pieces), None)
         .await
-        .map_err(std::io::Error::other)?;
+        .map_err(Failure::Transfer)?;
     let path = file.clone();
 
     let read = places

@@ -43,7 +43,7 @@ enum StepError {
     #[error("cannot clear the CORRUPT alarm")]
     Disarm(#[from] ClientError),
     #[error("cannot connect to the members: {0}")]
-    Connect(String),
+    Connect(host::ConnectError),
     #[error("{node}: {reason}")]
     Order { node: String, reason: String },
 }

@@ -78,8 +78,10 @@ async fn carry_out(cluster: &Cluster, transfer: Transfer<'_, Contact>) -> bool {
     let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
     let leader = std::slice::from_ref(&from.contact.launch);
     let moved = match host::client_of(&cluster.host, leader, options) {
-        Ok(client) => host::hand_over(&client, to.contact.member).await.map_err(String::from),
-        Err(error) => Err(error.into()),
+        Ok(client) => host::hand_over(&client, to.contact.member)
+            .await
+            .map_err(|error| ErrorChain(&error).to_string()),
+        Err(error) => Err(error.to_string()),
     };
     let millis = |voter: &Voter<Contact>| voter.fsync.map_or(0, base::millis);
     let (slow, fast) = (millis(from), millis(to));

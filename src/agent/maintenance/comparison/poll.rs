@@ -6,6 +6,7 @@ use base::Revision;
 use client::{Client, ClientError, ClientOptions};
 use control::{ControlState, NodeRecord};
 use futures::future::join_all;
+use host::ConnectError;
 use plan::{Answer, Digest, Fact, NodeObservation, Observation, Process, Role, Verdict};
 use spec::Launch;
 
@@ -56,8 +57,8 @@ impl Comparison {
 enum PollError {
     #[error("unreachable")]
     Unreachable,
-    #[error("{0}")]
-    NoClient(String),
+    #[error(transparent)]
+    NoClient(#[from] ConnectError),
     #[error(transparent)]
     Call(#[from] ClientError),
 }
@@ -152,9 +153,9 @@ pub(super) fn answering(node: &NodeObservation) -> Option<&Launch> {
 }
 
 /// A client for short calls to these members.
-pub(super) fn client(cluster: &Cluster, members: &[Launch]) -> Result<Client, String> {
+pub(super) fn client(cluster: &Cluster, members: &[Launch]) -> Result<Client, ConnectError> {
     let options = ClientOptions { request_timeout: CALL_MAX, ..ClientOptions::default() };
-    Ok(host::client_of(&cluster.host, members, options)?)
+    host::client_of(&cluster.host, members, options)
 }
 
 struct Voter {
@@ -167,9 +168,8 @@ impl Voter {
         let launch = std::slice::from_ref(answering(node).ok_or(PollError::Unreachable)?);
         let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
         Ok(Self {
-            quick: client(cluster, launch).map_err(PollError::NoClient)?,
-            slow: host::client_of(&cluster.host, launch, options)
-                .map_err(|error| PollError::NoClient(error.into()))?,
+            quick: client(cluster, launch)?,
+            slow: host::client_of(&cluster.host, launch, options)?,
         })
     }
 

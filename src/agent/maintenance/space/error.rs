@@ -42,8 +42,8 @@ pub(super) enum SpaceError {
     QuotaFull(QuotaFull),
 
     // Failures.
-    #[error("{0}")]
-    NoClient(String),
+    #[error(transparent)]
+    NoClient(#[from] host::ConnectError),
     #[error(transparent)]
     Call(#[from] ClientError),
     #[error("cannot defragment {member}: {cause}")]

@@ -311,8 +311,7 @@ impl Work<'_> {
     ) -> Result<Client, SpaceError> {
         let launches: Vec<Launch> = members.map(|member| member.launch.clone()).collect();
         let options = ClientOptions { request_timeout, ..ClientOptions::default() };
-        host::client_of(&self.cluster.host, &launches, options)
-            .map_err(|error| SpaceError::NoClient(error.to_string()))
+        Ok(host::client_of(&self.cluster.host, &launches, options)?)
     }
 
     /// Records an event and reports the step as done.
