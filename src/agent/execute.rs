@@ -61,7 +61,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
             step.commit(Entry::LineageFormed).await?;
             Ok("formed: nothing is started as new again".to_owned())
         }
-        Action::StartNode { node } => step.start(node, (None, None)).await,
+        Action::StartNode { node } => step.start(node, None, None).await,
         Action::AwaitHealthy { nodes } => {
             step.await_healthy(nodes, &|| step.should_leave() || step.is_interrupted()).await
         }
@@ -174,8 +174,7 @@ impl Step<'_> {
         self.commit(Entry::LineagePrepared { lineage }).await?;
         self.commit(Entry::LineageStarted).await?;
         let started =
-            futures::future::join_all(nodes.iter().map(|node| self.start(node, (None, None))))
-                .await;
+            futures::future::join_all(nodes.iter().map(|node| self.start(node, None, None))).await;
         for (node, started) in nodes.iter().zip(started) {
             started.map_err(|error| format!("{node}: {error}"))?;
         }
@@ -186,7 +185,8 @@ impl Step<'_> {
     async fn start(
         &self,
         name: &str,
-        (place, launch): (Option<&DataPlace>, Option<Launch>),
+        place: Option<&DataPlace>,
+        launch: Option<Launch>,
     ) -> Result<String, String> {
         let node = self.spec.node(name).ok_or_else(|| format!("{name} is not in the spec"))?;
         let state = self.cluster.control.state();
@@ -291,7 +291,8 @@ impl Step<'_> {
     pub(crate) async fn before(
         &self,
         action: &Action,
-        (what, reason): (&str, &str),
+        what: &str,
+        reason: &str,
     ) -> Result<(), String> {
         let (what, reason, host) = (what.to_owned(), reason.to_owned(), self.hook_host(action));
         let call = HookCall { what, reason, host, ..HookCall::default() };
@@ -311,8 +312,10 @@ impl Step<'_> {
     pub(crate) async fn after(
         &self,
         action: &Action,
-        (what, reason): (&str, &str),
-        (host, outcome): (String, &Result<String, String>),
+        what: &str,
+        reason: &str,
+        host: String,
+        outcome: &Result<String, String>,
     ) -> Result<(), String> {
         let (Ok(result) | Err(result)) = outcome;
         let call = HookCall {

@@ -94,7 +94,8 @@ pub(crate) struct WatchedEdit {
 
 impl AgentGroup {
     pub(crate) fn new(
-        (file, local_agent): (AgentFile, LocalAgent),
+        file: AgentFile,
+        local_agent: LocalAgent,
         transport: TransportThread,
         peers: Arc<Peers>,
         raft_transport: Arc<RaftTransport>,

@@ -53,6 +53,14 @@ impl HostAnswer {
     }
 }
 
+/// A spec that is not committed yet, for hosts to evaluate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Draft<'a> {
+    pub(crate) text: &'a str,
+    /// Whether a host may run the programs that the spec names, to learn their versions.
+    pub(crate) asks_programs: bool,
+}
+
 /// One look at the whole cluster.
 pub(crate) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
     let answers = ask_all_hosts(cluster, spec, None).await;
@@ -65,7 +73,7 @@ pub(crate) async fn observe_draft(
     draft: &Loaded,
     asks_programs: bool,
 ) -> Observation {
-    let text = Some((draft.text.as_str(), asks_programs));
+    let text = Some(Draft { text: &draft.text, asks_programs });
     let answers = ask_all_hosts(cluster, &draft.spec, text).await;
     merge_answers(&answers, &cluster.host.settings.manager, &draft.spec)
 }
@@ -95,12 +103,12 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
 pub(crate) async fn ask_all_hosts(
     cluster: &Cluster,
     spec: &ClusterSpec,
-    draft: Option<(&str, bool)>,
+    draft: Option<Draft<'_>>,
 ) -> Vec<HostAnswer> {
     let own = cluster.host.name().unwrap_or_default();
     let look = |host: String| async move {
         let facts = if host == own {
-            let look = |(_, asks_programs)| Look::Draft { asks_programs };
+            let look = |Draft { asks_programs, .. }| Look::Draft { asks_programs };
             Ok(observe_here(cluster, spec, draft.map_or(Look::Wanted, look)).await)
         } else {
             cluster.ask_host(&host, spec, draft).await
@@ -292,22 +300,23 @@ impl Cluster {
         &self,
         host: &str,
         spec: &ClusterSpec,
-        draft: Option<(&str, bool)>,
+        draft: Option<Draft<'_>>,
     ) -> Result<HostFacts, String> {
         let state = self.control.state();
         let group = self.control.membership().map_or(0, |(_, group)| group);
         let min_index = self.leader_term().map_or(0, |_| state.applied);
-        let answer = self.ask((host, spec), draft, (group, min_index)).await;
+        let answer = self.ask(host, spec, draft, group, min_index).await;
         if !is_refused(&answer, NO_GROUP_YET) {
             return answer;
         }
         // It knows nothing of what is committed.
-        let committed = state.spec.as_ref().map(|spec| (spec.text.as_str(), true));
+        let committed =
+            state.spec.as_ref().map(|spec| Draft { text: &spec.text, asks_programs: true });
         let draft = draft.or(committed);
-        let answer = self.ask((host, spec), draft, (0, 0)).await;
+        let answer = self.ask(host, spec, draft, 0, 0).await;
         // It may have been admitted since it was asked first.
         if is_refused(&answer, IN_A_GROUP) {
-            return self.ask((host, spec), draft, (group, 0)).await;
+            return self.ask(host, spec, draft, group, 0).await;
         }
         answer.map(|mut facts| {
             // Of nodes that an earlier agent of the host has started it knows nothing.
@@ -325,18 +334,20 @@ impl Cluster {
 
     async fn ask(
         &self,
-        (host, spec): (&str, &ClusterSpec),
-        draft: Option<(&str, bool)>,
-        (group, min_index): (u64, u64),
+        host: &str,
+        spec: &ClusterSpec,
+        draft: Option<Draft<'_>>,
+        group: u64,
+        min_index: u64,
     ) -> Result<HostFacts, String> {
         let peers = &self.group.as_ref().ok_or("this agent is alone")?.peers;
         let address = self.host.address_of(host, Some(spec)).ok_or("its address is not known")?;
         let request = wire::agentpb::LookRequest {
             group,
             min_index,
-            text: draft.map(|(text, _)| text.to_owned()).unwrap_or_default(),
+            text: draft.map(|draft| draft.text.to_owned()).unwrap_or_default(),
             source: spec.source.to_string_lossy().into_owned(),
-            looks_only: draft.is_some_and(|(_, asks_programs)| !asks_programs),
+            looks_only: draft.is_some_and(|draft| !draft.asks_programs),
         };
         let clock = &*self.host.settings.clock;
         let (asked, asked_at) = (clock.now(), clock.wall());

@@ -151,7 +151,8 @@ pub(crate) type ProgressStream = Pin<Box<dyn Stream<Item = Result<Progress, Stat
 pub(crate) fn waits(
     plan: &Plan,
     observation: &Observation,
-    (windows, now): (&[Window], SystemTime),
+    windows: &[Window],
+    now: SystemTime,
 ) -> Option<String> {
     let until = closed_until(windows, now)?;
     let step = plan.steps.iter().find(|step| step.action.is_disruptive(observation))?;

@@ -266,7 +266,7 @@ impl Reconciler {
         }
         let late = Instant::now() >= active.deadline;
         let Some(first) = plan.steps.first() else {
-            return Ok(self.end_without_steps(active, &goal, (&plan, &observation), late).await);
+            return Ok(self.end_without_steps(active, &goal, &plan, &observation, late).await);
         };
         if late {
             let reason = format!("out of time before: {}", first.action);
@@ -282,11 +282,11 @@ impl Reconciler {
             return Ok(Turn::Again);
         }
         let prospect = Prospect { plan: &again, observation: &observation, chosen: &chosen.action };
-        if let Some(turn) = self.not_now((&goal, &spec), prospect, active) {
+        if let Some(turn) = self.not_now(&goal, &spec, prospect, active) {
             return Ok(turn);
         }
         let said = chosen.action.to_string();
-        if let Some(turn) = self.back_up_first(active, (&goal, &chosen.action)).await {
+        if let Some(turn) = self.back_up_first(active, &goal, &chosen.action).await {
             return Ok(turn);
         }
         if let Err(reason) = active.count(&chosen.action, &observation) {
@@ -319,7 +319,8 @@ impl Reconciler {
         &self,
         active: &Active,
         goal: &Goal,
-        (plan, observation): (&Plan, &Observation),
+        plan: &Plan,
+        observation: &Observation,
         late: bool,
     ) -> Turn {
         if plan.has(NoteKind::Blocked) && !late && active.awaits_rights(observation) {

@@ -74,7 +74,7 @@ pub(crate) async fn evidence(
     // Where a quorum answers, or all is decided, no word is needed.
     let is_needed = under_way == 0 && observation.members.known().is_none();
     let confirmed = if is_needed { confirmed } else { &[] };
-    let (preview, mut refused) = match confirm(cluster, &spec, (preview.clone(), confirmed)).await {
+    let (preview, mut refused) = match confirm(cluster, &spec, preview.clone(), confirmed).await {
         Ok(confirmed) => (confirmed, String::new()),
         Err(refused) => (preview, refused),
     };
@@ -144,10 +144,11 @@ fn unknown_host(
 pub(crate) async fn confirm(
     cluster: &Cluster,
     spec: &ClusterSpec,
-    (preview, hosts): (Preview, &[String]),
+    preview: Preview,
+    hosts: &[String],
 ) -> Result<Preview, String> {
     // All at once: each look waits for an answer that does not come.
-    let looks = hosts.iter().map(|host| sign_of_life(cluster, spec, (&preview, host)));
+    let looks = hosts.iter().map(|host| sign_of_life(cluster, spec, &preview, host));
     if let Some(answers) = join_all(looks).await.into_iter().flatten().next() {
         return Err(format!("{answers}, so it is not off"));
     }
@@ -158,7 +159,8 @@ pub(crate) async fn confirm(
 async fn sign_of_life(
     cluster: &Cluster,
     spec: &ClusterSpec,
-    (preview, host): (&Preview, &str),
+    preview: &Preview,
+    host: &str,
 ) -> Option<String> {
     if cluster.group.is_none() {
         return Some(format!("{host} is this machine"));
@@ -181,7 +183,7 @@ async fn sign_of_life(
     };
     let at_voters = join_all(voters.into_iter().map(|(member, asked)| async move {
         let (address, serves) =
-            tokio::join!(answering(asked), serves(cluster, spec, (&asked.node, member)));
+            tokio::join!(answering(asked), serves(cluster, spec, &asked.node, member));
         let serves = serves.then(|| format!("{} on {host} serves clients", asked.node));
         address.map(|address| format!("{host} answers at {address}")).or(serves)
     }));
@@ -199,7 +201,7 @@ async fn answering(asked: &Asked) -> Option<String> {
 }
 
 /// Whether that very member answers where clients are told to go, which may be another network.
-async fn serves(cluster: &Cluster, spec: &ClusterSpec, (node, member): (&str, MemberId)) -> bool {
+async fn serves(cluster: &Cluster, spec: &ClusterSpec, node: &str, member: MemberId) -> bool {
     let state = cluster.control.state();
     let (Some(node), Some(lineage)) = (spec.node(node), state.lineage()) else { return false };
     let launch = spec::launch(spec, node, lineage, &cluster.host.settings.manager);
@@ -240,7 +242,7 @@ pub(crate) fn begin(
     let cluster = cluster.clone();
     in_task(|progress| async move {
         let (outcome, text) = match carry_out(&cluster, request, &progress).await {
-            Ok(id) => follow(&cluster, id, (timeout, &progress)).await,
+            Ok(id) => follow(&cluster, id, timeout, &progress).await,
             Err(over) => over,
         };
         progress.end(outcome, text).await;
@@ -320,7 +322,7 @@ async fn look(
     if let Some(unknown) = unknown_host(spec, &preview.question, hosts) {
         return Err(refused(unknown));
     }
-    let preview = confirm(cluster, spec, (preview, hosts)).await.map_err(refused)?;
+    let preview = confirm(cluster, spec, preview, hosts).await.map_err(refused)?;
     let snapshot = Snapshot {
         host: &request.snapshot_host,
         path: &request.snapshot,
@@ -356,7 +358,8 @@ async fn look(
 async fn follow(
     cluster: &Cluster,
     id: u64,
-    (timeout, progress): (Duration, &ProgressSender),
+    timeout: Duration,
+    progress: &ProgressSender,
 ) -> (Outcome, String) {
     let mut told = 0;
     let mut looks_without_a_host = 0;

@@ -63,8 +63,8 @@ impl RequestRouter {
         if let Some(refusal) = self.cluster.clone_refusal() {
             return Ok(Response::new(ended(Outcome::Refused, refusal)));
         }
-        if let Some(spec) = call.spec()
-            && let Err((outcome, text)) = self.check(spec).await
+        if let Some((source, text)) = call.spec()
+            && let Err((outcome, text)) = self.check(source, text).await
         {
             return Ok(Response::new(ended(outcome, text)));
         }
@@ -99,7 +99,7 @@ impl RequestRouter {
 
     /// Whether the spec can be read, by every agent: one of an earlier build that leads would take a key that it does not know
     /// for a mistake.
-    async fn check(&self, (source, text): (&str, &str)) -> Result<(), (Outcome, String)> {
+    async fn check(&self, source: &str, text: &str) -> Result<(), (Outcome, String)> {
         let loaded = load_draft(&self.cluster, source, text)?;
         backups::check(&self.cluster, &loaded.spec, true)
             .await

@@ -83,7 +83,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let _lock = state_dir::take(&*options.disk, &state_dir, predecessor).await?;
     tracing::info!("agent {} on {}", control::BUILD, state_dir.display());
     let records = record_dir(options.file.as_ref(), &state_dir);
-    let (control, group) = open_control(&options, (&state_dir, &records)).await?;
+    let (control, group) = open_control(&options, &state_dir, &records).await?;
     let settings = HostSettings {
         manager: options.manager,
         records,
@@ -111,7 +111,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     tasks.spawn(async move { reconciler.run().await.map_err(in_control) });
     let service = Service { router: router.clone(), shutdown };
     if let Some(group) = cluster.group.clone() {
-        among_others(&mut tasks, &router, group, (service.clone(), ending.clone()));
+        among_others(&mut tasks, &router, group, service.clone(), ending.clone());
     }
     let broken = cluster.control.clone();
     tasks.spawn(async move { Err(in_control(ControlError::Broken(broken.broken().await))) });
@@ -168,7 +168,8 @@ fn among_others(
     tasks: &mut JoinSet<Result<(), AgentError>>,
     router: &RequestRouter,
     group: Arc<AgentGroup>,
-    (service, ending): (Service, watch::Receiver<bool>),
+    service: Service,
+    ending: watch::Receiver<bool>,
 ) {
     let cluster = &router.cluster;
     tasks.spawn(never_over(equal_specs::run(router.clone(), group.clone())));
@@ -209,7 +210,8 @@ async fn never_over(task: impl Future<Output = ()>) -> Result<(), AgentError> {
 /// The control group: of this agent alone, or of several.
 async fn open_control(
     options: &AgentOptions,
-    (state_dir, records): (&Path, &Path),
+    state_dir: &Path,
+    records: &Path,
 ) -> Result<(Control, Option<Arc<AgentGroup>>), AgentError> {
     let dir = state_dir.join("control");
     let (disk, clock) = (options.disk.clone(), options.clock.clone());
@@ -219,7 +221,7 @@ async fn open_control(
     };
     let now = clock.wall();
     let dialer = Dialer::of(&file);
-    let opened = (disk.clone(), state_dir);
+
     let transport = TransportThread::start().map_err(AgentError::Transport)?;
     // Raft's messages have connections of their own: a large answer does not hold up a heartbeat.
     let raft_peers = Arc::new(Peers::new(dialer.clone()));
@@ -237,9 +239,9 @@ async fn open_control(
         // It has no node to keep yet: a mistake is best told at once.
         upkeep::check_agent_file(&file, now)?;
     }
-    let superseded = Superseded::new(control.clone(), raft_transport.clone(), opened);
-    let own = (file, local_agent);
-    let group = AgentGroup::new(own, transport, peers, raft_transport, superseded);
+    let superseded =
+        Superseded::new(control.clone(), raft_transport.clone(), options.disk.clone(), state_dir);
+    let group = AgentGroup::new(file, local_agent, transport, peers, raft_transport, superseded);
     Ok((control, Some(Arc::new(group))))
 }
 

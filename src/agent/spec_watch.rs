@@ -253,7 +253,7 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
         last_seen.forget(cluster);
         return Some(Again::Removal);
     }
-    offer(router, (source, state.spec_revision()), loaded, last_seen).await
+    offer(router, source, state.spec_revision(), loaded, last_seen).await
 }
 
 /// What a spec file is that somebody wants to edit. Without others there are no copies: an earlier revision was put back on
@@ -302,7 +302,8 @@ fn removal(cluster: &Cluster, loaded: &Loaded, last_seen: &mut Seen) -> Option<S
 /// Brings an edit of this revision to the agent that leads, and waits until it is on record or will not be.
 async fn offer(
     router: &RequestRouter,
-    (source, revision): (&Path, u64),
+    source: &Path,
+    revision: u64,
     loaded: Loaded,
     last_seen: &mut Seen,
 ) -> Option<Again> {
@@ -317,8 +318,8 @@ async fn offer(
     };
     let again = match router.route(Call::Apply(request), Origin::Operator).await {
         Ok(lines) => {
-            let edit = (source.to_owned(), loaded.digest.clone());
-            let told = tokio::spawn(tell(cluster.clone(), edit, lines.into_inner()));
+            let (source, digest) = (source.to_owned(), loaded.digest.clone());
+            let told = tokio::spawn(tell(cluster.clone(), source, digest, lines.into_inner()));
             // The next edit is one of this one, once it is on record.
             let mut states = cluster.control.watch();
             let on_record = states.wait_for(|state| is_in_force(state, &loaded.digest));
@@ -372,7 +373,8 @@ fn complain(cluster: &Cluster, complaint: Option<String>) {
 /// Reads to the end: a request that nobody listens to is held. What did not come on record is seen in the status.
 async fn tell(
     cluster: Arc<Cluster>,
-    (source, digest): (PathBuf, String),
+    source: PathBuf,
+    digest: String,
     mut lines: ProgressStream,
 ) -> Option<Outcome> {
     let mut outcome = None;

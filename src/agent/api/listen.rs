@@ -66,7 +66,7 @@ pub(crate) async fn serve_others(
     let open = Open::default();
     let served = tokio::select! {
         served = served => served,
-        () = accept(&listener, (secured, &open), &admitted) => Ok(()),
+        () = accept(&listener, secured, &open, &admitted) => Ok(()),
         () = open.watch() => Ok(()),
     };
     served.map_err(|error| AgentError::Address { address, source: io::Error::other(error) })?;
@@ -120,7 +120,8 @@ fn settings(tls: &AgentTls, host: &str) -> ServerSettings {
 /// Takes connections for ever; a slow handshake holds up nobody else.
 async fn accept(
     listener: &TcpListener,
-    (tls, open): (Option<ServerTls>, &Open),
+    tls: Option<ServerTls>,
+    open: &Open,
     admitted: &mpsc::Sender<io::Result<HeldIo>>,
 ) {
     let refusals = Refusals::default();
@@ -138,7 +139,7 @@ async fn accept(
         tokio::spawn(async move {
             match tls::admit(tls.as_ref(), io, from).await {
                 // Whoever serves has ended: so does the connection.
-                Ok(io) => drop(admitted.send(Ok(hold(io, from, (tls, &open)))).await),
+                Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, &open))).await),
                 Err(error) => refusals.log(from, &error),
             }
         });
@@ -146,7 +147,7 @@ async fn accept(
 }
 
 /// Keeps an eye on a connection that was let in.
-fn hold(io: TlsIo, from: SocketAddr, (tls, open): (Option<ServerTls>, &Open)) -> HeldIo {
+fn hold(io: TlsIo, from: SocketAddr, tls: Option<ServerTls>, open: &Open) -> HeldIo {
     tracing::debug!("{from} is {:?}", Caller::of(&io));
     let chain = io.peer_certificates().to_vec();
     let judge = move || match &tls {

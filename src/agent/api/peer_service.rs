@@ -193,7 +193,7 @@ impl Peers for PeerService {
         self.judge(caller.as_ref(), "GiveUp", None).await?;
         let GiveUpRequest { group, reason, chosen } = request.into_inner();
         self.check_group(group)?;
-        let done = succession::leave(&self.cluster, &self.group, (group, reason), chosen).await;
+        let done = succession::leave(&self.cluster, &self.group, group, reason, chosen).await;
         Ok(Response::new(GiveUpResponse { refused: done.err().unwrap_or_default() }))
     }
 
@@ -253,7 +253,7 @@ impl PeerService {
         call: &str,
         member: Option<u64>,
     ) -> Result<(), Status> {
-        calls::judge((&self.cluster, &self.group), caller, call, member).await?;
+        calls::judge(&self.cluster, &self.group, caller, call, member).await?;
         self.cluster
             .clone_refusal()
             .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))

@@ -145,8 +145,9 @@ impl Agent for Service {
             text = "No node is touched. What is new in the spec is for the agents, which follow it from the next `etcd-manager apply` on.\n"
                 .to_owned();
         }
-        let when = (&*loaded.spec.running.windows, cluster.host.settings.clock.wall());
-        if let Some(waits) = progress::waits(&plan, &observation, when) {
+        let now = cluster.host.settings.clock.wall();
+        if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now)
+        {
             text = format!("{text}{waits}\n");
         }
         if let Some(pause) = &cluster.control.state().paused {
@@ -316,7 +317,7 @@ impl Agent for Service {
         let path = found::log_of(&spec, &request.node);
         let lines = usize::try_from(request.lines).unwrap_or(usize::MAX);
         let (chunks_in, chunks) = mpsc::channel(LOG_CHUNKS_MAX);
-        tokio::spawn(send_log(path, (lines, request.follow), chunks_in));
+        tokio::spawn(send_log(path, lines, request.follow, chunks_in));
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
@@ -425,7 +426,8 @@ impl Agent for Service {
 /// Sends a log from its last lines on, until it is over or nobody reads.
 async fn send_log(
     path: PathBuf,
-    (lines, follow): (usize, bool),
+    lines: usize,
+    follow: bool,
     reader: mpsc::Sender<Result<LogChunk, Status>>,
 ) {
     let told = |error| Status::failed_precondition(format!("{}: {error}", path.display()));

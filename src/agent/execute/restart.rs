@@ -45,7 +45,7 @@ impl Step<'_> {
             self.commit(Entry::Trial { node: node.to_owned(), trial }).await?;
         }
         let stopped = self.order(node, Task::Stop { for_good: false }).await?;
-        let end = self.come_up(node, (None, None), soak_ms).await;
+        let end = self.come_up(node, None, None, soak_ms).await;
         let told = self.conclude(node, before, end).await?;
         Ok(StopOutcome::decode(&stopped).annotate(told))
     }
@@ -75,7 +75,7 @@ impl Step<'_> {
         }
         let end = match launch {
             Some(_) => self.prove(node, trial.soak_ms).await,
-            None => self.come_up(node, (None, None), trial.soak_ms).await,
+            None => self.come_up(node, None, None, trial.soak_ms).await,
         };
         self.conclude(node, Some(trial.before.clone()), end).await
     }
@@ -129,7 +129,7 @@ impl Step<'_> {
                 return late.prove(node, None).await;
             }
             late.order(node, Task::Stop { for_good: false }).await.map_err(Failure::Cut)?;
-            late.come_up(node, (None, Some(before)), None).await
+            late.come_up(node, None, Some(before), None).await
         };
         let text = match back.await {
             Ok(_) => format!("{failure}; rolled back: {node} runs with what it had before"),
@@ -172,10 +172,11 @@ impl Step<'_> {
     async fn come_up(
         &self,
         node: &str,
-        with: (Option<&DataPlace>, Option<Launch>),
+        place: Option<&DataPlace>,
+        launch: Option<Launch>,
         soak_ms: Option<u64>,
     ) -> Result<String, Failure> {
-        if let Err(reason) = self.start(node, with).await {
+        if let Err(reason) = self.start(node, place, launch).await {
             return Err(self.judged(node, reason).await);
         }
         self.prove(node, soak_ms).await
@@ -255,7 +256,7 @@ impl Step<'_> {
             return Err(self.stay(node, relocation, launch, reason).await);
         }
         let place = &relocation.to;
-        let failure = match self.come_up(node, (Some(place), None), soak_ms).await {
+        let failure = match self.come_up(node, Some(place), None, soak_ms).await {
             Ok(told) => return Ok(format!("in {place}, {told}")),
             Err(Failure::Node(failure)) if was_healthy => failure,
             Err(Failure::Node(reason) | Failure::Cut(reason)) => return Err(reason),
@@ -264,7 +265,7 @@ impl Step<'_> {
         let late = self.late();
         let back = async {
             late.carry(node, &relocation.reversed()).await.map_err(Failure::Cut)?;
-            late.come_up(node, (Some(&relocation.from), launch), None).await
+            late.come_up(node, Some(&relocation.from), launch, None).await
         };
         Err(match back.await {
             Ok(_) => self.back_in_place(node, relocation, failure).await,
@@ -307,7 +308,7 @@ impl Step<'_> {
         if !is_there || self.cluster.leader_term().is_none() {
             return format!("{reason}; the next apply goes on with it");
         }
-        match self.late().come_up(node, (Some(&relocation.from), launch), None).await {
+        match self.late().come_up(node, Some(&relocation.from), launch, None).await {
             Ok(_) => self.back_in_place(node, relocation, reason).await,
             Err(Failure::Node(also) | Failure::Cut(also)) => format!("{reason}; {also}"),
         }

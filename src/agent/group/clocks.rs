@@ -117,25 +117,25 @@ fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn reading(asked_ms: u64, took_ms: u64, (received_ms, answered_ms): (u64, u64)) -> Option<i64> {
+    fn reading(asked_ms: u64, took_ms: u64, received_ms: u64, answered_ms: u64) -> Option<i64> {
         let took = Duration::from_millis(took_ms);
         Reading { asked_ms, took, received_ms, answered_ms }.ahead_ms()
     }
 
     #[test]
     fn only_what_is_certain_of_a_difference_counts() {
-        assert_eq!(reading(100_000, 20, (100_010, 100_015)), Some(0));
+        assert_eq!(reading(100_000, 20, 100_010, 100_015), Some(0));
         assert_eq!(
-            reading(100_000, 6000, (100_010, 105_900)),
+            reading(100_000, 6000, 100_010, 105_900),
             Some(0),
             "a long look is no difference"
         );
-        assert_eq!(reading(100_000, 6000, (105_000, 105_010)), Some(0), "nor is a long way there");
-        assert_eq!(reading(100_000, 20, (105_010, 105_015)), Some(4995));
-        assert_eq!(reading(100_000, 20, (95_010, 95_015)), Some(-4990));
-        assert_eq!(reading(100_000, 20, (0, 0)), None, "an earlier build");
-        assert_eq!(reading(100_000, 20, (105_000, 205_000)), None, "it was set meanwhile");
-        assert_eq!(reading(u64::MAX, 20, (1, 1)), None);
+        assert_eq!(reading(100_000, 6000, 105_000, 105_010), Some(0), "nor is a long way there");
+        assert_eq!(reading(100_000, 20, 105_010, 105_015), Some(4995));
+        assert_eq!(reading(100_000, 20, 95_010, 95_015), Some(-4990));
+        assert_eq!(reading(100_000, 20, 0, 0), None, "an earlier build");
+        assert_eq!(reading(100_000, 20, 105_000, 205_000), None, "it was set meanwhile");
+        assert_eq!(reading(u64::MAX, 20, 1, 1), None);
     }
 
     fn judged(others: &[(&str, i64)]) -> Vec<String> {

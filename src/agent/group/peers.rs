@@ -129,7 +129,8 @@ impl Peers {
     pub(crate) async fn enlist(
         &self,
         target: Target<'_>,
-        (group, member): (u64, u64),
+        group: u64,
+        member: u64,
         contacts: &[Contact],
     ) -> Result<(), String> {
         let contacts = serde_json::to_string(contacts).map_err(|error| error.to_string())?;
@@ -159,7 +160,8 @@ impl Peers {
     pub(crate) async fn give_up(
         &self,
         target: Target<'_>,
-        (group, reason): (u64, &str),
+        group: u64,
+        reason: &str,
         chosen: bool,
     ) -> Result<(), String> {
         let request = GiveUpRequest { group, reason: reason.to_owned(), chosen };

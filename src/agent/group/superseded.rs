@@ -202,7 +202,8 @@ impl Superseded {
     pub(crate) fn new(
         control: Control,
         transport: Arc<RaftTransport>,
-        (disk, state_dir): (Arc<dyn Disk>, &Path),
+        disk: Arc<dyn Disk>,
+        state_dir: &Path,
     ) -> Self {
         let file = state_dir.join(FILE);
         Self {

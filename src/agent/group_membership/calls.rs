@@ -253,7 +253,8 @@ pub(crate) fn members(cluster: &Cluster, group: &AgentGroup) -> Vec<Contact> {
 /// # Errors
 /// `PermissionDenied`, with what the caller is not.
 pub(crate) async fn judge(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     caller: Option<&Caller>,
     call: &str,
     member: Option<u64>,

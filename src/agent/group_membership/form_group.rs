@@ -54,12 +54,13 @@ pub(crate) async fn check(
     if cluster.control.membership().is_some() {
         return Ok(());
     }
-    founders((cluster, group), spec, Purpose::Adopt).await.map(drop)
+    founders(cluster, group, spec, Purpose::Adopt).await.map(drop)
 }
 
 /// The agents of all hosts with their addresses, if they are free to form a group.
 async fn founders(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     spec: &ClusterSpec,
     purpose: Purpose,
 ) -> Result<Vec<(String, GreetResponse)>, String> {
@@ -71,7 +72,7 @@ async fn founders(
             hosts.into_iter().collect::<Vec<_>>().join(", ")
         ));
     }
-    let greetings = greet_all((cluster, group), spec, &hosts, purpose).await?;
+    let greetings = greet_all(cluster, group, spec, &hosts, purpose).await?;
     let member = greetings.iter().find(|(_, greeting)| greeting.standing() == Standing::Seated);
     if let Some((address, greeting)) = member {
         // The others have a group: they admit this agent, or tell it to begin.
@@ -97,7 +98,7 @@ pub(crate) async fn form_group(
         return Ok(());
     }
     let own = &group.file.host;
-    let greetings = founders((cluster, group), spec, purpose).await?;
+    let greetings = founders(cluster, group, spec, purpose).await?;
     let ballot = greetings.iter().map(|(_, greeting)| greeting.ballot).max().unwrap_or(0) + 1;
     let contact = |(address, greeting): &(String, GreetResponse)| Contact {
         member: greeting.member,
@@ -152,7 +153,8 @@ pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {
 
 /// All must answer, under the name that the spec gives them.
 async fn greet_all(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     spec: &ClusterSpec,
     hosts: &BTreeSet<String>,
     purpose: Purpose,

@@ -51,7 +51,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
         if cluster.leader_term().is_some()
             && let Ok(Some(spec)) = cluster.spec()
         {
-            keep_group((&cluster, &group), &spec, &mut silent, &mut suspects).await;
+            keep_group(&cluster, &group, &spec, &mut silent, &mut suspects).await;
             if looked.elapsed() > RETURN_INTERVAL {
                 looked = Instant::now();
                 look_for_returned(&cluster, &group, &spec).await;
@@ -140,7 +140,8 @@ async fn register(cluster: &Cluster, group: &AgentGroup) {
 
 /// The first change that is due, if any.
 async fn keep_group(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     spec: &ClusterSpec,
     silent: &mut BTreeMap<String, Instant>,
     suspects: &mut BTreeMap<String, String>,
@@ -165,7 +166,7 @@ async fn keep_group(
             // It would put that host's data away, and nobody would be asked.
             let counts_on_loss = |recovery: &Recovery| recovery.counts_on_loss_of(host);
             if !cluster.control.state().recovery.as_ref().is_some_and(counts_on_loss) {
-                dissolve(group, Target { host, address: &address }, (greeting.group, number)).await;
+                dissolve(group, Target { host, address: &address }, greeting.group, number).await;
             }
             continue;
         }
@@ -187,7 +188,7 @@ async fn keep_group(
             Some((member, agent)) => {
                 if greeting.standing() != Standing::Seated {
                     let target = Target { host, address: &address };
-                    return enlist(cluster, group, target, (number, member)).await;
+                    return enlist(cluster, group, target, number, member).await;
                 }
                 if !state.group.voters.contains(&member) && is_caught_up(cluster, &state, member) {
                     let contact = Contact { member, host: agent.host.clone(), address };
@@ -199,14 +200,16 @@ async fn keep_group(
         }
     }
     forget_moved(cluster, spec, silent).await;
-    dismiss_unwanted((cluster, group), spec, (&state, own), silent).await;
+    dismiss_unwanted(cluster, group, spec, &state, own, silent).await;
 }
 
 /// Removes an agent whose host has no node in the spec any more.
 async fn dismiss_unwanted(
-    (cluster, group): (&Cluster, &AgentGroup),
+    cluster: &Cluster,
+    group: &AgentGroup,
     spec: &ClusterSpec,
-    (state, own): (&ControlState, u64),
+    state: &ControlState,
+    own: u64,
     silent: &mut BTreeMap<String, Instant>,
 ) {
     let wanted: BTreeSet<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
@@ -214,7 +217,7 @@ async fn dismiss_unwanted(
         **member != own && !agent.host.is_empty() && !wanted.contains(agent.host.as_str())
     });
     if let Some((member, agent)) = gone
-        && holds_no_member(cluster, spec, (&agent.host, &|_| true), silent).await
+        && holds_no_member(cluster, spec, &agent.host, &|_| true, silent).await
         && is_idle(cluster)
     {
         tracing::info!("the agent of {} leaves: the spec has no node there", agent.host);
@@ -223,7 +226,7 @@ async fn dismiss_unwanted(
     // Not by the name in its file: that counts once the spec has it.
     let host = state.group.agents.get(&own).map_or(&group.file.host, |agent| &agent.host);
     if !wanted.contains(host.as_str())
-        && holds_no_member(cluster, spec, (host, &|_| true), silent).await
+        && holds_no_member(cluster, spec, host, &|_| true, silent).await
         && is_idle(cluster)
     {
         hand_over(cluster, state, &wanted);
@@ -243,7 +246,7 @@ async fn forget_moved(
             && host::is_renewed(&state, node)
         {
             let is_it = |name: &str| name == node.name;
-            holds_no_member(cluster, spec, (&before, &is_it), silent).await;
+            holds_no_member(cluster, spec, &before, &is_it, silent).await;
         }
     }
 }
@@ -256,9 +259,9 @@ fn gives_way(state: &ControlState, told: &GreetResponse, number: u64) -> bool {
 }
 
 /// Tells an agent that is still in a group that was given up that this one is in its place.
-async fn dissolve(group: &AgentGroup, target: Target<'_>, (former, number): (u64, u64)) {
+async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u64) {
     let reason = format!("group {number:x} is in its place");
-    if let Err(refused) = group.peers.give_up(target, (former, &reason), false).await {
+    if let Err(refused) = group.peers.give_up(target, former, &reason, false).await {
         let host = target.host;
         tracing::debug!("the agent of {host} stays in group {former:x}: {refused}");
     }
@@ -332,9 +335,15 @@ async fn rename(cluster: &Cluster, greeting: GreetResponse, address: String) {
     }
 }
 
-async fn enlist(cluster: &Cluster, group: &AgentGroup, target: Target<'_>, place: (u64, u64)) {
+async fn enlist(
+    cluster: &Cluster,
+    group: &AgentGroup,
+    target: Target<'_>,
+    number: u64,
+    member: u64,
+) {
     let contacts = contacts(&cluster.control.state());
-    if let Err(reason) = group.peers.enlist(target, place, &contacts).await {
+    if let Err(reason) = group.peers.enlist(target, number, member, &contacts).await {
         tracing::warn!("{} does not join the group: {reason}", target.address);
     }
 }
@@ -349,7 +358,8 @@ fn is_caught_up(cluster: &Cluster, state: &ControlState, member: u64) -> bool {
 async fn holds_no_member(
     cluster: &Cluster,
     spec: &ClusterSpec,
-    (host, concerns): (&str, &(dyn Fn(&str) -> bool + Sync)),
+    host: &str,
+    concerns: &(dyn Fn(&str) -> bool + Sync),
     silent: &mut BTreeMap<String, Instant>,
 ) -> bool {
     let state = cluster.control.state();

@@ -90,14 +90,14 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
             let voter = if contact.member == own {
                 Voter::Answers { last: cluster.control.log_end().unwrap_or_default() }
             } else {
-                ask(group, Target::of(contact), (number, Some(contact.member), lineage)).await
+                ask(group, Target::of(contact), number, Some(contact.member), lineage).await
             };
             (contact.member, (contact.host.clone(), judged(&contact.host, voter)))
         });
     let is_known = |host: &str| members.iter().any(|contact| contact.host == host);
     let further = addresses.iter().filter(|(host, _)| !is_known(host));
     let further = further.map(|(host, address)| async move {
-        let voter = ask(group, Target { host, address }, (number, None, lineage)).await;
+        let voter = ask(group, Target { host, address }, number, None, lineage).await;
         (host.clone(), judged(host, voter))
     });
     let (voters, further) = tokio::join!(join_all(voters), join_all(further));
@@ -114,7 +114,9 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
 async fn ask(
     group: &AgentGroup,
     target: Target<'_>,
-    (number, known, lineage): (u64, Option<u64>, &(String, u64)),
+    number: u64,
+    known: Option<u64>,
+    lineage: &(String, u64),
 ) -> Voter {
     let told = match group.peers.greet(target).await {
         Ok(told) => told,
@@ -302,7 +304,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
                 let target = Target::of(other);
                 match group.peers.greet(target).await {
                     Ok(told) if told.group != found.group => Ok(()),
-                    _ => group.peers.give_up(target, (found.group, &reason), true).await,
+                    _ => group.peers.give_up(target, found.group, &reason, true).await,
                 }
             });
             for refused in join_all(told).await.into_iter().filter_map(Result::err) {
@@ -310,7 +312,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
                     "another agent of this side does not join the others yet: {refused}"
                 );
             }
-            return decide(cluster, group, (found.group, false), reason).map_err(refused);
+            return decide(cluster, group, found.group, false, reason).map_err(refused);
         }
         Verdict::Successor(member) if *member == found.own => {}
         Verdict::Successor(_) => {
@@ -323,7 +325,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
         [] => "most of its agents have lost their records".to_owned(),
         hosts => format!("{} confirmed to be off for good", hosts.join(", ")),
     };
-    decide(cluster, group, (found.group, true), reason).map_err(refused)
+    decide(cluster, group, found.group, true, reason).map_err(refused)
 }
 
 /// Another agent's word that this one's group is given up.
@@ -333,7 +335,8 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
 pub(crate) async fn leave(
     cluster: &Arc<Cluster>,
     group: &AgentGroup,
-    (number, reason): (u64, String),
+    number: u64,
+    reason: String,
     is_chosen: bool,
 ) -> Result<(), String> {
     superseded_check::look_again(cluster, group).await;
@@ -347,7 +350,7 @@ pub(crate) async fn leave(
     if group.superseded.is_over().is_none() && is_led(cluster).await {
         return Err("a majority of its agents answers".to_owned());
     }
-    decide(cluster, group, (number, false), reason).map(drop)
+    decide(cluster, group, number, false, reason).map(drop)
 }
 
 /// Durable first: whatever happens, this agent takes no further part in the group once it starts again. Returns the next group's
@@ -355,7 +358,8 @@ pub(crate) async fn leave(
 fn decide(
     cluster: &Cluster,
     group: &AgentGroup,
-    (number, begins_next): (u64, bool),
+    number: u64,
+    begins_next: bool,
     reason: String,
 ) -> Result<u64, String> {
     let settings = &cluster.host.settings;

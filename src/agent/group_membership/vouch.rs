@@ -38,7 +38,7 @@ impl AgentGroup {
         let mut word = false;
         // One that is down is not waited for once another has said so.
         while !word && let Some(greeting) = greetings.next().await {
-            word = greeting.is_some_and(|greeting| vouches(&greeting, (number, applied), &subject));
+            word = greeting.is_some_and(|greeting| vouches(&greeting, number, applied, &subject));
         }
         self.vouchers.keep(subject, Instant::now(), word);
         word
@@ -46,11 +46,7 @@ impl AgentGroup {
 }
 
 /// Whether an agent says that the subject is in the group `number`, of which `applied` is known here, or in one after it.
-fn vouches(
-    greeting: &GreetResponse,
-    (number, applied): (u64, u64),
-    subject: &VouchedAgent,
-) -> bool {
+fn vouches(greeting: &GreetResponse, number: u64, applied: u64, subject: &VouchedAgent) -> bool {
     let (host, member) = subject;
     // One that lags too knows no better. One that went on in a later group knows more.
     let knows = greeting.group == number && greeting.applied >= applied
@@ -78,11 +74,14 @@ mod tests {
             ..GreetResponse::default()
         };
         let subject = |member| ("h4".to_owned(), Some(member));
-        let known = (1, 50);
-        assert!(vouches(&greeting(1, 50, &[]), known, &subject(4)));
-        assert!(!vouches(&greeting(1, 50, &[]), known, &subject(5)), "another agent of its host");
-        assert!(!vouches(&greeting(1, 49, &[]), known, &subject(4)), "it lags");
-        assert!(vouches(&greeting(2, 3, &[1]), known, &subject(4)), "it counts anew");
-        assert!(!vouches(&greeting(2, 70, &[]), known, &subject(4)), "any other group");
+        let (group, applied) = (1, 50);
+        assert!(vouches(&greeting(1, 50, &[]), group, applied, &subject(4)));
+        assert!(
+            !vouches(&greeting(1, 50, &[]), group, applied, &subject(5)),
+            "another agent of its host"
+        );
+        assert!(!vouches(&greeting(1, 49, &[]), group, applied, &subject(4)), "it lags");
+        assert!(vouches(&greeting(2, 3, &[1]), group, applied, &subject(4)), "it counts anew");
+        assert!(!vouches(&greeting(2, 70, &[]), group, applied, &subject(4)), "any other group");
     }
 }

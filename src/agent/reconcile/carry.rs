@@ -39,7 +39,7 @@ pub(crate) async fn carry_out(
     };
     cluster.commit_as_leader(intent).await?;
     let host = step.hook_host(action);
-    let permitted = step.before(action, (said, reason)).await;
+    let permitted = step.before(action, said, reason).await;
     let is_forbidden = permitted.is_err();
     let result = match permitted {
         // While a hook ran.
@@ -54,7 +54,7 @@ pub(crate) async fn carry_out(
     cluster.commit_as_leader(Entry::Outcome { done: has_worked, text: text.clone() }).await?;
     let verb = if has_worked { "" } else { "failed: " };
     step.progress.step_done(format!("{said}: {verb}{text}")).await;
-    if !is_forbidden && let Err(text) = step.after(action, (said, reason), (host, &result)).await {
+    if !is_forbidden && let Err(text) = step.after(action, said, reason, host, &result).await {
         step.progress.note(text.clone()).await;
         let (node, restarts, ended_run) = (String::new(), 0, None);
         cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
@@ -98,7 +98,8 @@ impl Reconciler {
     pub(crate) async fn back_up_first(
         &self,
         active: &mut Active,
-        (goal, action): (&Goal, &Action),
+        goal: &Goal,
+        action: &Action,
     ) -> Option<Turn> {
         let ends = matches!(goal, Goal::Destroy { .. });
         let is_upgrade = matches!(action, Action::RestartNode { changes, .. }

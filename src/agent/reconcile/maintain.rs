@@ -129,7 +129,7 @@ impl Reconciler {
     async fn resume(&mut self, spec: &ClusterSpec) -> Result<Option<Duration>, ControlError> {
         let Some(goal) = self.cluster.control.state().deferred.clone() else { return Ok(None) };
         let (plan, observation) = self.observe_and_plan(spec, &goal).await;
-        if self.is_to_wait((&goal, spec), (&plan, &observation)) {
+        if self.is_to_wait(&goal, spec, &plan, &observation) {
             return Ok(Some(TICK_MANY));
         }
         if plan.is_refused() || plan.steps.is_empty() && !plan.is_converged() {

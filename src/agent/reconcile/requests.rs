@@ -184,7 +184,8 @@ impl Reconciler {
     /// How the turn ends if the chosen step may not begin now.
     pub(crate) fn not_now(
         &self,
-        (goal, spec): (&Goal, &ClusterSpec),
+        goal: &Goal,
+        spec: &ClusterSpec,
         prospect: Prospect<'_>,
         active: &Active,
     ) -> Option<Turn> {
@@ -220,8 +221,10 @@ impl Reconciler {
     /// Whether what was put off has to wait for a window still.
     pub(crate) fn is_to_wait(
         &self,
-        (goal, spec): (&Goal, &ClusterSpec),
-        (plan, observation): (&Plan, &Observation),
+        goal: &Goal,
+        spec: &ClusterSpec,
+        plan: &Plan,
+        observation: &Observation,
     ) -> bool {
         let (Goal::Converge(options), Some(first)) = (goal, plan.steps.first()) else {
             return false;

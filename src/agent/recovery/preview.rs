@@ -98,7 +98,7 @@ pub(crate) async fn ask_all_hosts(
         let voters = if host == own {
             host::preview_voters(&cluster.host).await.map_err(String::from)
         } else {
-            ask_host(cluster, (host, spec)).await
+            ask_host(cluster, host, spec).await
         };
         (host.to_owned(), voters)
     }))
@@ -138,7 +138,8 @@ pub(crate) async fn ask_all_hosts(
 
 async fn ask_host(
     cluster: &Cluster,
-    (host, spec): (&str, &ClusterSpec),
+    host: &str,
+    spec: &ClusterSpec,
 ) -> Result<Vec<VoterPreview>, String> {
     let group = cluster.group.as_ref().ok_or("this agent is alone")?;
     let address = cluster.host.address_of(host, Some(spec)).ok_or("its address is not known")?;
@@ -150,7 +151,8 @@ async fn ask_host(
 /// Voters whose hosts answer and cannot put the old data away or build the new, and why. `image_bytes`: no less than the
 /// image will have.
 pub(crate) fn obstacles(
-    (question, image_bytes): (&RecoveryRequest, u64),
+    question: &RecoveryRequest,
+    image_bytes: u64,
     observation: &Observation,
 ) -> BTreeMap<MemberId, String> {
     let found = question.voters.iter().filter_map(|(member, asked)| {

@@ -79,7 +79,8 @@ pub(crate) fn lost_beside_a_quorum(observation: &Observation) -> BTreeSet<String
 pub(crate) fn may_replace(
     spec: &RecoverySpec,
     past: &[Replacement],
-    (node, now_ms): (&str, u64),
+    node: &str,
+    now_ms: u64,
 ) -> Result<(), String> {
     let recent = past.iter().filter(|it| it.node == node);
     let recent = recent.filter(|it| now_ms.saturating_sub(it.at_ms) < DAY_MS).count();

@@ -124,13 +124,13 @@ fn a_member_that_loses_its_data_again_and_again_is_a_persons_case_r16() {
     let day = 24 * 60 * 60 * 1000;
     let replaced = |node: &str, at_ms| Replacement { node: node.to_owned(), at_ms };
     let past = [replaced("n1", day), replaced("n2", day), replaced("n1", day + 5)];
-    assert_eq!(may_replace(&spec, &past, ("n2", day + 10)), Ok(()), "twice a day");
-    let refused = may_replace(&spec, &past, ("n1", day + 10)).unwrap_err();
+    assert_eq!(may_replace(&spec, &past, "n2", day + 10), Ok(()), "twice a day");
+    let refused = may_replace(&spec, &past, "n1", day + 10).unwrap_err();
     assert!(refused.contains("2 times within a day"), "{refused}");
-    assert_eq!(may_replace(&spec, &past, ("n1", 2 * day + 1)), Ok(()));
+    assert_eq!(may_replace(&spec, &past, "n1", 2 * day + 1), Ok(()));
 }
 
-fn past(id: u64, (phase, ended_ms): (Phase, u64), by_hand: bool) -> Recovery {
+fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
     Recovery {
         id,
         attempt: Attempt { epoch: Epoch::new(id), by: Uuid::nil() },
@@ -170,21 +170,21 @@ fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
         let why = may_begin(&spec(policy), &[], HOUR).unwrap_err();
         assert!(why.contains("etcd-manager recover"), "{why}");
     }
-    let closed = |id, at| past(id, (Phase::Closed, at), false);
+    let closed = |id, at| past(id, Phase::Closed, at, false);
     let cooling = may_begin(&auto, &[closed(1, HOUR)], HOUR + HOUR / 2).unwrap_err();
     assert!(cooling.contains("not before 1970-01-01T02:00:00Z"), "{cooling}");
     assert_eq!(may_begin(&auto, &[closed(1, HOUR)], 2 * HOUR), Ok(()));
     let both = [closed(1, HOUR), closed(2, 3 * HOUR)];
     assert!(may_begin(&auto, &both, 5 * HOUR).unwrap_err().contains("2 times within a day"));
     assert_eq!(may_begin(&auto, &both, 26 * HOUR), Ok(()), "another day");
-    let by_hand = past(1, (Phase::Closed, HOUR), true);
+    let by_hand = past(1, Phase::Closed, HOUR, true);
     assert_eq!(may_begin(&auto, &[by_hand], HOUR + 1), Ok(()), "a person's count for nothing");
 }
 
 #[test]
 fn attempts_that_came_to_nothing_are_made_again_ever_more_rarely() {
     let auto = spec(RecoveryMode::Auto);
-    let vain = |id: u64| past(id, (Phase::Aborted, HOUR), false);
+    let vain = |id: u64| past(id, Phase::Aborted, HOUR, false);
     let waits = |count: u64, later_s: u64| {
         let past: Vec<Recovery> = (1..=count).map(vain).collect();
         may_begin(&auto, &past, HOUR + later_s * 1000).is_err()
@@ -198,7 +198,7 @@ fn attempts_that_came_to_nothing_are_made_again_ever_more_rarely() {
 fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
     let auto = spec(RecoveryMode::Auto);
     let objections = vec![Objection::Gap { after: 5, highest: 9 }];
-    let mut stopped = past(1, (Phase::Aborted, HOUR), false);
+    let mut stopped = past(1, Phase::Aborted, HOUR, false);
     stopped.question.loss_max = Some(10_000);
     stopped.salvage = Some(Salvage { objections, ..Salvage::default() });
     let past = [stopped];
@@ -209,7 +209,7 @@ fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
 
 /// A recovery from a log that ends at revision 50, with a bound of 100 entries.
 fn bounded(by_hand: bool, loss_max: Option<u64>) -> Recovery {
-    let mut recovery = past(1, (Phase::Closed, HOUR), by_hand);
+    let mut recovery = past(1, Phase::Closed, HOUR, by_hand);
     let lineage = Identity {
         cluster: Uuid::nil(),
         epoch: Epoch::new(2),
@@ -272,7 +272,7 @@ fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
     };
     let voters = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("d", 5)];
     let voters = voters.map(|(host, number)| asked(host, number)).into();
-    let question = RecoveryRequest { voters, ..past(1, (Phase::Closed, 0), true).question };
+    let question = RecoveryRequest { voters, ..past(1, Phase::Closed, 0, true).question };
     let needed = host::rebuild_bytes(BYTES);
     let storage = |free_bytes, hindrance: Option<&str>| {
         let hindrance = hindrance.map(str::to_owned);
@@ -284,7 +284,7 @@ fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
     // Two members of one host are built at once.
     scene.observation.nodes[3].storage = storage(needed, None);
     scene.observation.nodes[4].storage = storage(2 * needed, None);
-    let found = preview::obstacles((&question, BYTES), &scene.observation);
+    let found = preview::obstacles(&question, BYTES, &scene.observation);
     assert_eq!(found.keys().map(|member| member.get()).collect::<Vec<_>>(), [2, 3, 4], "{found:?}");
     assert!(found[&MemberId::new(2)].contains("MiB free"), "{found:?}");
     assert!(found[&MemberId::new(3)].contains("it is a swap file"), "{found:?}");

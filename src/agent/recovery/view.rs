@@ -144,7 +144,7 @@ impl View {
             view.unblocked_by.clear();
             return view;
         }
-        for (member, why) in preview::obstacles((question, preview.store_bytes), observation) {
+        for (member, why) in preview::obstacles(question, preview.store_bytes, observation) {
             let text = format!("{}: {why}", name(question, member));
             // Who wants an earlier state can wait until all hosts can take it.
             if question.restores() || view.seed == Some(name(question, member)) {
@@ -188,7 +188,7 @@ impl View {
             voters: question
                 .voters
                 .keys()
-                .map(|it| voter(question, evidence, (*it, running)))
+                .map(|it| voter(question, evidence, *it, running))
                 .collect(),
             configurations: candidates.iter().map(configuration).collect(),
             verdict: "restart",
@@ -350,7 +350,8 @@ fn named(question: &RecoveryRequest, text: &str) -> String {
 fn voter(
     question: &RecoveryRequest,
     evidence: &Evidence,
-    (member, running): (MemberId, &[MemberId]),
+    member: MemberId,
+    running: &[MemberId],
 ) -> VoterView {
     let told = evidence.class(member).to_string();
     let (class, reason) = told.split_once(": ").unwrap_or((&told, ""));

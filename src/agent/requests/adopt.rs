@@ -14,7 +14,12 @@ use spec::{ClusterSpec, Goal, Lineage, Loaded, tls::MANAGER_TRUSTS};
 use uuid::Uuid;
 use wire::agentpb::AdoptRequest;
 
-use crate::{cluster::Cluster, group_membership::form_group, hosts, requests::pause::commit_soon};
+use crate::{
+    cluster::Cluster,
+    group_membership::form_group,
+    hosts::{self, Draft},
+    requests::pause::commit_soon,
+};
 
 /// Records the cluster as this manager's, if the spec names its members as they are. Nothing is recorded if that was done before, or if
 /// this is only a look.
@@ -47,7 +52,8 @@ pub(crate) async fn record(
     if let Some(group) = &cluster.group {
         form_group::check(cluster, group, spec).await?;
     }
-    let answers = hosts::ask_all_hosts(cluster, spec, Some((&loaded.text, true))).await;
+    let draft = Draft { text: &loaded.text, asks_programs: true };
+    let answers = hosts::ask_all_hosts(cluster, spec, Some(draft)).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
     let held = held(spec, &observation)?;
     if request.stopped {
@@ -67,7 +73,7 @@ pub(crate) async fn record(
     if let Some(identity) = identity::common(&answers, before).map_err(|it| it.to_string())? {
         lineage = lineage.with_identity(identity);
     }
-    check_start(spec, &observation, (&state, &lineage))?;
+    check_start(spec, &observation, &state, &lineage)?;
     if request.looks_only {
         return Ok(());
     }
@@ -79,7 +85,8 @@ pub(crate) async fn record(
 fn check_start(
     spec: &ClusterSpec,
     observation: &Observation,
-    (state, lineage): (&ControlState, &Lineage),
+    state: &ControlState,
+    lineage: &Lineage,
 ) -> Result<(), String> {
     let mut history =
         History { lineage: Fact::Known(Some(lineage.clone())), ..host::history(state) };

@@ -13,7 +13,7 @@ use crate::{
         clones::{self, CloneError},
         form_group,
     },
-    hosts::observe_here,
+    hosts::{Draft, observe_here},
 };
 
 /// The first version of control entries whose builds know a machine by its new name.
@@ -43,7 +43,7 @@ pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, Str
     for node in &loaded.spec.nodes {
         let before = state.node(&node.name).and_then(|record| record.host.as_deref());
         let Some(before) = before.filter(|before| *before != node.host) else { continue };
-        let is_same = is_same_machine(cluster, (before, node), loaded).await;
+        let is_same = is_same_machine(cluster, before, node, loaded).await;
         let (name, host) = (&node.name, &node.host);
         match (is_renewed(&state, node), is_same) {
             (false, Ok(true)) => version = version.max(NAMES_SINCE),
@@ -76,7 +76,8 @@ pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, Str
 /// By the agent there, which is the one of the host before; where the group has noted its new name already, by the data of the node.
 async fn is_same_machine(
     cluster: &Cluster,
-    (before, node): (&str, &NodeSpec),
+    before: &str,
+    node: &NodeSpec,
     loaded: &Loaded,
 ) -> Result<bool, String> {
     let Some(group) = &cluster.group else { return Ok(true) };
@@ -105,7 +106,9 @@ async fn is_same_machine(
     let facts = if is_here {
         observe_here(cluster, spec, Look::Draft { asks_programs: false }).await
     } else {
-        cluster.ask_host(host, spec, Some((&loaded.text, false))).await?
+        cluster
+            .ask_host(host, spec, Some(Draft { text: &loaded.text, asks_programs: false }))
+            .await?
     };
     let seen = facts.nodes.iter().find(|seen| seen.name == node.name);
     Ok(own.is_some_and(|(cluster, member)| {

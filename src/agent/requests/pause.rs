@@ -23,7 +23,7 @@ pub(crate) fn begin(
 ) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(|progress| async move {
-        match carry_out(&cluster, request, (timeout, &progress)).await {
+        match carry_out(&cluster, request, timeout, &progress).await {
             Ok((outcome, text)) => progress.end(outcome, text).await,
             Err(astray) => {
                 let text = base::ErrorChain(&astray).to_string();
@@ -37,7 +37,8 @@ pub(crate) fn begin(
 async fn carry_out(
     cluster: &Cluster,
     request: PauseRequest,
-    (timeout, progress): (Duration, &ProgressSender),
+    timeout: Duration,
+    progress: &ProgressSender,
 ) -> Result<(Outcome, String), ControlError> {
     let state = cluster.control.state();
     let entry = match (&state.paused, request.resume) {

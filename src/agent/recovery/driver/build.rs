@@ -84,7 +84,7 @@ impl RecoveryDriver {
         if members.keys().all(|node| recovery.built.get(node) == Some(&staged)) {
             return self.open(&recovery, spec, members).await;
         }
-        self.stage_all(&recovery, spec, (image, &members)).await
+        self.stage_all(&recovery, spec, image, &members).await
     }
 
     async fn accept_all(
@@ -157,7 +157,8 @@ impl RecoveryDriver {
         &mut self,
         recovery: &Recovery,
         spec: &ClusterSpec,
-        (image, members): (&Image, &BTreeMap<String, Vec<String>>),
+        image: &Image,
+        members: &BTreeMap<String, Vec<String>>,
     ) -> Result<Next, ControlError> {
         let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
             return Ok(Next::Again);

@@ -42,7 +42,7 @@ impl RecoveryDriver {
         };
         if let Some((_, seed)) = recovery.question.begins_with_snapshot(&evidence) {
             let choice = Choice { lineage: lineage(), seed, image_end: EntryId::default() };
-            return self.choose(&recovery, spec, (choice, Loss::Unknown), false).await;
+            return self.choose(&recovery, spec, choice, Loss::Unknown, false).await;
         }
         match decide(&evidence) {
             // The old lineage is not barred yet.
@@ -62,10 +62,10 @@ impl RecoveryDriver {
             }
             Verdict::Choose { seed, log, loss } => {
                 let choice = Choice { lineage: lineage(), seed, image_end: log.last };
-                self.choose(&recovery, spec, (choice, loss), false).await
+                self.choose(&recovery, spec, choice, loss, false).await
             }
             Verdict::Adopt { choice, loss } => {
-                self.choose(&recovery, spec, (choice, loss), true).await
+                self.choose(&recovery, spec, choice, loss, true).await
             }
             Verdict::Wait { .. } if self.lasted() < GATHERING_MAX => Ok(Next::Wait),
             Verdict::Wait { missing } => {
@@ -119,7 +119,8 @@ impl RecoveryDriver {
         &self,
         recovery: &Recovery,
         spec: &ClusterSpec,
-        (choice, loss): (Choice, Loss),
+        choice: Choice,
+        loss: Loss,
         is_adopted: bool,
     ) -> Result<Next, ControlError> {
         let has_backups = spec.backup.is_some() && !choice.is_of_snapshot();

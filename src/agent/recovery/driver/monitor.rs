@@ -176,7 +176,7 @@ impl RecoveryDriver {
             Err(reason) => return self.complain(reason).await,
         };
         let preview = if grounds.depends_on_silent {
-            match self.switch_off(spec, (grounds, preview)).await {
+            match self.switch_off(spec, grounds, preview).await {
                 Ok(preview) => preview,
                 Err(reason) => return self.complain(format!("{grounds}; {reason}")).await,
             }

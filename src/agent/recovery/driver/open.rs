@@ -69,14 +69,15 @@ impl RecoveryDriver {
         if placed.len() < members.len() / 2 + 1 {
             return Ok(Next::Wait);
         }
-        self.serve(recovery, (spec, &lineage), &placed).await
+        self.serve(recovery, spec, &lineage, &placed).await
     }
 
     /// Starts what is in place, and ends the recovery once it answers.
     async fn serve(
         &mut self,
         recovery: &Recovery,
-        (spec, lineage): (&ClusterSpec, &Lineage),
+        spec: &ClusterSpec,
+        lineage: &Lineage,
         placed: &[&str],
     ) -> Result<Next, ControlError> {
         let observation = hosts::observe(&self.cluster, spec).await;

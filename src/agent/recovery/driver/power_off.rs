@@ -34,7 +34,8 @@ impl RecoveryDriver {
     pub(crate) async fn switch_off(
         &mut self,
         spec: &ClusterSpec,
-        (grounds, preview): (&Grounds, Preview),
+        grounds: &Grounds,
+        preview: Preview,
     ) -> Result<Preview, String> {
         let silent =
             preview.question.voters.iter().filter(|(_, it)| grounds.silent.contains(&it.node));
@@ -77,7 +78,7 @@ impl RecoveryDriver {
             .await
             .map_err(|why| format!("{why}; {by_hand}"))?;
         let list = Vec::from_iter(hosts);
-        let confirmed = confirm(&self.cluster, spec, (preview, &list)).await;
+        let confirmed = confirm(&self.cluster, spec, preview, &list).await;
         if confirmed.is_err() {
             self.monitor.off.clear();
         }
