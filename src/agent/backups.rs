@@ -11,7 +11,7 @@ mod copy;
 mod delegate;
 pub(crate) mod delta_state;
 mod deltas;
-mod error;
+pub(crate) mod error;
 mod inspect;
 pub(crate) mod notes;
 mod places;

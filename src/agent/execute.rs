@@ -1,12 +1,13 @@
 //! Carries out one action: by committed orders to the agents of the nodes' hosts, who perform them, with the operator's hooks before and
 //! after it. A flat match: what to do was decided by the plan.
 
+pub(crate) mod error;
 mod membership;
 mod restart;
 
 use std::{sync::Arc, time::Duration};
 
-use control::{ControlState, Entry, HookCall, Task};
+use control::{ControlError, ControlState, Entry, HookCall, Task};
 use host::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, hook_of, run_hook};
 use plan::{Action, Fact, Health, Observation};
 use spec::{ClusterSpec, DataPlace, Launch, Lineage};
@@ -16,6 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     cluster::Cluster,
+    execute::error::{HookError, StepError, TaskError, result_text},
     hosts::{self, HostAnswer},
     progress::ProgressSender,
 };
@@ -53,7 +55,7 @@ pub(crate) struct Step<'a> {
 ///
 /// # Errors
 /// Why it has not had its effect.
-pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, String> {
+pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, StepError> {
     match action {
         Action::StartAgent => Ok("it runs".to_owned()),
         Action::Bootstrap { nodes } => step.bootstrap(nodes).await,
@@ -73,7 +75,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
             step.move_data(node, relocation, *soak_ms).await
         }
         // R10: the process only. Neither membership nor data.
-        Action::StopNode { node } => step.order(node, Task::Stop { for_good: true }).await,
+        Action::StopNode { node } => Ok(step.order(node, Task::Stop { for_good: true }).await?),
         Action::AddLearner { node, peer_urls } => step.add_learner(node, peer_urls).await,
         Action::Promote { node } => step.promote(node).await,
         Action::RemoveMember { node, member } => step.remove_member(node, member).await,
@@ -95,13 +97,12 @@ impl Step<'_> {
         self.progress.has_hung_up() || self.cluster.is_interrupted()
     }
 
-    async fn commit(&self, entry: Entry) -> Result<Arc<ControlState>, String> {
-        let committed = self.cluster.commit_as_leader(entry).await;
-        committed.map_err(|error| base::ErrorChain(&error).to_string())
+    async fn commit(&self, entry: Entry) -> Result<Arc<ControlState>, ControlError> {
+        self.cluster.commit_as_leader(entry).await
     }
 
     /// Commits an order to the agent of a node's host, and waits for what it commits about it.
-    pub(crate) async fn order(&self, name: &str, task: Task) -> Result<String, String> {
+    pub(crate) async fn order(&self, name: &str, task: Task) -> Result<String, TaskError> {
         let margin = match &task {
             Task::Start { .. } | Task::StartUnchecked => START_MAX,
             Task::Stop { .. } | Task::Archive { .. } => self.spec.supervise.stop_timeout,
@@ -120,7 +121,7 @@ impl Step<'_> {
         };
         let entry = Entry::Order { node: name.to_owned(), host: host.clone(), task };
         let ordered = self.commit(entry).await?;
-        let id = ordered.orders.get(name).map(|order| order.id).ok_or("the order is void")?;
+        let id = ordered.orders.get(name).map(|order| order.id).ok_or(TaskError::Dropped)?;
         let is_over =
             |state: &Arc<ControlState>| state.orders.get(name).is_none_or(|order| order.id != id);
         let mut states = self.cluster.control.watch();
@@ -142,8 +143,8 @@ impl Step<'_> {
         let end = state.node(name).and_then(|record| record.order.clone());
         match end.filter(|end| end.id == id) {
             Some(end) if end.done => Ok(end.text),
-            Some(end) => Err(end.text),
-            None => Err("the order is void: another agent leads".to_owned()),
+            Some(end) => Err(TaskError::Failed(end.text)),
+            None => Err(TaskError::LeaderChanged),
         }
     }
 
@@ -160,7 +161,7 @@ impl Step<'_> {
     }
 
     /// R2: PREPARED is durable before anything starts, STARTED before the first node does.
-    async fn bootstrap(&self, nodes: &[String]) -> Result<String, String> {
+    async fn bootstrap(&self, nodes: &[String]) -> Result<String, StepError> {
         let state = self.cluster.control.state();
         // A prepared lineage that never formed a cluster is given up: higher epoch, other token.
         let lineage = match (state.lineage(), &state.destroyed) {
@@ -176,7 +177,10 @@ impl Step<'_> {
         let started =
             futures::future::join_all(nodes.iter().map(|node| self.start(node, None, None))).await;
         for (node, started) in nodes.iter().zip(started) {
-            started.map_err(|error| format!("{node}: {error}"))?;
+            started.map_err(|error| StepError::Bootstrap {
+                node: node.clone(),
+                source: Box::new(error),
+            })?;
         }
         Ok(format!("lineage {uuid}, {} nodes started", nodes.len()))
     }
@@ -187,11 +191,10 @@ impl Step<'_> {
         name: &str,
         place: Option<&DataPlace>,
         launch: Option<Launch>,
-    ) -> Result<String, String> {
-        let node = self.spec.node(name).ok_or_else(|| format!("{name} is not in the spec"))?;
+    ) -> Result<String, StepError> {
+        let node = self.spec.node(name).ok_or_else(|| StepError::NotInSpec(name.to_owned()))?;
         let state = self.cluster.control.state();
-        let lineage =
-            state.lineage().ok_or("no bootstrap was prepared, so nothing is started (R2)")?;
+        let lineage = state.lineage().ok_or(StepError::NotBootstrapped)?;
         let DataPlace { data_dir, wal_dir } = place.cloned().unwrap_or_else(|| DataPlace::of(node));
         // One that has failed its trial does not run with the same again.
         let trial = state.node(name).and_then(|record| record.trial.as_ref());
@@ -204,7 +207,7 @@ impl Step<'_> {
             epoch: lineage.epoch.get(),
             launch,
         };
-        self.order(name, task).await
+        Ok(self.order(name, task).await?)
     }
 
     fn should_leave(&self) -> bool {
@@ -216,7 +219,7 @@ impl Step<'_> {
         &self,
         nodes: &[String],
         leave: &(dyn Fn() -> bool + Send + Sync),
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let patience = Instant::now() + self.spec.supervise.ready_timeout;
         let deadline = patience.min(self.deadline);
         let begun = Instant::now();
@@ -245,26 +248,25 @@ impl Step<'_> {
             }
             let waiting = waiting.join("; ");
             if leave() || self.cluster.leader_term().is_none() {
-                return Err(format!("not waited for any more: {waiting}"));
+                return Err(StepError::WaitAbandoned(waiting));
             }
             self.progress.waiting(format!("waiting for {waiting}"));
             // Fails when it is time to look again, which is no failure.
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
-                let waited = begun.elapsed().as_secs_f64();
-                let ends = ends_so_far(&reports);
-                return Err(format!("not healthy after {waited:.1} s: {waiting}{ends}"));
+                let reasons = waiting + &ends_so_far(&reports);
+                return Err(StepError::Unhealthy { waited: begun.elapsed(), reasons });
             }
         }
     }
 
     /// R11: tried before the leader is stopped, for a bounded time.
-    async fn move_leader(&self, from: &str, to: &str) -> Result<String, String> {
+    async fn move_leader(&self, from: &str, to: &str) -> Result<String, StepError> {
         let target = |observation: &Observation| {
             observation.node(to).and_then(|node| Some(node.status.known()?.member))
         };
         let observation = hosts::observe(self.cluster, self.spec).await;
-        let target = target(&observation).ok_or("the target's id is not known")?;
+        let target = target(&observation).ok_or(StepError::TransfereeUnknown)?;
         self.order(from, Task::MoveLeader { to: target }).await?;
         let deadline = Instant::now() + MOVE_LEADER_MAX;
         // The planner must see the new leader, or it would plan the same move again.
@@ -278,7 +280,10 @@ impl Step<'_> {
                 return Ok(format!("{to} leads"));
             }
             if Instant::now() >= deadline {
-                return Err(format!("{to} does not lead after {MOVE_LEADER_MAX:?}"));
+                return Err(StepError::LeaderNotMoved {
+                    node: to.to_owned(),
+                    limit: MOVE_LEADER_MAX,
+                });
             }
             tokio::time::sleep(MOVE_LEADER_PAUSE).await;
         }
@@ -293,10 +298,10 @@ impl Step<'_> {
         action: &Action,
         what: &str,
         reason: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         let (what, reason, host) = (what.to_owned(), reason.to_owned(), self.hook_host(action));
         let call = HookCall { what, reason, host, ..HookCall::default() };
-        self.call(action, call).await.map_err(|error| format!("hook before it: {error}"))
+        self.call(action, call).await.map_err(StepError::Vetoed)
     }
 
     /// The host of a step's node; it may be forgotten once the step is done.
@@ -315,35 +320,38 @@ impl Step<'_> {
         what: &str,
         reason: &str,
         host: String,
-        outcome: &Result<String, String>,
-    ) -> Result<(), String> {
-        let (Ok(result) | Err(result)) = outcome;
+        outcome: &Result<String, StepError>,
+    ) -> Result<(), HookError> {
         let call = HookCall {
             after: true,
             what: what.to_owned(),
             reason: reason.to_owned(),
             done: outcome.is_ok(),
-            result: result.clone(),
+            result: result_text(outcome),
             host,
             ..HookCall::default()
         };
-        self.call(action, call).await.map_err(|error| format!("hook after {what}: {error}"))
+        self.call(action, call).await
     }
 
     /// On the host where the step is done, by an order; for a change of membership here, where the agent leads.
-    async fn call(&self, action: &Action, call: HookCall) -> Result<(), String> {
+    async fn call(&self, action: &Action, call: HookCall) -> Result<(), HookError> {
         let Some((step, node)) = action.subject() else { return Ok(()) };
         if hook_of(self.spec, &call).is_none() {
             return Ok(());
         }
         let call = HookCall { step: step.to_owned(), node: node.to_owned(), ..call };
         if action.is_direct() || node.is_empty() {
-            return Ok(run_hook(&self.cluster.host, self.spec, &call).await.map(drop)?);
+            return run_hook(&self.cluster.host, self.spec, &call)
+                .await
+                .map(drop)
+                .map_err(HookError::Local);
         }
         if !self.cluster.control.state().group.understands(3) {
-            return Err("an agent of an earlier build does not know of hooks".to_owned());
+            return Err(HookError::Unsupported);
         }
-        self.order(node, Task::Hook(call)).await.map(drop)
+        self.order(node, Task::Hook(call)).await?;
+        Ok(())
     }
 }
 
@@ -362,7 +370,7 @@ fn ends_so_far(reports: &[&MemberReport]) -> String {
 }
 
 /// Why waiting for this node is of no use.
-fn hopeless(report: &MemberReport) -> Option<String> {
+fn hopeless(report: &MemberReport) -> Option<StepError> {
     let end = || {
         let end = report.last_exit.as_ref();
         end.map_or_else(|| "it ended".to_owned(), |end| format!("{} ({})", end.text, end.remedy))
@@ -373,7 +381,7 @@ fn hopeless(report: &MemberReport) -> Option<String> {
         "foreign" | "unknown" => report.reason.clone().unwrap_or_default(),
         _ => return None,
     };
-    Some(format!("{}: {reason}", report.name))
+    Some(StepError::NodeDown { node: report.name.clone(), reason })
 }
 
 /// What a hook may take.

@@ -4,6 +4,7 @@ pub(crate) mod clocks;
 pub(crate) mod clone_state;
 pub mod connection;
 pub(crate) mod peers;
+pub(crate) mod refusal;
 pub(crate) mod superseded;
 pub(crate) mod transport;
 
@@ -54,6 +55,19 @@ impl Vouchers {
     pub(crate) fn keep(&self, subject: VouchedAgent, now: Instant, word: bool) {
         self.0.lock().insert(subject, (now, word));
     }
+}
+
+/// This agent did not change its membership record.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    /// The record does not allow the change.
+    #[error("{0}")]
+    Refused(String),
+    /// The agent has promised to a later proposal; forming the group can be tried again.
+    #[error("another group was proposed meanwhile: try again")]
+    Outbid,
+    #[error(transparent)]
+    Control(#[from] ControlError),
 }
 
 /// The part of the agent that knows of others.
@@ -155,8 +169,8 @@ impl AgentGroup {
     pub(crate) async fn change_local_agent(
         &self,
         control: &Control,
-        change: impl FnOnce(&mut LocalAgent) -> Result<(), String>,
-    ) -> Result<(), String> {
+        change: impl FnOnce(&mut LocalAgent) -> Result<(), JoinError>,
+    ) -> Result<(), JoinError> {
         let mut local = self.local_agent.lock().await;
         let mut changed = local.clone();
         change(&mut changed)?;
@@ -165,8 +179,7 @@ impl AgentGroup {
         }
         self.raft_transport.learn(changed.contacts().iter().cloned());
         *self.contacts.lock() = changed.contacts().to_vec();
-        let taken = control.join_group(&changed, self.raft_transport.clone());
-        taken.map_err(|error: ControlError| base::ErrorChain(&error).to_string())?;
+        control.join_group(&changed, self.raft_transport.clone())?;
         *local = changed;
         Ok(())
     }
@@ -205,7 +218,8 @@ impl OtherHosts for AgentGroup {
     ) -> BoxFuture<'_, Result<ImagePieces, host::BoxError>> {
         let begin = async move {
             let target = Target { host: &host, address: &address };
-            let chunks = self.peers.image(target, request).await?;
+            let chunks =
+                self.peers.image(target, request).await.map_err(|error| error.to_string())?;
             let pieces = chunks.map(|chunk| match chunk {
                 Ok(chunk) => Ok(chunk.content),
                 Err(status) => Err(status.message().into()),

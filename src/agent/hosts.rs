@@ -18,7 +18,8 @@ use crate::{
     group::{
         clocks::Reading,
         connection::Target,
-        peers::{IN_A_GROUP, LOOK_MAX, NO_GROUP_YET},
+        peers::{LOOK_MAX, PeerError},
+        refusal::GroupRefusal,
     },
     maintenance::upkeep,
 };
@@ -111,7 +112,7 @@ pub(crate) async fn ask_all_hosts(
             let look = |Draft { asks_programs, .. }| Look::Draft { asks_programs };
             Ok(observe_here(cluster, spec, draft.map_or(Look::Wanted, look)).await)
         } else {
-            cluster.ask_host(&host, spec, draft).await
+            cluster.ask_host(&host, spec, draft).await.map_err(|error| error.to_string())
         };
         let recorded = cluster.control.state().nodes.keys().cloned().collect::<Vec<_>>();
         let nodes = spec.nodes.iter().map(|node| node.name.clone()).chain(recorded);
@@ -301,12 +302,12 @@ impl Cluster {
         host: &str,
         spec: &ClusterSpec,
         draft: Option<Draft<'_>>,
-    ) -> Result<HostFacts, String> {
+    ) -> Result<HostFacts, PeerError> {
         let state = self.control.state();
         let group = self.control.membership().map_or(0, |(_, group)| group);
         let min_index = self.leader_term().map_or(0, |_| state.applied);
         let answer = self.ask(host, spec, draft, group, min_index).await;
-        if !is_refused(&answer, NO_GROUP_YET) {
+        if !answer.as_ref().is_err_and(|error| error.is(GroupRefusal::NoGroup)) {
             return answer;
         }
         // It knows nothing of what is committed.
@@ -315,7 +316,7 @@ impl Cluster {
         let draft = draft.or(committed);
         let answer = self.ask(host, spec, draft, 0, 0).await;
         // It may have been admitted since it was asked first.
-        if is_refused(&answer, IN_A_GROUP) {
+        if answer.as_ref().is_err_and(|error| error.is(GroupRefusal::OtherGroup)) {
             return self.ask(host, spec, draft, group, 0).await;
         }
         answer.map(|mut facts| {
@@ -339,9 +340,9 @@ impl Cluster {
         draft: Option<Draft<'_>>,
         group: u64,
         min_index: u64,
-    ) -> Result<HostFacts, String> {
-        let peers = &self.group.as_ref().ok_or("this agent is alone")?.peers;
-        let address = self.host.address_of(host, Some(spec)).ok_or("its address is not known")?;
+    ) -> Result<HostFacts, PeerError> {
+        let peers = &self.group.as_ref().ok_or(PeerError::Embedded)?.peers;
+        let address = self.host.address_of(host, Some(spec)).ok_or(PeerError::NoAddress)?;
         let request = wire::agentpb::LookRequest {
             group,
             min_index,
@@ -354,16 +355,12 @@ impl Cluster {
         let look = peers.look(Target { host, address: &address }, request);
         let answer = tokio::time::timeout(LOOK_MAX, look).await;
         let (facts, (received_ms, answered_ms)) =
-            answer.map_err(|_elapsed| "no answer".to_owned())??;
+            answer.map_err(|_elapsed| PeerError::Timeout(LOOK_MAX))??;
         let took = clock.now().saturating_duration_since(asked);
         let reading = Reading { asked_ms: base::unix_ms(asked_at), took, received_ms, answered_ms };
         self.clocks.note(host, clock.now(), reading.ahead_ms());
         Ok(facts)
     }
-}
-
-fn is_refused(answer: &Result<HostFacts, String>, cause: &str) -> bool {
-    answer.as_ref().is_err_and(|reason| reason.contains(cause))
 }
 
 #[cfg(test)]

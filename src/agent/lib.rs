@@ -1,5 +1,20 @@
-//! An agent, alone or among others: it answers requests, is elected or follows, and while it leads carries out what the plan says, step by
-//! step. Ending it never ends a node (R10, R14).
+//! The agent: the long-running `etcd-manager` process on each host. Agents form a Raft group, the
+//! control group (crate `control`), whose log holds the spec and every decision. The leader agent
+//! observes all hosts, has crate `plan` compute the next step, and commits it as a task. Each agent
+//! performs the tasks for its own nodes through crate `host`. An embedded agent is a group of one.
+//! Stopping an agent never stops a node (R10, R14).
+//!
+//! [`run()`] is the entry point. It builds the shared `Cluster` and spawns these tasks:
+//!
+//! - `api` serves gRPC on a unix socket and on the agent port, and serves metrics.
+//! - `reconcile` is the only task that executes plans, through `execute`. It also drives `recovery`.
+//! - `group_membership` keeps the control group in line with the spec.
+//! - `backups`, `maintenance` and `spec_watch` run alongside the loop.
+//! - `group::transport` sends and receives Raft messages on its own thread.
+//!
+//! `requests` forwards each request to the leader agent. There it enters the reconcile loop through
+//! a bounded channel, and brings a second channel for the `progress` lines that go back to the
+//! client. Tasks otherwise communicate through the watch channel of the committed control state.
 
 mod api;
 mod backups;

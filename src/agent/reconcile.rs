@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{
     cluster::Cluster,
-    execute::{RESUMED_MAX, Step},
+    execute::{RESUMED_MAX, Step, error::StepError},
     group_membership::current,
     hosts,
     progress::{ProgressSender, outcome_of},
@@ -304,9 +304,10 @@ impl Reconciler {
         let done = carry_out(&step, &chosen.action, &said, &chosen.reason).await?;
         self.moves_tried = if tried_move { self.moves_tried + 1 } else { 0 };
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
-        Ok(match done.result {
+        Ok(match done {
             Err(_) if is_left => Turn::Again,
-            Err(reason) if !tried_move || done.is_forbidden => {
+            Err(error) if !tried_move || matches!(error, StepError::Vetoed(_)) => {
+                let reason = base::ErrorChain(&error).to_string();
                 let turn = Turn::Over(GoalOutcome::Failed, format!("{said}: {reason}"));
                 self.defer(&goal, turn).await
             }

@@ -3,12 +3,14 @@
 
 pub(crate) mod adopt;
 mod call;
+pub(crate) mod error;
 mod follow;
 pub(crate) mod moved_nodes;
 pub(crate) mod pause;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use base::ErrorChain;
 use control::{ControlError, Leadership};
 use host::remote_hosts;
 use plan::{Fact, Process};
@@ -25,19 +27,17 @@ pub(crate) use self::call::{Call, Origin};
 use crate::{
     backups,
     cluster::Cluster,
-    group::{AgentGroup, connection::Target},
+    group::{AgentGroup, connection::Target, peers::PeerError},
     group_membership::{
         current::NO_QUORUM,
         form_group::{self, Purpose},
     },
     hosts,
     maintenance::space,
-    progress::{
-        PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, commit_failure, ended, forwarded,
-    },
+    progress::{PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded},
     reconcile::GoalRequest,
     recovery,
-    requests::follow::Passage,
+    requests::{error::SpecRefusal, follow::Passage},
 };
 
 /// How long an agent that leads is looked for: an election and some.
@@ -64,9 +64,9 @@ impl RequestRouter {
             return Ok(Response::new(ended(Outcome::Refused, refusal)));
         }
         if let Some((source, text)) = call.spec()
-            && let Err((outcome, text)) = self.check(source, text).await
+            && let Err(error) = self.check(source, text).await
         {
-            return Ok(Response::new(ended(outcome, text)));
+            return Ok(Response::new(rejected(&error)));
         }
         if let Call::Adopt(request) = &call
             && request.looks_only
@@ -99,28 +99,24 @@ impl RequestRouter {
 
     /// Whether the spec can be read, by every agent: one of an earlier build that leads would take a key that it does not know
     /// for a mistake.
-    async fn check(&self, source: &str, text: &str) -> Result<(), (Outcome, String)> {
+    async fn check(&self, source: &str, text: &str) -> Result<(), SpecRefusal> {
         let loaded = load_draft(&self.cluster, source, text)?;
-        backups::check(&self.cluster, &loaded.spec, true)
-            .await
-            .map_err(|error| (Outcome::Refused, error.to_string()))?;
-        let version = moved_nodes::check(&self.cluster, &loaded).await;
-        let version = version.map_err(|reason| (Outcome::Refused, reason))?;
-        let known = self.cluster.control.all_understand(version).await;
-        known.map_err(|error| commit_failure(&error))
+        backups::check(&self.cluster, &loaded.spec, true).await.map_err(SpecRefusal::Backups)?;
+        let version = moved_nodes::check(&self.cluster, &loaded).await?;
+        Ok(self.cluster.control.all_understand(version).await?)
     }
 
     /// Whether the cluster that runs could be taken over so.
     async fn look_at_adoption(&self, request: &AdoptRequest) -> ProgressStream {
         let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
             Ok(loaded) => loaded,
-            Err((outcome, text)) => return ended(outcome, text),
+            Err(error) => return rejected(&error),
         };
         match adopt::record(&self.cluster, &loaded, request).await {
             Ok(()) => {
                 ended(Outcome::Converged, "it can be adopted; nothing was changed".to_owned())
             }
-            Err(reason) => ended(Outcome::Refused, reason),
+            Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
         }
     }
 
@@ -137,12 +133,16 @@ impl RequestRouter {
         let (source, text) = call.spec().unwrap_or_default();
         let loaded = match load_draft(&self.cluster, source, text) {
             Ok(loaded) => loaded,
-            Err((outcome, text)) => return progress.end(outcome, text).await,
+            Err(error) => {
+                let (outcome, text) = error.end();
+                return progress.end(outcome, text).await;
+            }
         };
         let purpose = if matches!(call, Call::Adopt(_)) { Purpose::Adopt } else { Purpose::Create };
-        while let Err(reason) =
+        while let Err(error) =
             form_group::form_group(&self.cluster, group, &loaded.spec, purpose).await
         {
+            let reason = ErrorChain(&error).to_string();
             if self.cluster.control.membership().is_some() {
                 break;
             }
@@ -227,7 +227,8 @@ impl RequestRouter {
         let unknown = || Status::unavailable("where the leading agent is reached is not known");
         let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
         let group = self.cluster.group.as_ref().ok_or_else(unknown)?;
-        let mut agent = group.peers.agent(target).map_err(Status::unavailable)?;
+        let mut agent =
+            group.peers.agent(target).map_err(|error| Status::unavailable(error.to_string()))?;
         let lines = match call {
             Call::Apply(request) => agent.apply(forwarded(request)).await?,
             Call::PrepareRestore(request) => agent.prepare_restore(forwarded(request)).await?,
@@ -253,7 +254,7 @@ impl RequestRouter {
             Call::Apply(request) | Call::PrepareRestore(request) => {
                 let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
                     Ok(loaded) => loaded,
-                    Err((outcome, text)) => return Ok(ended(outcome, text)),
+                    Err(error) => return Ok(rejected(&error)),
                 };
                 let options = self.options(&request, &loaded.spec);
                 (Goal::Converge(options), Some(loaded), request.expect)
@@ -263,16 +264,16 @@ impl RequestRouter {
                     Ok(()) => {
                         ended(Outcome::Converged, "released; all its processes run on".to_owned())
                     }
-                    Err(reason) => ended(Outcome::Refused, reason),
+                    Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
                 });
             }
             Call::Adopt(request) => {
                 let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
                     Ok(loaded) => loaded,
-                    Err((outcome, text)) => return Ok(ended(outcome, text)),
+                    Err(error) => return Ok(rejected(&error)),
                 };
-                if let Err(reason) = adopt::record(&self.cluster, &loaded, &request).await {
-                    return Ok(ended(Outcome::Refused, reason));
+                if let Err(error) = adopt::record(&self.cluster, &loaded, &request).await {
+                    return Ok(ended(Outcome::Refused, ErrorChain(&error).to_string()));
                 }
                 let nodes = loaded.spec.nodes.iter().map(|node| node.name.clone()).collect();
                 (Goal::Start { nodes }, Some(loaded), None)
@@ -335,7 +336,7 @@ impl RequestRouter {
     }
 
     /// Tells the agent that leads that who asked for this goal has interrupted it.
-    pub(crate) async fn interrupt(&self, goal: u64) -> Result<(), String> {
+    pub(crate) async fn interrupt(&self, goal: u64) -> Result<(), PeerError> {
         let cluster = &self.cluster;
         let member = match cluster.control.leadership() {
             Leadership::Other(member) => member,
@@ -343,13 +344,13 @@ impl RequestRouter {
                 cluster.interrupt(goal);
                 return Ok(());
             }
-            Leadership::Nobody | Leadership::NoGroup => return Err(NO_QUORUM.to_owned()),
+            Leadership::Nobody | Leadership::NoGroup => return Err(PeerError::NoLeader),
         };
         let state = cluster.control.state();
-        let unknown = || "where the leading agent is reached is not known".to_owned();
-        let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
-        let group = cluster.group.as_ref().ok_or_else(unknown)?;
-        let (_, number) = cluster.control.membership().ok_or_else(unknown)?;
+        let target =
+            state.group.agents.get(&member).map(Target::of_record).ok_or(PeerError::NoAddress)?;
+        let group = cluster.group.as_ref().ok_or(PeerError::Embedded)?;
+        let (_, number) = cluster.control.membership().ok_or(PeerError::NoGroup)?;
         group.peers.interrupt(target, InterruptRequest { group: number, goal }).await
     }
 
@@ -391,27 +392,35 @@ fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Unknown | Code::Cancelled)
 }
 
+fn rejected(refusal: &SpecRefusal) -> ProgressStream {
+    let (outcome, text) = refusal.end();
+    ended(outcome, text)
+}
+
 /// Reads a spec that somebody wants.
 pub(crate) fn load_draft(
     cluster: &Cluster,
     source: &str,
     text: &str,
-) -> Result<Loaded, (Outcome, String)> {
-    let loaded = spec::parse(source.as_ref(), text)
-        .map_err(|errors| (Outcome::BadSpec, errors.to_string()))?;
-    accepts(cluster, &loaded.spec).map_err(|reason| (Outcome::Refused, reason))?;
+) -> Result<Loaded, SpecRefusal> {
+    let loaded = spec::parse(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
+    accepts(cluster, &loaded.spec)?;
     Ok(loaded)
 }
 
 /// Whether this agent may take this spec at all.
-pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), String> {
+pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), SpecRefusal> {
     if let Some(group) = &cluster.group {
         let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
         for hook in hooks.into_iter().flatten() {
-            group.file.allow.permits_hook(&hook.program, &group.file.host)?;
+            group
+                .file
+                .allow
+                .permits_hook(&hook.program, &group.file.host)
+                .map_err(SpecRefusal::NotAllowed)?;
         }
         for node in spec.nodes.iter().filter(|node| node.host == group.file.host) {
-            group.file.allow.permits(spec, node)?;
+            group.file.allow.permits(spec, node).map_err(SpecRefusal::NotAllowed)?;
         }
     }
     let (own, current) = (cluster.host.name(), cluster.spec().ok().flatten());
@@ -419,22 +428,19 @@ pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), Strin
         // What is wrong with files that are named already is no fault of this spec, and concerns that node alone.
         let known = current.as_ref().and_then(|current| current.node(&node.name));
         if !known.is_some_and(|known| host::needs_same_certificates(known, node)) {
-            host::check_certificates(spec, node, cluster.host.settings.clock.wall())?;
+            host::check_certificates(spec, node, cluster.host.settings.clock.wall())
+                .map_err(SpecRefusal::Certificates)?;
         }
     }
     let remote = if cluster.group.is_some() { Vec::new() } else { remote_hosts(spec) };
     if !remote.is_empty() {
-        return Err(format!(
-            "this agent runs nodes of its own machine, and {} {} another",
-            remote.join(", "),
-            if remote.len() == 1 { "is" } else { "are" }
-        ));
+        return Err(SpecRefusal::RemoteHosts(remote));
     }
     if let Some(current) = current.filter(|current| current.name != spec.name) {
-        return Err(format!(
-            "this agent keeps cluster {:?}; give cluster {:?} a state-dir of its own",
-            current.name, spec.name
-        ));
+        return Err(SpecRefusal::OtherCluster {
+            current: current.name.clone(),
+            requested: spec.name.clone(),
+        });
     }
     Ok(())
 }

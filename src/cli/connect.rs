@@ -178,7 +178,7 @@ pub(crate) async fn answering(
 
 async fn dial(target: Target<'_>, reach: &AgentOption) -> Result<AgentClient<Channel>, String> {
     let tls = reach.means.tls().map_err(|error| ErrorChain(&error).to_string())?;
-    let channel = connection::channel(target, tls.as_ref())?;
+    let channel = connection::channel(target, tls.as_ref()).map_err(|error| error.to_string())?;
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
     match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {

@@ -151,7 +151,7 @@ fn hold(io: TlsIo, from: SocketAddr, tls: Option<ServerTls>, open: &Open) -> Hel
     tracing::debug!("{from} is {:?}", Caller::of(&io));
     let chain = io.peer_certificates().to_vec();
     let judge = move || match &tls {
-        Some(tls) => tls.still_admits(&chain).map_err(|error| error.to_string()),
+        Some(tls) => tls.still_admits(&chain).map_err(Into::into),
         None => Ok(()),
     };
     open.hold(io, from.to_string(), Box::new(judge))

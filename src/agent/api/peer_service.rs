@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::ErrorChain;
 use control::{Contact, GroupProposal};
 use futures::{StreamExt as _, stream::BoxStream};
 use host::Look;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use wire::{
     agentpb::{
         BackupChunk, BackupRequest, BeginRequest, BeginResponse, EnlistRequest, EnlistResponse,
@@ -21,7 +22,7 @@ use wire::{
 use crate::{
     backups,
     cluster::Cluster,
-    group::{AgentGroup, peers},
+    group::{AgentGroup, JoinError, refusal::GroupRefusal},
     group_membership::{
         calls::{self, Caller, Membership},
         form_group::{Purpose, greeting},
@@ -79,7 +80,7 @@ impl Peers for PeerService {
                 purpose.promise(local, proposal, host)
             })
             .await;
-        Ok(Response::new(PrepareResponse { refused: promised.err().unwrap_or_default() }))
+        Ok(Response::new(PrepareResponse { refused: refusal_text(promised) }))
     }
 
     async fn begin(
@@ -92,9 +93,11 @@ impl Peers for PeerService {
         calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
         let begun = self
             .group
-            .change_local_agent(&self.cluster.control, |local| local.begin(proposal))
+            .change_local_agent(&self.cluster.control, |local| {
+                local.begin(proposal).map_err(JoinError::Refused)
+            })
             .await;
-        Ok(Response::new(BeginResponse { refused: begun.err().unwrap_or_default() }))
+        Ok(Response::new(BeginResponse { refused: refusal_text(begun) }))
     }
 
     async fn enlist(
@@ -110,10 +113,10 @@ impl Peers for PeerService {
         let enlisted = self
             .group
             .change_local_agent(&self.cluster.control, |local| {
-                local.enlist(group, member, contacts)
+                local.enlist(group, member, contacts).map_err(JoinError::Refused)
             })
             .await;
-        Ok(Response::new(EnlistResponse { refused: enlisted.err().unwrap_or_default() }))
+        Ok(Response::new(EnlistResponse { refused: refusal_text(enlisted) }))
     }
 
     async fn post(&self, request: Request<PostRequest>) -> Result<Response<PostResponse>, Status> {
@@ -194,7 +197,7 @@ impl Peers for PeerService {
         let GiveUpRequest { group, reason, chosen } = request.into_inner();
         self.check_group(group)?;
         let done = succession::leave(&self.cluster, &self.group, group, reason, chosen).await;
-        Ok(Response::new(GiveUpResponse { refused: done.err().unwrap_or_default() }))
+        Ok(Response::new(GiveUpResponse { refused: refusal_text(done) }))
     }
 
     async fn image(
@@ -262,13 +265,18 @@ impl PeerService {
     fn check_group(&self, group: u64) -> Result<(), Status> {
         match self.cluster.control.membership() {
             Some((_, own)) if own == group => Ok(()),
-            Some((_, own)) => {
-                let text = format!("{} {own:x}, not in {group:x}", peers::IN_A_GROUP);
-                Err(Status::failed_precondition(text))
-            }
-            None => Err(Status::failed_precondition(peers::NO_GROUP_YET)),
+            Some((_, own)) => Err(GroupRefusal::OtherGroup
+                .status(Code::FailedPrecondition, |phrase| {
+                    format!("{phrase} {own:x}, not in {group:x}")
+                })),
+            None => Err(GroupRefusal::NoGroup.status(Code::FailedPrecondition, str::to_owned)),
         }
     }
+}
+
+/// The `refused` field of a response: empty on success.
+fn refusal_text(result: Result<(), impl std::error::Error + 'static>) -> String {
+    result.err().map(|error| ErrorChain(&error).to_string()).unwrap_or_default()
 }
 
 fn hosts(contacts: &[Contact]) -> impl Iterator<Item = &str> {

@@ -113,18 +113,17 @@ impl Agent for Service {
             Caller::of_request(&request).is_none_or(|caller| caller.may_change_things());
         let PlanRequest { text, source } = request.into_inner();
         let cluster = &self.router.cluster;
-        let loaded =
-            load_draft(cluster, &source, &text).map_err(|(outcome, text)| match outcome {
-                Outcome::BadSpec => Status::invalid_argument(text),
-                _ => Status::failed_precondition(text),
-            })?;
+        let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
+            (Outcome::BadSpec, text) => Status::invalid_argument(text),
+            (_, text) => Status::failed_precondition(text),
+        })?;
         let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
         let mut backup_notes = backups?;
         if asks_programs {
             backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
         }
         let version = moved_nodes::check(cluster, &loaded).await;
-        let version = version.map_err(Status::failed_precondition)?;
+        let version = version.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let known = cluster.control.all_understand(version).await;
         known.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let observation = hosts::observe_draft(cluster, &loaded, asks_programs).await;
@@ -221,7 +220,8 @@ impl Agent for Service {
     ) -> Result<Response<MajorityResponse>, Status> {
         let asked = request.into_inner();
         let found = succession::look(&self.router.cluster, &asked).await?;
-        let refused = succession::doubt(&found, &asked).await.err().unwrap_or_default();
+        let refused = succession::doubt(&found, &asked).await.err();
+        let refused = refused.map(|error| error.to_string()).unwrap_or_default();
         found.answer(refused).map(Response::new)
     }
 
@@ -239,10 +239,7 @@ impl Agent for Service {
     ) -> Result<Response<ReportResponse>, Status> {
         let state = self.router.cluster.control.state();
         let id = request.into_inner().id;
-        let told = recovery::report(&state, id).map(Response::new);
-        told.map_err(|none| {
-            if id == 0 { Status::failed_precondition(none) } else { Status::not_found(none) }
-        })
+        Ok(Response::new(recovery::report(&state, id)?))
     }
 
     async fn recover(
@@ -307,7 +304,10 @@ impl Agent for Service {
             let unknown = || Status::unavailable(format!("where {host} is reached is not known"));
             let address = cluster.host.address_of(&host, Some(&spec)).ok_or_else(unknown)?;
             let target = Target { host: &host, address: &address };
-            let mut agent = group.peers.agent(target).map_err(Status::unavailable)?;
+            let mut agent = group
+                .peers
+                .agent(target)
+                .map_err(|error| Status::unavailable(error.to_string()))?;
             let chunks = agent.read_logs(forwarded(request)).await.map_err(|status| {
                 let reason = connection::reason(&status);
                 Status::unavailable(format!("the agent of {host} does not answer: {reason}"))

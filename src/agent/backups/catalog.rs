@@ -147,7 +147,10 @@ pub(super) fn agent_of(cluster: &Cluster, host: &str) -> Result<AgentClient<Chan
         cluster.group.as_ref().zip(address).ok_or_else(|| {
             Status::unavailable(format!("the address of host {host:?} is not known"))
         })?;
-    group.peers.agent(Target { host, address: &address }).map_err(Status::unavailable)
+    group
+        .peers
+        .agent(Target { host, address: &address })
+        .map_err(|error| Status::unavailable(error.to_string()))
 }
 
 /// Why a call to another host's agent failed.

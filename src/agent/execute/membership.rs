@@ -2,14 +2,17 @@
 
 use std::{path::Path, time::Duration};
 
-use base::MemberId;
+use base::{ErrorChain, MemberId};
 use client::{Client, ClientError, ClientOptions, Member};
 use control::{Entry, Task};
 use plan::{Fact, NodeObservation};
 use spec::INCARNATION_FIRST;
 use tokio::time::Instant;
 
-use crate::{execute::Step, hosts};
+use crate::{
+    execute::{Step, error::StepError},
+    hosts,
+};
 
 /// Longest wait for the answer to one change.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
@@ -28,9 +31,9 @@ impl Step<'_> {
         &self,
         node: &str,
         peer_urls: &[String],
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let client = self.voters_without("").await?;
-        let before = client.member_list(true).await.map_err(in_words)?;
+        let before = client.member_list(true).await?;
         let waiting =
             before.iter().find(|it| it.client_urls.is_empty() && it.peer_urls == peer_urls);
         let (id, members) = match waiting {
@@ -46,7 +49,7 @@ impl Step<'_> {
     }
 
     /// Once it has kept up for a while; etcd has a look of its own. At the spec's limit it is taken out.
-    pub(crate) async fn promote(&self, node: &str) -> Result<String, String> {
+    pub(crate) async fn promote(&self, node: &str) -> Result<String, StepError> {
         let id = self.recorded(node)?;
         let mut client = self.voters_without("").await?;
         let limit =
@@ -57,7 +60,7 @@ impl Step<'_> {
             let mut why = match self.lag(node).await {
                 Ok(lag) if lag <= LAG_STEADY => None,
                 Ok(lag) => Some(format!("{lag} entries behind")),
-                Err(reason) => Some(reason),
+                Err(error) => Some(error.to_string()),
             };
             let since = *steady_since.get_or_insert(now);
             if why.is_some() {
@@ -69,7 +72,7 @@ impl Step<'_> {
                     self.cluster.learners.forget(id);
                     return Ok(format!("member {id} votes"));
                 }
-                why = asked.err().map(in_words);
+                why = asked.err().map(|error| ErrorChain(&error).to_string());
                 // Another may lead by now; while nobody does, the last ones are asked again.
                 client = self.voters_without("").await.unwrap_or(client);
             }
@@ -77,10 +80,9 @@ impl Step<'_> {
                 let reason = why.unwrap_or_else(|| "it has not kept up for long enough".to_owned());
                 if now < limit {
                     let left = Duration::from_secs((limit - now).as_secs());
-                    let then = "an apply takes it out again, unless it keeps up by then";
-                    return Err(format!("not promoted: {reason}; {left:?} from now {then}"));
+                    return Err(StepError::NotPromotedYet { reason, left });
                 }
-                return Err(self.evict(node, id, &reason).await);
+                return Err(self.evict(node, id, reason).await);
             }
             self.progress.waiting(why.unwrap_or_else(|| format!("{node} keeps up")));
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -88,24 +90,28 @@ impl Step<'_> {
     }
 
     /// A learner that does not keep up must not hold up every other change. Says what came of it.
-    async fn evict(&self, node: &str, id: MemberId, reason: &str) -> String {
+    async fn evict(&self, node: &str, id: MemberId, reason: String) -> StepError {
         let limit = self.spec.update.learner_limit;
-        let stalled = format!("it has not kept up within {limit:?} (`learner-limit`): {reason}");
+
         let out = async {
             self.remove_member(node, &id.to_string()).await?;
             self.archive(node).await
         };
         match out.await {
-            Ok(_) => format!("{stalled}; taken out again: mend it and apply again"),
-            Err(error) => format!("{stalled}; not taken out: {error}"),
+            Ok(_) => StepError::LearnerRemoved { limit, reason },
+            Err(error) => StepError::LearnerNotRemoved { limit, reason, source: Box::new(error) },
         }
     }
 
-    pub(crate) async fn remove_member(&self, node: &str, member: &str) -> Result<String, String> {
+    pub(crate) async fn remove_member(
+        &self,
+        node: &str,
+        member: &str,
+    ) -> Result<String, StepError> {
         let id = parse(member)?;
         let client = self.voters_without(node).await?;
         if let Err(error) = self.insist(|| client.member_remove(id)).await {
-            let members = client.member_list(true).await.map_err(in_words)?;
+            let members = client.member_list(true).await?;
             if members.iter().any(|member| member.id == id) {
                 return Err(error);
             }
@@ -118,7 +124,7 @@ impl Step<'_> {
         &self,
         member: &str,
         peer_urls: &[String],
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let id = parse(member)?;
         let client = self.voters_without("").await?;
         self.insist(|| client.member_update(id, peer_urls)).await?;
@@ -126,20 +132,20 @@ impl Step<'_> {
     }
 
     /// R4, R10, R12: ends the process of a node that is no member, renames its dirs, and forgets what it was.
-    pub(crate) async fn archive(&self, node: &str) -> Result<String, String> {
+    pub(crate) async fn archive(&self, node: &str) -> Result<String, StepError> {
         let (archived, told) = self.put_in_archive(node).await?;
         self.commit(Entry::Left { node: node.to_owned(), archived }).await?;
         Ok(told)
     }
 
     /// R4: the same of a node whose cluster is destroyed.
-    pub(crate) async fn put_away(&self, node: &str) -> Result<String, String> {
+    pub(crate) async fn put_away(&self, node: &str) -> Result<String, StepError> {
         let (archived, told) = self.put_in_archive(node).await?;
         self.commit(Entry::PutAway { node: node.to_owned(), archived }).await?;
         Ok(told)
     }
 
-    async fn put_in_archive(&self, node: &str) -> Result<(Option<String>, String), String> {
+    async fn put_in_archive(&self, node: &str) -> Result<(Option<String>, String), StepError> {
         let label = self.archive_label(node);
         let record = self.cluster.control.state().node(node).cloned().unwrap_or_default();
         // Its data may be in both places, and is to be in one archive.
@@ -159,7 +165,7 @@ impl Step<'_> {
 
     /// etcd changes members only once all have been connected for five seconds (strict-reconfig-check): it is
     /// asked again for so long.
-    async fn insist<T, F>(&self, ask: impl Fn() -> F) -> Result<T, String>
+    async fn insist<T, F>(&self, ask: impl Fn() -> F) -> Result<T, StepError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -169,10 +175,8 @@ impl Step<'_> {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            let settling = matches!(&error, ClientError::Refused { message, .. }
-                if UNSETTLED.iter().any(|text| message.contains(text)));
-            if !settling || Instant::now() >= deadline || self.should_leave() {
-                return Err(in_words(error));
+            if !is_settling(&error) || Instant::now() >= deadline || self.should_leave() {
+                return Err(error.into());
             }
             self.progress
                 .waiting("waiting until all members have been connected for a while".to_owned());
@@ -186,32 +190,32 @@ impl Step<'_> {
         format!("{node}-{id}")
     }
 
-    fn recorded(&self, node: &str) -> Result<MemberId, String> {
+    fn recorded(&self, node: &str) -> Result<MemberId, StepError> {
         let state = self.cluster.control.state();
         let seen = state.node(node).and_then(control::NodeRecord::member);
         let member = seen.or_else(|| state.lineage()?.member(node));
-        member.map(|(_, id)| id).ok_or_else(|| format!("no member of {node} is recorded"))
+        member.map(|(_, id)| id).ok_or_else(|| StepError::NoRecordedMember(node.to_owned()))
     }
 
     /// Committed entries behind the furthest member.
-    async fn lag(&self, node: &str) -> Result<u64, String> {
+    async fn lag(&self, node: &str) -> Result<u64, StepError> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let positions = |node: &NodeObservation| match &node.status {
             Fact::Known(status) => Ok((status.index.get(), status.applied.get())),
-            Fact::Unknown(reason) => Err(reason.clone()),
+            Fact::Unknown(reason) => Err(StepError::StatusUnknown(reason.clone())),
         };
-        let own = observation.node(node).ok_or("it was not looked at")?;
+        let own = observation.node(node).ok_or(StepError::NotObserved)?;
         let (_, own) = positions(own)?;
         let furthest = observation.nodes.iter().filter_map(|node| Some(positions(node).ok()?.0));
         Ok(furthest.max().unwrap_or(0).saturating_sub(own))
     }
 
     /// The members that can answer for a quorum.
-    async fn voters_without(&self, node: &str) -> Result<Client, String> {
+    async fn voters_without(&self, node: &str) -> Result<Client, StepError> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let voters = host::voter_launches(&observation, node);
         let options = ClientOptions { request_timeout: CHANGE_MAX, ..ClientOptions::default() };
-        let client = host::cluster_client(&voters, options)?;
+        let client = host::cluster_client(&voters, options).map_err(StepError::Connect)?;
         Ok(client.with_credential(self.cluster.host.wanted.credential()))
     }
 }
@@ -221,10 +225,10 @@ fn initial_cluster(
     members: &[Member],
     own: MemberId,
     node: &str,
-) -> Result<Vec<(String, Vec<String>)>, String> {
+) -> Result<Vec<(String, Vec<String>)>, StepError> {
     let named = |member: &Member| match (member.id == own, member.name.as_str()) {
         (true, _) => Ok((node.to_owned(), member.peer_urls.clone())),
-        (false, "") => Err(format!("member {} has never started", member.id)),
+        (false, "") => Err(StepError::MemberNeverStarted(member.id)),
         (false, name) => Ok((name.to_owned(), member.peer_urls.clone())),
     };
     members.iter().map(named).collect()
@@ -235,11 +239,15 @@ async fn votes(client: &Client, id: MemberId) -> bool {
     members.iter().any(|member| member.id == id && !member.is_learner)
 }
 
-fn parse(member: &str) -> Result<MemberId, String> {
-    member.parse().map_err(|error| format!("{member}: {error}"))
+fn parse(member: &str) -> Result<MemberId, StepError> {
+    member.parse::<MemberId>().map_err(|error| StepError::BadMemberId {
+        member: member.to_owned(),
+        reason: error.to_string(),
+    })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn in_words(error: ClientError) -> String {
-    base::ErrorChain(&error).to_string()
+/// Whether etcd rejected a membership change only because not all members are connected yet.
+fn is_settling(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { message, .. }
+        if UNSETTLED.iter().any(|text| message.contains(text)))
 }

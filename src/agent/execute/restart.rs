@@ -3,23 +3,41 @@
 
 use std::time::Duration;
 
-use control::{Entry, GoalOutcome, TRIAL_VERSION, Task, Trial, TrialEnd};
+use base::ErrorChain;
+use control::{ControlError, Entry, GoalOutcome, TRIAL_VERSION, Task, Trial, TrialEnd};
 use host::StopOutcome;
 use plan::{DataDir, Fact, Health, NodeObservation, Process};
 use spec::{DataPlace, Launch, Relocation};
 use tokio::time::Instant;
 
 use crate::{
-    execute::{Step, WAIT_PAUSE},
+    execute::{
+        Step, WAIT_PAUSE,
+        error::{StepError, TaskError},
+    },
     hosts,
 };
 
 /// Why a node is not up, or not watched to the end.
 enum Failure {
     /// It failed by itself.
-    Node(String),
+    Node(StepError),
     /// Somebody else leads or wants something else, or time is up: nothing is known against it.
-    Cut(String),
+    Cut(StepError),
+}
+
+impl Failure {
+    /// The error of a rollback that failed in this way. `failure` is the cause of the rollback.
+    fn in_rollback(self, failure: String) -> StepError {
+        let (Self::Node(error) | Self::Cut(error)) = self;
+        StepError::RollbackFailed { failure, source: Box::new(error) }
+    }
+}
+
+impl From<TaskError> for Failure {
+    fn from(error: TaskError) -> Self {
+        Self::Cut(error.into())
+    }
 }
 
 impl Step<'_> {
@@ -30,7 +48,7 @@ impl Step<'_> {
         node: &str,
         soak_ms: Option<u64>,
         changes: bool,
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let seen = self.look_at(node).await;
         let was_healthy = seen.as_ref().is_some_and(NodeObservation::is_healthy);
         let before = seen.as_ref().and_then(launch_of).filter(|_| was_healthy);
@@ -60,13 +78,16 @@ impl Step<'_> {
     ///
     /// # Errors
     /// Why it is not kept, or not over.
-    pub(crate) async fn go_on(&self, node: &str, trial: &Trial) -> Result<String, String> {
-        let seen = self.look_at(node).await.ok_or("it is not looked at")?;
+    pub(crate) async fn go_on(&self, node: &str, trial: &Trial) -> Result<String, StepError> {
+        let seen = self.look_at(node).await.ok_or(StepError::NotObserved)?;
         if let Fact::Unknown(reason) = &seen.process {
-            return Err(format!("how {node} is, which is on trial, is not known: {reason}"));
+            return Err(StepError::RestartUnconfirmed {
+                node: node.to_owned(),
+                reason: reason.clone(),
+            });
         }
         if let Some(failure) = &trial.failure {
-            return self.go_back(node, trial.before.clone(), failure).await;
+            return self.go_back(node, trial.before.clone(), failure.clone()).await;
         }
         let launch = launch_of(&seen);
         if launch.as_ref().is_some_and(|launch| launch.changes(&trial.before).is_empty()) {
@@ -85,7 +106,7 @@ impl Step<'_> {
         node: &str,
         before: Option<Launch>,
         end: Result<String, Failure>,
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let failure = match end {
             Ok(told) => {
                 self.end_trial(node, TrialEnd::Kept).await?;
@@ -101,16 +122,22 @@ impl Step<'_> {
             self.end_trial(node, TrialEnd::Void).await?;
             return Err(failure);
         };
+        let failure = ErrorChain(&failure).to_string();
         // It would start the node with what the spec wants again.
         if !self.cluster.control.state().group.understands(3) {
-            return Err(format!("{failure}; not taken back: an agent of an earlier build cannot"));
+            return Err(StepError::RollbackUnsupported { failure });
         }
         self.progress.note(format!("{node}: {failure}; it goes back to what ran before")).await;
         self.end_trial(node, TrialEnd::Failed { reason: failure.clone() }).await?;
-        self.go_back(node, before, &failure).await
+        self.go_back(node, before, failure).await
     }
 
-    async fn go_back(&self, node: &str, before: Launch, failure: &str) -> Result<String, String> {
+    async fn go_back(
+        &self,
+        node: &str,
+        before: Launch,
+        failure: String,
+    ) -> Result<String, StepError> {
         let late = self.late();
         let observation = hosts::observe(self.cluster, self.spec).await;
         let (own, others): (Vec<_>, Vec<_>) =
@@ -122,27 +149,25 @@ impl Step<'_> {
             && own.iter().any(|seen| seen.is_healthy())
             && !others.iter().all(|seen| seen.is_healthy())
         {
-            return Err(format!("{failure}; not rolled back yet: another node is not healthy"));
+            return Err(StepError::RollbackDeferred { failure });
         }
         let back = async {
             if is_back {
                 return late.prove(node, None).await;
             }
-            late.order(node, Task::Stop { for_good: false }).await.map_err(Failure::Cut)?;
+            late.order(node, Task::Stop { for_good: false }).await?;
             late.come_up(node, None, Some(before), None).await
         };
-        let text = match back.await {
-            Ok(_) => format!("{failure}; rolled back: {node} runs with what it had before"),
-            Err(Failure::Node(reason) | Failure::Cut(reason)) => {
-                return Err(format!("{failure}; not rolled back: {reason}"));
-            }
-        };
-        self.taken_back(node, format!("restart {node}: {text}")).await?;
-        Err(text)
+        if let Err(error) = back.await {
+            return Err(error.in_rollback(failure));
+        }
+        let error = StepError::RolledBack { failure, node: node.to_owned() };
+        self.taken_back(node, format!("restart {node}: {error}")).await?;
+        Err(error)
     }
 
     /// That it runs as before settles its goal at once: tried again it would fail again.
-    async fn taken_back(&self, node: &str, reason: String) -> Result<(), String> {
+    async fn taken_back(&self, node: &str, reason: String) -> Result<(), ControlError> {
         if self.is_on_trial(node) {
             return self.end_trial(node, TrialEnd::TakenBack { reason }).await;
         }
@@ -156,7 +181,7 @@ impl Step<'_> {
         self.cluster.control.state().node(node).is_some_and(|record| record.trial.is_some())
     }
 
-    async fn end_trial(&self, node: &str, end: TrialEnd) -> Result<(), String> {
+    async fn end_trial(&self, node: &str, end: TrialEnd) -> Result<(), ControlError> {
         if self.is_on_trial(node) {
             self.commit(Entry::TrialEnded { node: node.to_owned(), end }).await?;
         }
@@ -196,7 +221,7 @@ impl Step<'_> {
     }
 
     /// A node that nobody sees has not failed.
-    async fn judged(&self, node: &str, reason: String) -> Failure {
+    async fn judged(&self, node: &str, reason: StepError) -> Failure {
         let seen = self.look_at(node).await;
         let is_seen = seen.is_some_and(|seen| seen.process.known().is_some());
         if self.should_leave() || !is_seen { Failure::Cut(reason) } else { Failure::Node(reason) }
@@ -208,30 +233,27 @@ impl Step<'_> {
         let mut first = None;
         loop {
             let seen = self.look_at(node).await;
-            let seen = seen.ok_or_else(|| Failure::Cut("it was not looked at".to_owned()))?;
+            let seen = seen.ok_or(Failure::Cut(StepError::NotObserved))?;
             if let Fact::Known(Health::Unhealthy(reason)) = &seen.health {
-                return Err(Failure::Node(format!("not healthy while it was watched: {reason}")));
+                return Err(Failure::Node(StepError::UnhealthyInSoak(reason.clone())));
             }
             if seen.process.known().is_some() {
                 let pid = pid_of(&seen);
                 if pid.is_none() || *first.get_or_insert(pid) != pid {
-                    return Err(Failure::Node("it ended while it was watched".to_owned()));
+                    return Err(Failure::Node(StepError::ExitedInSoak));
                 }
             }
             let now = Instant::now();
             match &seen.health {
                 Fact::Known(_) if now >= end => return Ok(format!("healthy for {time:?}")),
                 Fact::Unknown(reason) if now >= end + self.spec.supervise.ready_timeout => {
-                    let text = format!("whether it is healthy is not known: {reason}");
-                    return Err(Failure::Cut(text));
+                    return Err(Failure::Cut(StepError::HealthUnknown(reason.clone())));
                 }
                 _ => {}
             }
             let left = end.saturating_duration_since(now);
             if now >= self.deadline || self.should_leave() {
-                let text =
-                    format!("it is healthy, and not watched any more, {left:?} before the end");
-                return Err(Failure::Cut(text));
+                return Err(Failure::Cut(StepError::SoakAbandoned(left)));
             }
             self.progress.waiting(format!("watching {node} for {left:?} more"));
             tokio::time::sleep(WAIT_PAUSE.min(left.max(Duration::from_millis(1)))).await;
@@ -248,7 +270,7 @@ impl Step<'_> {
         node: &str,
         relocation: &Relocation,
         soak_ms: Option<u64>,
-    ) -> Result<String, String> {
+    ) -> Result<String, StepError> {
         let before = self.look_at(node).await;
         let was_healthy = before.as_ref().is_some_and(NodeObservation::is_healthy);
         let launch = before.as_ref().and_then(launch_of);
@@ -258,20 +280,18 @@ impl Step<'_> {
         let place = &relocation.to;
         let failure = match self.come_up(node, Some(place), None, soak_ms).await {
             Ok(told) => return Ok(format!("in {place}, {told}")),
-            Err(Failure::Node(failure)) if was_healthy => failure,
+            Err(Failure::Node(failure)) if was_healthy => ErrorChain(&failure).to_string(),
             Err(Failure::Node(reason) | Failure::Cut(reason)) => return Err(reason),
         };
         self.progress.note(format!("{node}: {failure}; its data goes back")).await;
         let late = self.late();
         let back = async {
-            late.carry(node, &relocation.reversed()).await.map_err(Failure::Cut)?;
+            late.carry(node, &relocation.reversed()).await?;
             late.come_up(node, Some(&relocation.from), launch, None).await
         };
         Err(match back.await {
             Ok(_) => self.back_in_place(node, relocation, failure).await,
-            Err(Failure::Node(reason) | Failure::Cut(reason)) => {
-                format!("{failure}; not rolled back: {reason}")
-            }
+            Err(error) => error.in_rollback(failure),
         })
     }
 
@@ -280,7 +300,7 @@ impl Step<'_> {
         &self,
         node: &str,
         relocation: &Relocation,
-    ) -> Result<String, String> {
+    ) -> Result<String, TaskError> {
         let state = self.cluster.control.state();
         let begun = state.node(node).and_then(|record| record.moving.clone());
         let begun = begun.filter(|(begun, _)| begun == relocation).map(|(_, label)| label);
@@ -295,8 +315,9 @@ impl Step<'_> {
         node: &str,
         relocation: &Relocation,
         launch: Option<Launch>,
-        reason: String,
-    ) -> String {
+        error: TaskError,
+    ) -> StepError {
+        let reason = ErrorChain(&error).to_string();
         let seen = self.look_at(node).await;
         let process = seen.as_ref().and_then(|seen| seen.process.known());
         if process.is_some_and(Process::is_alive) {
@@ -306,19 +327,27 @@ impl Step<'_> {
             seen.target.is_some() && matches!(seen.data_dir, Fact::Known(DataDir::Formed { .. }))
         });
         if !is_there || self.cluster.leader_term().is_none() {
-            return format!("{reason}; the next apply goes on with it");
+            return StepError::MoveIncomplete(error);
         }
         match self.late().come_up(node, Some(&relocation.from), launch, None).await {
             Ok(_) => self.back_in_place(node, relocation, reason).await,
-            Err(Failure::Node(also) | Failure::Cut(also)) => format!("{reason}; {also}"),
+            Err(Failure::Node(also) | Failure::Cut(also)) => StepError::MoveAndStartFailed {
+                failure: reason,
+                start_failure: ErrorChain(&also).to_string(),
+            },
         }
     }
 
     /// Settles at once that its data is back in place; returns what is told of it.
-    async fn back_in_place(&self, node: &str, relocation: &Relocation, failure: String) -> String {
-        let text = format!("{failure}; rolled back: {node} runs where it was before");
-        let reason = format!("move {node} to {}: {text}", relocation.to);
-        self.taken_back(node, reason).await.err().unwrap_or(text)
+    async fn back_in_place(
+        &self,
+        node: &str,
+        relocation: &Relocation,
+        failure: String,
+    ) -> StepError {
+        let error = StepError::MoveRolledBack { failure, node: node.to_owned() };
+        let reason = format!("move {node} to {}: {error}", relocation.to);
+        self.taken_back(node, reason).await.err().map_or(error, StepError::Commit)
     }
 }
 

@@ -43,7 +43,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PACE: Duration = Duration::from_secs(2);
 
 /// Whether the other end would be let in now.
-type Judge = Box<dyn Fn() -> Result<(), String> + Send>;
+type Judge = Box<dyn Fn() -> Result<(), Box<dyn std::error::Error>> + Send>;
 
 /// The open connections of one listener or dialer. One is closed when the other end's authority was dropped, its certificate revoked, or its
 /// time is over. Cheap to clone.
@@ -219,15 +219,23 @@ impl<'a> Target<'a> {
     }
 }
 
+/// An agent's address cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("{address:?} is not HOST:PORT: {reason}")]
+pub struct AddressError {
+    address: String,
+    reason: String,
+}
+
 /// A connection that is made when it is first used, and again when it was lost. With TLS the other end has to show the
 /// certificate of an agent, of the host that is meant, and for the name by which it is dialled.
 ///
 /// # Errors
 /// If the address is not `HOST:PORT`.
-pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, String> {
+pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, AddressError> {
     let (host, address) = (target.host, target.place());
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| format!("{address:?} is not HOST:PORT: {error}"))?;
+        .map_err(|error| AddressError { address: address.clone(), reason: error.to_string() })?;
     let endpoint = endpoint
         .http2_keep_alive_interval(PING_PAUSE)
         .keep_alive_timeout(PING_PAUSE)
@@ -256,9 +264,9 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
     let io = io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?.map_err(in_words)?;
     let leaf = io.peer_certificates().first().and_then(|der| Certificate::parse(der).ok());
     let shown = leaf.ok_or_else(|| io::Error::other("it shows no certificate"))?;
-    judge(&shown, target.host).map_err(io::Error::other)?;
+    check_identity(shown, target.host).map_err(io::Error::other)?;
     let (tls, name, chain) = (tls.clone(), name.to_owned(), io.peer_certificates().to_vec());
-    let judge = move || tls.still_trusts(&name, &chain).map_err(|error| error.to_string());
+    let judge = move || tls.still_trusts(&name, &chain).map_err(Into::into);
     Ok(dialer.open.hold(io, target.address.to_owned(), Box::new(judge)))
 }
 
@@ -272,16 +280,24 @@ fn in_words(error: io::Error) -> io::Error {
 }
 
 /// All hosts' certificates are valid for `localhost`, and addresses may be mixed up: the host is in the URN.
-fn judge(shown: &Certificate, host: &str) -> Result<(), String> {
-    let subject = &shown.subject;
+fn check_identity(shown: Certificate, host: &str) -> Result<(), IdentityError> {
     if shown.role() != Some(Role::Agent) {
-        return Err(format!("its certificate ({subject}) is not an agent's"));
+        return Err(IdentityError::NotAnAgent { subject: shown.subject });
     }
     if host.is_empty() || shown.host() == Some(bare(host)) {
         return Ok(());
     }
-    let found = shown.host().unwrap_or("no host");
-    Err(format!("it is the agent of {found} by its certificate ({subject}), not of {host}"))
+    let found = shown.host().unwrap_or("no host").to_owned();
+    Err(IdentityError::OtherHost { subject: shown.subject, found, expected: host.to_owned() })
+}
+
+/// The server's certificate is trusted, but belongs to someone else.
+#[derive(Debug, thiserror::Error)]
+enum IdentityError {
+    #[error("its certificate ({subject}) is not an agent's")]
+    NotAnAgent { subject: String },
+    #[error("it is the agent of {found} by its certificate ({subject}), not of {expected}")]
+    OtherHost { subject: String, found: String, expected: String },
 }
 
 /// What an agent shows, as listener and as dialer.

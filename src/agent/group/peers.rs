@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use control::{Contact, GroupProposal};
-use host::HostFacts;
+use host::{HostFacts, VoterPreview};
 use parking_lot::Mutex;
 use tls::TlsError;
 use tokio::net::TcpStream;
@@ -14,7 +14,10 @@ use wire::agentpb::{
     PrepareRequest, WitnessRequest, agent_client::AgentClient, peers_client::PeersClient,
 };
 
-use crate::group::connection::{self, Dialer, MESSAGE_BYTES_MAX, Target};
+use crate::group::{
+    connection::{self, AddressError, Dialer, MESSAGE_BYTES_MAX, Target},
+    refusal::GroupRefusal,
+};
 
 /// Longest wait for a short answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -30,12 +33,61 @@ const POST_MAX: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// Of the looks at such a host, one in so many waits as long as for any other.
 const PATIENT_LOOK: u32 = 8;
-/// In refusals of whom the group does not know, for the one who is refused.
-pub(crate) const NOT_IN_GROUP: &str = "is not in this group of agents";
-/// In refusals of an agent that is in no group. Agents of other builds look for these words too.
-pub(crate) const NO_GROUP_YET: &str = "this agent is in no group yet";
-/// In refusals of an agent whose group is not the one that the caller names.
-pub(crate) const IN_A_GROUP: &str = "this agent is in group";
+
+/// A call to another agent did not succeed. The text is complete without a source.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    // The call was not made.
+    #[error("this agent is alone")]
+    Embedded,
+    #[error("this agent is in no group")]
+    NoGroup,
+    #[error("no agent leads")]
+    NoLeader,
+    #[error("its address is not known")]
+    NoAddress,
+    #[error(transparent)]
+    BadAddress(#[from] AddressError),
+    #[error("{0}")]
+    Encode(serde_json::Error),
+
+    // No response arrived; the call can be repeated.
+    #[error("{0}")]
+    Connect(std::io::Error),
+    #[error("no connection within {0:?}")]
+    ConnectTimeout(Duration),
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+
+    // The other agent refused.
+    #[error("{reason}")]
+    Membership { refusal: GroupRefusal, reason: String },
+    #[error("{0}")]
+    Refused(String),
+
+    /// Any other gRPC status, including a lost connection.
+    #[error("{0}")]
+    Failed(String),
+    #[error("its response is not understood: {0}")]
+    Decode(serde_json::Error),
+}
+
+impl PeerError {
+    /// Whether the other agent sent this refusal.
+    pub(crate) fn is(&self, expected: GroupRefusal) -> bool {
+        matches!(self, Self::Membership { refusal, .. } if *refusal == expected)
+    }
+}
+
+impl From<Status> for PeerError {
+    fn from(status: Status) -> Self {
+        let reason = connection::reason(&status);
+        match GroupRefusal::of(&status) {
+            Some(refusal) => Self::Membership { refusal, reason },
+            None => Self::Failed(reason),
+        }
+    }
+}
 
 /// Connections by host and address.
 #[derive(Debug, Default)]
@@ -71,7 +123,7 @@ impl Peers {
         self.dialer.as_ref()?.tls().err()
     }
 
-    fn channel(&self, target: Target<'_>) -> Result<Channel, String> {
+    fn channel(&self, target: Target<'_>) -> Result<Channel, PeerError> {
         let mut channels = self.channels.lock();
         let key = (target.host.to_owned(), target.address.to_owned());
         if let Some(channel) = channels.get(&key) {
@@ -82,7 +134,7 @@ impl Peers {
         Ok(channel)
     }
 
-    fn client(&self, target: Target<'_>) -> Result<PeersClient<Channel>, String> {
+    fn client(&self, target: Target<'_>) -> Result<PeersClient<Channel>, PeerError> {
         let client = PeersClient::new(self.channel(target)?);
         Ok(client
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -90,12 +142,12 @@ impl Peers {
     }
 
     /// For requests of an operator that are forwarded.
-    pub(crate) fn agent(&self, target: Target<'_>) -> Result<AgentClient<Channel>, String> {
+    pub(crate) fn agent(&self, target: Target<'_>) -> Result<AgentClient<Channel>, PeerError> {
         let client = AgentClient::new(self.channel(target)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) async fn greet(&self, target: Target<'_>) -> Result<GreetResponse, String> {
+    pub(crate) async fn greet(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
         bounded(ANSWER_MAX, self.client(target)?.greet(GreetRequest {})).await
     }
 
@@ -105,8 +157,8 @@ impl Peers {
         target: Target<'_>,
         record: &GroupProposal,
         adopts: bool,
-    ) -> Result<(), String> {
-        let record = serde_json::to_string(record).map_err(|error| error.to_string())?;
+    ) -> Result<(), PeerError> {
+        let record = serde_json::to_string(record).map_err(PeerError::Encode)?;
         let answer =
             bounded(ANSWER_MAX, self.client(target)?.prepare(PrepareRequest { record, adopts }))
                 .await?;
@@ -118,8 +170,8 @@ impl Peers {
         &self,
         target: Target<'_>,
         record: &GroupProposal,
-    ) -> Result<(), String> {
-        let record = serde_json::to_string(record).map_err(|error| error.to_string())?;
+    ) -> Result<(), PeerError> {
+        let record = serde_json::to_string(record).map_err(PeerError::Encode)?;
         let answer =
             bounded(ANSWER_MAX, self.client(target)?.begin(BeginRequest { record })).await?;
         refusal(answer.refused)
@@ -132,8 +184,8 @@ impl Peers {
         group: u64,
         member: u64,
         contacts: &[Contact],
-    ) -> Result<(), String> {
-        let contacts = serde_json::to_string(contacts).map_err(|error| error.to_string())?;
+    ) -> Result<(), PeerError> {
+        let contacts = serde_json::to_string(contacts).map_err(PeerError::Encode)?;
         let request = EnlistRequest { group, member, contacts };
         let answer = bounded(ANSWER_MAX, self.client(target)?.enlist(request)).await?;
         refusal(answer.refused)
@@ -143,7 +195,7 @@ impl Peers {
         &self,
         target: Target<'_>,
         request: PostRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerError> {
         bounded(POST_MAX, self.client(target)?.post(request)).await.map(drop)
     }
 
@@ -152,7 +204,7 @@ impl Peers {
         &self,
         target: Target<'_>,
         request: InterruptRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerError> {
         bounded(ANSWER_MAX, self.client(target)?.interrupt(request)).await.map(drop)
     }
 
@@ -163,17 +215,21 @@ impl Peers {
         group: u64,
         reason: &str,
         chosen: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), PeerError> {
         let request = GiveUpRequest { group, reason: reason.to_owned(), chosen };
         let answer = bounded(ANSWER_MAX, self.client(target)?.give_up(request)).await?;
         refusal(answer.refused)
     }
 
-    /// What a host would tell of its voters if they were fenced now, as JSON.
-    pub(crate) async fn witness(&self, target: Target<'_>, group: u64) -> Result<String, String> {
+    /// What a host would tell of its voters if they were fenced now.
+    pub(crate) async fn witness(
+        &self,
+        target: Target<'_>,
+        group: u64,
+    ) -> Result<Vec<VoterPreview>, PeerError> {
         let request = WitnessRequest { group };
-        let told = bounded(WITNESS_MAX, self.client(target)?.witness(request)).await?;
-        Ok(told.json)
+        let answer = bounded(WITNESS_MAX, self.client(target)?.witness(request)).await?;
+        serde_json::from_str(&answer.json).map_err(PeerError::Decode)
     }
 
     /// The image of a recovery, piece by piece; whoever takes them bounds each wait.
@@ -181,7 +237,7 @@ impl Peers {
         &self,
         target: Target<'_>,
         request: ImageRequest,
-    ) -> Result<Streaming<ImageChunk>, String> {
+    ) -> Result<Streaming<ImageChunk>, PeerError> {
         bounded(IMAGE_MAX, self.client(target)?.image(request)).await
     }
 
@@ -190,7 +246,7 @@ impl Peers {
         &self,
         target: Target<'_>,
         request: BackupRequest,
-    ) -> Result<Streaming<BackupChunk>, String> {
+    ) -> Result<Streaming<BackupChunk>, PeerError> {
         bounded(IMAGE_MAX, self.client(target)?.backup(request)).await
     }
 
@@ -199,7 +255,7 @@ impl Peers {
         &self,
         target: Target<'_>,
         request: LookRequest,
-    ) -> Result<(HostFacts, (u64, u64)), String> {
+    ) -> Result<(HostFacts, (u64, u64)), PeerError> {
         let failed = self.silent.lock().get(target.address).copied().unwrap_or(0);
         // Its name may take long to resolve, or its first address lead nowhere.
         let answer = if failed.is_multiple_of(PATIENT_LOOK) {
@@ -216,32 +272,31 @@ impl Peers {
             Err(_) => self.silent.lock().insert(target.address.to_owned(), failed + 1),
         };
         let answer = answer?;
-        let facts = serde_json::from_str(&answer.facts)
-            .map_err(|error| format!("its facts are not understood: {error}"))?;
+        let facts = serde_json::from_str(&answer.facts).map_err(PeerError::Decode)?;
         Ok((facts, (answer.received_ms, answer.answered_ms)))
     }
 }
 
 /// Whether anybody listens there. All that a leader does begins with a look at all hosts: one that is off must not hold it up.
-async fn try_connect(address: &str) -> Result<(), String> {
+async fn try_connect(address: &str) -> Result<(), PeerError> {
     match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await {
         Ok(Ok(_connected)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err(format!("no connection within {CONNECT_MAX:?}")),
+        Ok(Err(error)) => Err(PeerError::Connect(error)),
+        Err(_elapsed) => Err(PeerError::ConnectTimeout(CONNECT_MAX)),
     }
 }
 
-fn refusal(refused: String) -> Result<(), String> {
-    if refused.is_empty() { Ok(()) } else { Err(refused) }
+fn refusal(refused: String) -> Result<(), PeerError> {
+    if refused.is_empty() { Ok(()) } else { Err(PeerError::Refused(refused)) }
 }
 
 async fn bounded<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, String> {
+) -> Result<T, PeerError> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(connection::reason(&status)),
-        Err(_elapsed) => Err(format!("no answer within {limit:?}")),
+        Ok(Err(status)) => Err(status.into()),
+        Err(_elapsed) => Err(PeerError::Timeout(limit)),
     }
 }

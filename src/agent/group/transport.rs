@@ -37,7 +37,8 @@ use wire::{
 
 use crate::group::{
     connection::Target,
-    peers::{NOT_IN_GROUP, Peers},
+    peers::{PeerError, Peers},
+    refusal::GroupRefusal,
 };
 
 /// Messages waiting for one agent.
@@ -156,10 +157,10 @@ impl PeerSender {
     }
 
     /// One that was let go while it was away learns it so.
-    fn note(&self, refused: Option<&String>) {
+    fn note(&self, refused: Option<&PeerError>) {
         let is_turned_away = match refused {
             None => false,
-            Some(reason) if reason.contains(NOT_IN_GROUP) => true,
+            Some(error) if error.is(GroupRefusal::NotAMember) => true,
             Some(_silent) => return,
         };
         if self.turned_away.swap(is_turned_away, Ordering::Relaxed) != is_turned_away
@@ -169,10 +170,10 @@ impl PeerSender {
         }
     }
 
-    async fn carry(&self, batch: Vec<Message>) -> Result<(), String> {
+    async fn carry(&self, batch: Vec<Message>) -> Result<(), PeerError> {
         let contact = self.contacts.lock().get(&self.to).cloned();
-        let contact = contact.ok_or("its address is not known")?;
-        let (_, group) = self.control.membership().ok_or("this agent is in no group")?;
+        let contact = contact.ok_or(PeerError::NoAddress)?;
+        let (_, group) = self.control.membership().ok_or(PeerError::NoGroup)?;
         let messages = batch.iter().map(|message| message.encode_to_vec().into()).collect();
         self.peers.post(Target::of(&contact), PostRequest { group, messages }).await
     }

@@ -11,7 +11,7 @@ use futures::future::{Either, Ready, ready};
 use spec::tls::bare;
 use tls::{Certificate, Role, TlsIo};
 use tonic::{
-    Status,
+    Code, Status,
     body::Body,
     codegen::{
         Service,
@@ -21,10 +21,7 @@ use tonic::{
 
 use crate::{
     cluster::Cluster,
-    group::{
-        AgentGroup,
-        peers::{NO_GROUP_YET, NOT_IN_GROUP},
-    },
+    group::{AgentGroup, refusal::GroupRefusal},
 };
 
 /// Calls that change nothing; all others of the service for operators change something.
@@ -276,24 +273,25 @@ pub(crate) async fn judge(
         ))),
         // The host's agent may have lost its records, and be another member now.
         None if group.is_vouched(cluster, host, Some(member)).await => Ok(()),
-        None => {
-            Err(Status::permission_denied(format!("agent {member:x} of {host} {NOT_IN_GROUP}")))
-        }
+        None => Err(GroupRefusal::NotAMember.status(Code::PermissionDenied, |phrase| {
+            format!("agent {member:x} of {host} {phrase}")
+        })),
     }
 }
 
 /// Why an agent's call is not answered.
 fn refusal(host: &str, call: &str, membership: Membership) -> Status {
     let call = call.to_lowercase();
-    Status::permission_denied(match membership {
-        Membership::NoGroup => format!("{NO_GROUP_YET}, so {call} is not for it"),
-        Membership::Member => format!("{call} is not for agents"),
+    match membership {
+        Membership::NoGroup => GroupRefusal::NoGroup
+            .status(Code::PermissionDenied, |phrase| format!("{phrase}, so {call} is not for it")),
+        Membership::Member => Status::permission_denied(format!("{call} is not for agents")),
         Membership::Awaited | Membership::Stranger => {
-            format!(
-                "the agent of {host} {NOT_IN_GROUP} (any more, or yet), so {call} is not for it"
-            )
+            GroupRefusal::NotAMember.status(Code::PermissionDenied, |phrase| {
+                format!("the agent of {host} {phrase} (any more, or yet), so {call} is not for it")
+            })
         }
-    })
+    }
 }
 
 /// Whether the caller's own host is among those that a record names: nobody speaks for others only.
@@ -369,7 +367,7 @@ mod tests {
                 "it passes on what it was asked"
             );
             let refused = agent.may(&path, &|_| Membership::Stranger).unwrap_err();
-            assert!(refused.message().contains(NOT_IN_GROUP), "{refused}");
+            assert_eq!(GroupRefusal::of(&refused), Some(GroupRefusal::NotAMember), "{refused}");
         }
         let nameless = Caller { host: None, ..agent };
         assert!(nameless.may("/agentpb.Agent/Status", &|_| Membership::Member).is_err());

@@ -10,9 +10,27 @@ use wire::agentpb::{GreetResponse, GroupAgent, greet_response::Standing};
 
 use crate::{
     cluster::Cluster,
-    group::{AgentGroup, connection::Target},
+    group::{AgentGroup, JoinError, connection::Target, peers::PeerError},
     group_membership::calls,
 };
+
+/// The control group could not be formed. Each attempt starts from scratch, so all can be retried.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FormError {
+    #[error("this agent's host is {own:?}, and the spec has {hosts}")]
+    HostNotInSpec { own: String, hosts: String },
+    /// The existing group admits this agent, or tells it to begin.
+    #[error(
+        "the agent of {host} ({address}) is in group {group:x} already; it must admit this one: apply there. If most agents have lost their state, run `etcd-manager control recover`"
+    )]
+    GroupExists { host: String, address: String, group: u64 },
+    #[error("the first apply needs the agents of all hosts, and not all are there: {}", .0.join("; "))]
+    AgentsMissing(Vec<String>),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error(transparent)]
+    Join(#[from] JoinError),
+}
 
 /// Why a group is formed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,12 +51,12 @@ impl Purpose {
         local: &mut LocalAgent,
         proposal: GroupProposal,
         host: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), JoinError> {
         let lost = local.lost;
         local.lost &= self == Self::Create;
         let promised = local.promise(proposal, host);
         local.lost = lost;
-        promised
+        promised.map_err(JoinError::Refused)
     }
 }
 
@@ -50,7 +68,7 @@ pub(crate) async fn check(
     cluster: &Cluster,
     group: &AgentGroup,
     spec: &ClusterSpec,
-) -> Result<(), String> {
+) -> Result<(), FormError> {
     if cluster.control.membership().is_some() {
         return Ok(());
     }
@@ -63,23 +81,18 @@ async fn founders(
     group: &AgentGroup,
     spec: &ClusterSpec,
     purpose: Purpose,
-) -> Result<Vec<(String, GreetResponse)>, String> {
+) -> Result<Vec<(String, GreetResponse)>, FormError> {
     let own = &group.file.host;
     let hosts = hosts(spec);
     if !hosts.contains(own) {
-        return Err(format!(
-            "this agent's host is {own:?}, and the spec has {}",
-            hosts.into_iter().collect::<Vec<_>>().join(", ")
-        ));
+        let hosts = Vec::from_iter(hosts).join(", ");
+        return Err(FormError::HostNotInSpec { own: own.clone(), hosts });
     }
     let greetings = greet_all(cluster, group, spec, &hosts, purpose).await?;
     let member = greetings.iter().find(|(_, greeting)| greeting.standing() == Standing::Seated);
     if let Some((address, greeting)) = member {
-        // The others have a group: they admit this agent, or tell it to begin.
-        return Err(format!(
-            "the agent of {} ({address}) is in group {:x} already; it must admit this one: apply there. If most agents have lost their state, run `etcd-manager control recover`",
-            greeting.host, greeting.group
-        ));
+        let (host, address) = (greeting.host.clone(), address.clone());
+        return Err(FormError::GroupExists { host, address, group: greeting.group });
     }
     Ok(greetings)
 }
@@ -93,7 +106,7 @@ pub(crate) async fn form_group(
     group: &AgentGroup,
     spec: &ClusterSpec,
     purpose: Purpose,
-) -> Result<(), String> {
+) -> Result<(), FormError> {
     if cluster.control.membership().is_some() {
         return Ok(());
     }
@@ -118,9 +131,9 @@ pub(crate) async fn form_group(
     group.change_local_agent(&cluster.control, here).await?;
     let by_all = |local: &mut LocalAgent| {
         if !local.stands_by(&record) {
-            return Err("another group was proposed meanwhile: try again".to_owned());
+            return Err(JoinError::Outbid);
         }
-        local.begin(record.clone())
+        local.begin(record.clone()).map_err(JoinError::Refused)
     };
     group.change_local_agent(&cluster.control, by_all).await?;
     tracing::info!("formed group {:x} of {} agents", record.group, record.members.len());
@@ -158,7 +171,7 @@ async fn greet_all(
     spec: &ClusterSpec,
     hosts: &BTreeSet<String>,
     purpose: Purpose,
-) -> Result<Vec<(String, GreetResponse)>, String> {
+) -> Result<Vec<(String, GreetResponse)>, FormError> {
     let calls = hosts.iter().map(|host| async move {
         if *host == group.file.host {
             // Its own name may lead elsewhere on the machine itself.
@@ -194,10 +207,7 @@ async fn greet_all(
     if missing.is_empty() {
         return Ok(greetings);
     }
-    Err(format!(
-        "the first apply needs the agents of all hosts, and not all are there: {}",
-        missing.join("; ")
-    ))
+    Err(FormError::AgentsMissing(missing))
 }
 
 /// Who this agent is and in which group it stands.

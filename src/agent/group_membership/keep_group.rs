@@ -39,6 +39,11 @@ const DISMISSED_MAX: Duration = Duration::from_secs(10);
 /// Control entries that an agent without a vote may lack when it gets one.
 const LAG_MAX: u64 = 10;
 
+/// The removal of a lost host's agent was not committed in time. It can be retried.
+#[derive(Debug, thiserror::Error)]
+#[error("the agents do not agree that those of lost hosts leave")]
+pub(crate) struct DismissTimeout;
+
 /// Runs for the agent's life.
 pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     let mut silent = BTreeMap::new();
@@ -272,7 +277,7 @@ async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u
 ///
 /// # Errors
 /// The others do not agree in time.
-pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), String> {
+pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), DismissTimeout> {
     let lost = |state: &ControlState| {
         let mut agents = state.group.agents.iter();
         agents.find(|(_, agent)| hosts.contains(&agent.host)).map(|(member, _)| *member)
@@ -282,7 +287,7 @@ pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), S
         let mut states = cluster.control.watch();
         let left = states.wait_for(|state| !state.group.agents.contains_key(&member));
         if tokio::time::timeout(DISMISSED_MAX, left).await.is_err() {
-            return Err("the agents do not agree that those of lost hosts leave".to_owned());
+            return Err(DismissTimeout);
         }
     }
     Ok(())

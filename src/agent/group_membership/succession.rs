@@ -12,17 +12,46 @@ use control::{
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::net::TcpStream;
-use tonic::Status;
+use tonic::{Code, Status};
 use wire::agentpb::{MajorityRequest, MajorityResponse, greet_response::Standing};
 
 use crate::{
     cluster::Cluster,
-    group::{AgentGroup, connection::Target, peers},
+    group::{AgentGroup, connection::Target, refusal::GroupRefusal},
     group_membership::{calls, form_group, superseded_check},
 };
 
 /// Longest wait for a host that is said to be off.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The control group was not re-formed, or this agent did not leave it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReformError {
+    #[error("one agent has all nodes of this cluster: there is no majority to lose")]
+    Embedded,
+    #[error("the agent of {0} answers, so it is not off")]
+    AgentReachable(String),
+    #[error("{host} answers at {address}, so it is not off: start its agent")]
+    HostReachable { host: String, address: String },
+    #[error("another agent has a newer log: ask that one")]
+    NewerLogElsewhere,
+    #[error("a majority of the agents answers")]
+    HasQuorum,
+    #[error("{}", .0.join("; "))]
+    Blocked(Vec<String>),
+    #[error(
+        "this side has something that the other lacks, so a person chooses: etcd-manager status"
+    )]
+    OperatorMustChoose,
+    #[error(transparent)]
+    Control(#[from] ControlError),
+}
+
+impl From<ReformError> for Status {
+    fn from(error: ReformError) -> Self {
+        Self::failed_precondition(ErrorChain(&error).to_string())
+    }
+}
 
 /// The group as it is found.
 #[derive(Debug)]
@@ -41,12 +70,11 @@ pub(crate) struct Found {
 /// # Errors
 /// This agent is in no group, or no agent is on a host that is named.
 pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<Found, Status> {
-    let alone = "one agent has all nodes of this cluster: there is no majority to lose";
-    let group = cluster.group.as_ref().ok_or_else(|| Status::failed_precondition(alone))?;
+    let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     if let Some(refusal) = group.clones.refusal() {
         return Err(Status::failed_precondition(refusal));
     }
-    let none = || Status::failed_precondition(peers::NO_GROUP_YET);
+    let none = || GroupRefusal::NoGroup.status(Code::FailedPrecondition, str::to_owned);
     let (own, number) = cluster.control.membership().ok_or_else(none)?;
     if let Some((why, host)) = group.superseded.choice() {
         let address = cluster.host.address_of(&host, cluster.spec().ok().flatten().as_deref());
@@ -120,7 +148,7 @@ async fn ask(
 ) -> Voter {
     let told = match group.peers.greet(target).await {
         Ok(told) => told,
-        Err(reason) => return Voter::Silent { reason },
+        Err(error) => return Voter::Silent { reason: error.to_string() },
     };
     let is_it = known == Some(told.member);
     if !is_it && told.host != target.host {
@@ -149,20 +177,19 @@ async fn is_led(cluster: &Cluster) -> bool {
 }
 
 /// Refuses a person's word for a host whose machine answers: a refused connection is an answer too.
-pub(crate) async fn doubt(found: &Found, asked: &MajorityRequest) -> Result<(), String> {
+pub(crate) async fn doubt(found: &Found, asked: &MajorityRequest) -> Result<(), ReformError> {
     let is_silent = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
     let answers = |host: &String| found.voters.values().any(|it| it.0 == *host && !is_silent(it));
     if let Some(host) = asked.confirm_lost.iter().find(|host| answers(host)) {
-        return Err(format!("the agent of {host} answers, so it is not off"));
+        return Err(ReformError::AgentReachable(host.clone()));
     }
     let looks = asked.confirm_lost.iter().map(|host| async move {
         let address = found.addresses.get(host)?;
-        is_up(address).await.then(|| format!("{host} answers at {address}"))
+        is_up(address)
+            .await
+            .then(|| ReformError::HostReachable { host: host.clone(), address: address.clone() })
     });
-    match join_all(looks).await.into_iter().flatten().next() {
-        Some(answers) => Err(format!("{answers}, so it is not off: start its agent")),
-        None => Ok(()),
-    }
+    join_all(looks).await.into_iter().flatten().next().map_or(Ok(()), Err)
 }
 
 /// Whether a machine answers at this address, be it by refusing the connection.
@@ -190,7 +217,7 @@ impl Found {
         let successor_host = successor.and_then(|member| self.host_of(member)).unwrap_or_default();
         let successor_address = self.addresses.get(&successor_host).cloned().unwrap_or_default();
         Ok(MajorityResponse {
-            text: view.text(),
+            text: view.text(&self.verdict),
             json,
             verdict: view.verdict.to_owned(),
             refused,
@@ -261,8 +288,8 @@ struct AgentView {
 }
 
 impl View {
-    fn text(&self) -> String {
-        if self.verdict == "join" {
+    fn text(&self, verdict: &Verdict) -> String {
+        if matches!(verdict, Verdict::Join(_)) {
             return self.unblocked_by.join("\n");
         }
         let agents = self
@@ -273,7 +300,7 @@ impl View {
             Some(host) => format!(
                 "the agent of {host} begins the next group, and the others that answer join it"
             ),
-            None if self.verdict == "majority" => {
+            None if matches!(verdict, Verdict::Majority) => {
                 "a majority of the agents answers: there is nothing to recover".to_owned()
             }
             None => format!("not possible now; in the way:\n  {}", self.unblocked_by.join("\n  ")),
@@ -291,9 +318,8 @@ impl View {
 /// Why not; nothing was done.
 pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Result<u64, Status> {
     let found = look(cluster, asked).await?;
-    doubt(&found, asked).await.map_err(Status::failed_precondition)?;
-    let refused = |text: String| Status::failed_precondition(text);
-    let Some(group) = &cluster.group else { return Err(refused("it is alone".to_owned())) };
+    doubt(&found, asked).await?;
+    let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
         Verdict::Join(_) => {
             let reason = "a person chose the cluster that went on without it".to_owned();
@@ -312,20 +338,20 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
                     "another agent of this side does not join the others yet: {refused}"
                 );
             }
-            return decide(cluster, group, found.group, false, reason).map_err(refused);
+            return decide(cluster, group, found.group, false, reason).map_err(Status::from);
         }
         Verdict::Successor(member) if *member == found.own => {}
         Verdict::Successor(_) => {
-            return Err(refused("another agent has a newer log: ask that one".to_owned()));
+            return Err(ReformError::NewerLogElsewhere.into());
         }
-        Verdict::Majority => return Err(refused("a majority of the agents answers".to_owned())),
-        Verdict::Wait(obstacles) => return Err(refused(obstacles.join("; "))),
+        Verdict::Majority => return Err(ReformError::HasQuorum.into()),
+        Verdict::Wait(obstacles) => return Err(ReformError::Blocked(obstacles.clone()).into()),
     }
     let reason = match asked.confirm_lost.as_slice() {
         [] => "most of its agents have lost their records".to_owned(),
         hosts => format!("{} confirmed to be off for good", hosts.join(", ")),
     };
-    decide(cluster, group, found.group, true, reason).map_err(refused)
+    decide(cluster, group, found.group, true, reason).map_err(Status::from)
 }
 
 /// Another agent's word that this one's group is given up.
@@ -338,17 +364,17 @@ pub(crate) async fn leave(
     number: u64,
     reason: String,
     is_chosen: bool,
-) -> Result<(), String> {
+) -> Result<(), ReformError> {
     superseded_check::look_again(cluster, group).await;
     // Its nodes may go on serving if it is cut off again, and without a group nobody would note that: a person says which side ends.
     if !is_chosen && group.superseded.has_served_alone() && is_led(cluster).await {
         group.superseded.leave_choice();
     }
     if !is_chosen && group.superseded.must_choose() {
-        return Err("this side has something that the other lacks, so a person chooses: etcd-manager status".to_owned());
+        return Err(ReformError::OperatorMustChoose);
     }
     if group.superseded.is_over().is_none() && is_led(cluster).await {
-        return Err("a majority of its agents answers".to_owned());
+        return Err(ReformError::HasQuorum);
     }
     decide(cluster, group, number, false, reason).map(drop)
 }
@@ -361,18 +387,18 @@ fn decide(
     number: u64,
     begins_next: bool,
     reason: String,
-) -> Result<u64, String> {
+) -> Result<u64, ReformError> {
     let settings = &cluster.host.settings;
     let control = settings.state_dir.join("control");
-    let told = |error: ControlError| ErrorChain(&error).to_string();
-    let decided = GivenUp::read(&*settings.disk, &control).map_err(told)?;
+
+    let decided = GivenUp::read(&*settings.disk, &control)?;
     let given_up = if let Some(decided) = decided.filter(|decided| decided.group == number) {
         decided
     } else {
         let successor = begins_next.then(|| rand::random_range(1..=u64::MAX));
         let given_up =
             GivenUp::new(number, successor, reason, base::unix_ms(settings.clock.wall()));
-        given_up.write(&*settings.disk, &control).map_err(told)?;
+        given_up.write(&*settings.disk, &control)?;
         given_up
     };
     group.begins_anew.notify_one();

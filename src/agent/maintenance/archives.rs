@@ -181,7 +181,7 @@ fn dial(
         .group
         .as_ref()
         .ok_or_else(|| Status::internal("this agent is not in a control group"))?;
-    group.peers.agent(target).map_err(Status::unavailable)
+    group.peers.agent(target).map_err(|error| Status::unavailable(error.to_string()))
 }
 
 fn limited<T>(mut request: Request<T>, limit: Duration) -> Request<T> {

@@ -306,7 +306,10 @@ impl Pass<'_> {
         let deadline = Instant::now() + spec.supervise.stop_timeout;
         let step = execute::Step { cluster, spec, progress, deadline, is_superseded: &|| false };
         let done = step.order(node, task).await;
-        done.map_err(|reason| StepError::Order { node: node.to_owned(), reason })
+        done.map_err(|error| StepError::Order {
+            node: node.to_owned(),
+            reason: ErrorChain(&error).to_string(),
+        })
     }
 }
 

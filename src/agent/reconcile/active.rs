@@ -12,6 +12,15 @@ const STARTS_MAX: u32 = 3;
 /// By then every member was asked again what the manager may do.
 const RIGHTS_SEEN: Duration = Duration::from_secs(3);
 
+/// A node has exited after every start for this request.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it ended after each of {STARTS_MAX} starts: {last_exit} (etcd-manager status says what helps)"
+)]
+pub(crate) struct KeepsExiting {
+    last_exit: String,
+}
+
 /// The request under way.
 #[derive(Debug)]
 pub(crate) struct Active {
@@ -65,7 +74,7 @@ impl Active {
         &mut self,
         action: &Action,
         observation: &Observation,
-    ) -> Result<(), String> {
+    ) -> Result<(), KeepsExiting> {
         let Action::StartNode { node } = action else { return Ok(()) };
         let starts = self.starts.entry(node.to_owned()).or_default();
         *starts += 1;
@@ -76,9 +85,7 @@ impl Active {
             Some(Fact::Known(Process::Stopped { ended: Some(ended) })) => ended,
             _ => "nobody saw how",
         };
-        Err(format!(
-            "it ended after each of {STARTS_MAX} starts: {ended} (etcd-manager status says what helps)"
-        ))
+        Err(KeepsExiting { last_exit: ended.to_owned() })
     }
 }
 
@@ -98,7 +105,7 @@ mod tests {
             assert_eq!(active.count(&start("n1"), &observation), Ok(()));
         }
         let refused = active.count(&start("n1"), &observation).unwrap_err();
-        assert!(refused.contains("exit code 9"), "{refused}");
+        assert!(refused.last_exit.contains("exit code 9"), "{refused}");
         assert_eq!(active.count(&start("n2"), &observation), Ok(()), "each for itself");
     }
 }

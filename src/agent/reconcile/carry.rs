@@ -1,5 +1,6 @@
 //! Carries out one step between its hooks and its lines of the journal; goes on with a trial first; and how a turn ends.
 
+use base::ErrorChain;
 use control::{ControlError, Entry, GoalOutcome, TrialEnd};
 use plan::{Action, NoteKind, Plan};
 use spec::{Goal, LaunchChange};
@@ -7,7 +8,11 @@ use tokio::time::Instant;
 
 use crate::{
     backups,
-    execute::{Step, execute},
+    execute::{
+        Step,
+        error::{StepError, result_text},
+        execute,
+    },
     reconcile::{Reconciler, Turn, active::Active},
 };
 
@@ -15,21 +20,13 @@ use crate::{
 pub(crate) const DESTROYED: &str =
     "destroyed; all data is in the archives (etcd-manager archives list --all-hosts)";
 
-/// What came of a step.
-#[derive(Debug)]
-pub(crate) struct Done {
-    pub(crate) result: Result<String, String>,
-    /// The operator's hook forbade it: it was not begun.
-    pub(crate) is_forbidden: bool,
-}
-
 /// Journals the intent, does it, journals the outcome.
 pub(crate) async fn carry_out(
     step: &Step<'_>,
     action: &Action,
     said: &str,
     reason: &str,
-) -> Result<Done, ControlError> {
+) -> Result<Result<String, StepError>, ControlError> {
     let cluster = step.cluster;
     step.progress.step(format!("{said}: {reason}")).await;
     let intent = Entry::Intent {
@@ -43,23 +40,21 @@ pub(crate) async fn carry_out(
     let is_forbidden = permitted.is_err();
     let result = match permitted {
         // While a hook ran.
-        Ok(()) if step.is_interrupted() => Err("interrupted before it began".to_owned()),
+        Ok(()) if step.is_interrupted() => Err(StepError::Interrupted),
         Ok(()) => execute(step, action).await,
         Err(error) => Err(error),
     };
-    let (has_worked, text) = match &result {
-        Ok(text) => (true, text.clone()),
-        Err(text) => (false, text.clone()),
-    };
+    let (has_worked, text) = (result.is_ok(), result_text(&result));
     cluster.commit_as_leader(Entry::Outcome { done: has_worked, text: text.clone() }).await?;
     let verb = if has_worked { "" } else { "failed: " };
     step.progress.step_done(format!("{said}: {verb}{text}")).await;
-    if !is_forbidden && let Err(text) = step.after(action, said, reason, host, &result).await {
+    if !is_forbidden && let Err(error) = step.after(action, said, reason, host, &result).await {
+        let text = format!("hook after {said}: {}", ErrorChain(&error));
         step.progress.note(text.clone()).await;
         let (node, restarts, ended_run) = (String::new(), 0, None);
         cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
     }
-    Ok(Done { result, is_forbidden })
+    Ok(result)
 }
 
 pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
@@ -176,16 +171,13 @@ impl Reconciler {
             is_superseded: &is_superseded,
         };
         let result = step.go_on(node, trial).await;
-        let (done, text) = match &result {
-            Ok(text) => (true, text.clone()),
-            Err(text) => (false, text.clone()),
-        };
+        let (done, text) = (result.is_ok(), result_text(&result));
         self.cluster.commit_as_leader(Entry::Outcome { done, text: text.clone() }).await?;
         active.progress.step_done(format!("{said}: {text}")).await;
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(Some(match result {
-            Err(reason) if !is_left => {
-                let turn = Turn::Over(GoalOutcome::Failed, format!("{said}: {reason}"));
+            Err(_) if !is_left => {
+                let turn = Turn::Over(GoalOutcome::Failed, format!("{said}: {text}"));
                 self.defer(goal, turn).await
             }
             _ => Turn::Again,

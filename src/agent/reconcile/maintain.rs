@@ -117,11 +117,11 @@ impl Reconciler {
         };
         let said = first.action.to_string();
         let done = carry_out(&step, &first.action, &said, &first.reason).await?;
-        if let (Action::StartNode { node }, Ok(_)) = (&first.action, &done.result) {
+        if let (Action::StartNode { node }, Ok(_)) = (&first.action, &done) {
             self.restarts.started(node, Instant::now());
         }
         let pause = self.start_failed.map_or(PAUSE_AFTER_START, |(_, pause)| (pause * 2).min(TICK));
-        self.start_failed = done.result.is_err().then(|| (Instant::now(), pause));
+        self.start_failed = done.is_err().then(|| (Instant::now(), pause));
         Ok(self.start_failed.map(|(_, pause)| tick.min(pause)))
     }
 

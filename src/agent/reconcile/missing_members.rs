@@ -72,7 +72,7 @@ impl Reconciler {
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         for node in lost.clone() {
             if let Err(why_not) = may_replace(&spec.recovery, &state.replaced, &node, now) {
-                self.recovery.complain(why_not).await?;
+                self.recovery.complain(why_not.to_string()).await?;
                 lost.remove(&node);
             }
         }

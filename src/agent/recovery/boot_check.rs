@@ -3,12 +3,30 @@
 use std::{sync::Arc, time::Duration};
 
 use base::ErrorChain;
+use control::ControlError;
 use futures::future::join_all;
 
 use crate::{cluster::Cluster, hosts, recovery::suspicion::misses_nothing};
 
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The check cannot rule out a missed recovery yet, and is repeated.
+#[derive(Debug, thiserror::Error)]
+enum Undecided {
+    #[error("{0}")]
+    Spec(String),
+    #[error("no spec is in force")]
+    NoSpec,
+    #[error(transparent)]
+    CatchUp(#[from] ControlError),
+    #[error("the cluster has been formed meanwhile")]
+    JustFormed,
+    #[error("another host knows of a later recovery than this one")]
+    LaterRecovery,
+    #[error("no quorum serves, and the agents of {0} do not answer")]
+    Unreachable(String),
+}
 
 /// Asks the others until it is sure.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
@@ -20,7 +38,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 cluster.host.keep_nodes(cluster.spec().ok().flatten().as_deref()).await;
                 cluster.host.touch();
             }
-            Err(why) => {
+            Err(error) => {
+                let why = ErrorChain(&error).to_string();
                 let before = cluster.host.boot_check.note_obstacle(why.clone());
                 if before != why {
                     tracing::warn!("the nodes of this host are not started yet: {why}");
@@ -31,14 +50,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-async fn ask(cluster: &Arc<Cluster>) -> Result<(), String> {
-    let spec = cluster.spec()?.ok_or("no spec is in force")?;
+async fn ask(cluster: &Arc<Cluster>) -> Result<(), Undecided> {
+    let spec = cluster.spec().map_err(Undecided::Spec)?.ok_or(Undecided::NoSpec)?;
     let Ok(question) = host::recovery_question(&cluster.host, &spec) else {
         // A bootstrap that was cut off has no recovery behind it, unless this host does not know of that yet.
-        let current = cluster.control.catch_up().await;
-        current.map_err(|error| ErrorChain(&error).to_string())?;
+        cluster.control.catch_up().await?;
         return match host::recovery_question(&cluster.host, &spec) {
-            Ok(_) => Err("the cluster has been formed meanwhile".to_owned()),
+            Ok(_) => Err(Undecided::JustFormed),
             Err(_) => Ok(()),
         };
     };
@@ -50,7 +68,7 @@ async fn ask(cluster: &Arc<Cluster>) -> Result<(), String> {
     let known = cluster.host.known_epoch();
     let uuid = question.cluster.to_string();
     if told.iter().flatten().any(|told| told.cluster == uuid && told.epoch > known) {
-        return Err("another host knows of a later recovery than this one".to_owned());
+        return Err(Undecided::LaterRecovery);
     }
     let silent = others.iter().zip(&told).filter(|(_, told)| told.is_none());
     let silent: Vec<&str> = silent.map(|(host, _)| *host).collect();
@@ -62,5 +80,5 @@ async fn ask(cluster: &Arc<Cluster>) -> Result<(), String> {
     if misses_nothing(question.voters.len(), here, others.len() - vouches) {
         return Ok(());
     }
-    Err(format!("no quorum serves, and the agents of {} do not answer", silent.join(", ")))
+    Err(Undecided::Unreachable(silent.join(", ")))
 }

@@ -24,7 +24,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     cluster::Cluster,
-    execute::{RESUMED_MAX, Step},
+    execute::{RESUMED_MAX, Step, error::TaskError},
     hosts,
     progress::ProgressSender,
     recovery::driver::monitor::Monitor,
@@ -167,7 +167,7 @@ impl RecoveryDriver {
     }
 
     /// One order, bounded as each task is.
-    async fn order(&self, spec: &ClusterSpec, node: &str, task: Task) -> Result<String, String> {
+    async fn order(&self, spec: &ClusterSpec, node: &str, task: Task) -> Result<String, TaskError> {
         let progress = ProgressSender::to_log();
         let step = Step {
             cluster: &self.cluster,

@@ -11,7 +11,11 @@ use lineage::{Attempt, VoterReport};
 use plan::Observation;
 use spec::ClusterSpec;
 
-use crate::{cluster::Cluster, group::connection::Target};
+use crate::{
+    cluster::Cluster,
+    group::{connection::Target, peers::PeerError},
+    recovery::error::RecoveryError,
+};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -47,18 +51,19 @@ impl Preview {
     ///
     /// # Errors
     /// No voter is there, so none can be made of it.
-    pub(crate) fn with_snapshot(mut self, snapshot: Snapshot<'_>) -> Result<Self, String> {
+    pub(crate) fn with_snapshot(mut self, snapshot: Snapshot<'_>) -> Result<Self, RecoveryError> {
         let Snapshot { host, path, restores, bytes } = snapshot;
         if path.is_empty() && !restores {
             return Ok(self);
         }
         if !self.question.voters.values().any(|asked| asked.host == host) {
             return Err(if restores {
-                format!(
-                    "no voter is on {host}: restore on the host of one, which has the backups too"
-                )
+                RecoveryError::RestoreHostHasNoVoter(host.to_owned())
             } else {
-                format!("no voter is on {host}: copy {path} to a voter's host, and ask there")
+                RecoveryError::SnapshotHostHasNoVoter {
+                    host: host.to_owned(),
+                    path: path.to_owned(),
+                }
             });
         }
         self.store_bytes = self.store_bytes.max(bytes);
@@ -88,8 +93,8 @@ pub(crate) struct Snapshot<'a> {
 pub(crate) async fn ask_all_hosts(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
-) -> Result<Preview, String> {
-    let question = host::recovery_question(&cluster.host, spec)?;
+) -> Result<Preview, RecoveryError> {
+    let question = host::recovery_question(&cluster.host, spec).map_err(RecoveryError::NoVoters)?;
     let mut hosts: Vec<&str> = question.voters.values().map(|asked| asked.host.as_str()).collect();
     hosts.sort_unstable();
     hosts.dedup();
@@ -98,7 +103,7 @@ pub(crate) async fn ask_all_hosts(
         let voters = if host == own {
             host::preview_voters(&cluster.host).await.map_err(String::from)
         } else {
-            ask_host(cluster, host, spec).await
+            ask_host(cluster, host, spec).await.map_err(|error| error.to_string())
         };
         (host.to_owned(), voters)
     }))
@@ -140,12 +145,11 @@ async fn ask_host(
     cluster: &Cluster,
     host: &str,
     spec: &ClusterSpec,
-) -> Result<Vec<VoterPreview>, String> {
-    let group = cluster.group.as_ref().ok_or("this agent is alone")?;
-    let address = cluster.host.address_of(host, Some(spec)).ok_or("its address is not known")?;
+) -> Result<Vec<VoterPreview>, PeerError> {
+    let group = cluster.group.as_ref().ok_or(PeerError::Embedded)?;
+    let address = cluster.host.address_of(host, Some(spec)).ok_or(PeerError::NoAddress)?;
     let number = cluster.control.membership().map_or(0, |(_, group)| group);
-    let told = group.peers.witness(Target { host, address: &address }, number).await?;
-    serde_json::from_str(&told).map_err(|error| format!("its word is not understood: {error}"))
+    group.peers.witness(Target { host, address: &address }, number).await
 }
 
 /// Voters whose hosts answer and cannot put the old data away or build the new, and why. `image_bytes`: no less than the

@@ -9,7 +9,13 @@ use control::{
 use plan::Observation;
 use tokio::time::timeout;
 
-use crate::{cluster::Cluster, recovery::view::View};
+use crate::{
+    cluster::Cluster,
+    recovery::{
+        error::RecoveryError,
+        view::{Conclusion, View, VoterClass},
+    },
+};
 
 /// How long a change that is under way is waited for.
 const SETTLED_MAX: Duration = Duration::from_secs(30);
@@ -21,15 +27,15 @@ pub(crate) const fn entry_version(restores: bool) -> u32 {
 
 /// Why not, as far as a look without fences tells.
 pub(crate) fn refusal(view: &View) -> Option<String> {
-    if view.verdict == "choose" {
+    if view.verdict == Conclusion::Choose {
         return None;
     }
-    if view.verdict == "adopt" {
+    if view.verdict == Conclusion::Adopt {
         let text = "an earlier recovery has chosen what the cluster goes on with, and may have begun it: `etcd-manager recover` ends that, \
                     and then a backup can be restored";
         return Some(text.to_owned());
     }
-    let foreign = view.voters.iter().filter(|voter| voter.class == "AMNESIAC");
+    let foreign = view.voters.iter().filter(|voter| voter.class == VoterClass::Amnesiac);
     let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
     if !foreign.is_empty() {
         return Some(format!(
@@ -51,7 +57,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
 pub(crate) async fn await_settled(
     cluster: &Cluster,
     observation: &Observation,
-) -> Result<(), String> {
+) -> Result<(), RecoveryError> {
     if observation.members.known().is_none() {
         return Ok(());
     }
@@ -62,9 +68,7 @@ pub(crate) async fn await_settled(
     };
     let mut states = cluster.control.watch();
     let settled = timeout(SETTLED_MAX, states.wait_for(|state| is_settled(state))).await;
-    settled.map(drop).map_err(|_elapsed| {
-        "the cluster is not as its spec says yet: `etcd-manager status` says why, and `etcd-manager apply` ends it".to_owned()
-    })
+    settled.map(drop).map_err(|_elapsed| RecoveryError::NotConverged)
 }
 
 #[cfg(test)]
@@ -74,11 +78,11 @@ mod tests {
 
     #[test]
     fn what_is_in_the_way_of_a_restore_is_told_with_its_remedy() {
-        let voter = |class: &str| VoterView {
+        let voter = |class| VoterView {
             node: "n1".to_owned(),
             host: "h1".to_owned(),
             member: "1".to_owned(),
-            class: class.to_owned(),
+            class,
             reason: String::new(),
             runs: true,
             reserved: None,
@@ -99,12 +103,15 @@ mod tests {
             unblocked_by: Vec::new(),
             outlook: crate::recovery::outlook::Outlook::default(),
         };
-        assert_eq!(refusal(&view("choose", "LIVE", &[])), None);
+        assert_eq!(refusal(&view(Conclusion::Choose, VoterClass::Live, &[])), None);
         for (view, word) in [
-            (view("adopt", "LIVE", &[]), "`etcd-manager recover` ends that"),
-            (view("wait", "AMNESIAC", &["n1: why"]), "the manual procedure in docs/backups.md"),
-            (view("wait", "LIVE", &["n1: full", "n1: full"]), "n1: full"),
-            (view("restart", "UNKNOWN", &[]), "too few hosts"),
+            (view(Conclusion::Adopt, VoterClass::Live, &[]), "`etcd-manager recover` ends that"),
+            (
+                view(Conclusion::Wait, VoterClass::Amnesiac, &["n1: why"]),
+                "the manual procedure in docs/backups.md",
+            ),
+            (view(Conclusion::Wait, VoterClass::Live, &["n1: full", "n1: full"]), "n1: full"),
+            (view(Conclusion::Restart, VoterClass::Unknown, &[]), "too few hosts"),
         ] {
             let told = refusal(&view).unwrap();
             assert!(told.contains(word) && told.matches(word).count() == 1, "{told}");

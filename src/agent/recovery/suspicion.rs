@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use control::{
@@ -16,6 +16,28 @@ use spec::{RecoveryMode, RecoverySpec};
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Pause after an attempt of the cluster's own that came to nothing; it doubles with each.
 const ABORTED_PAUSE: Duration = Duration::from_secs(30);
+
+const BY_HAND: &str = "`etcd-manager recover` does it by hand";
+
+/// The spec, or one of its rate limits (R16), forbids an automatic repair.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PolicyRefusal {
+    #[error("`[recovery] mode` is {0}: {BY_HAND}")]
+    Mode(&'static str),
+    #[error("it has recovered itself {0} times within a day: {BY_HAND}")]
+    DailyRecoveries(usize),
+    #[error(
+        "{node} is without its data again, or still: it was replaced by itself {count} times within a day, so a person decides: `etcd-manager apply` replaces it once more"
+    )]
+    DailyReplacements { node: String, count: usize },
+    #[error("recovery {id} is not long ago; not before {}: {BY_HAND}", humantime::format_rfc3339_seconds(*until))]
+    CoolDown { id: u64, until: SystemTime },
+    #[error("recovery {id} needs a decision: {reason}")]
+    NeedsDecision { id: u64, reason: String },
+    /// The only case that is retried without an operator before the cool-down ends.
+    #[error("recovery {id} came to nothing ({reason}); it tries again")]
+    BackingOff { id: u64, reason: String },
+}
 
 /// Why a quorum cannot come back by restarts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,16 +103,13 @@ pub(crate) fn may_replace(
     past: &[Replacement],
     node: &str,
     now_ms: u64,
-) -> Result<(), String> {
+) -> Result<(), PolicyRefusal> {
     let recent = past.iter().filter(|it| it.node == node);
     let recent = recent.filter(|it| now_ms.saturating_sub(it.at_ms) < DAY_MS).count();
     if recent < usize::try_from(spec.per_day).unwrap_or(usize::MAX) {
         return Ok(());
     }
-    Err(format!(
-        "{node} is without its data again, or still: it was replaced by itself {recent} times within a day, so a person decides: \
-         `etcd-manager apply` replaces it once more"
-    ))
+    Err(PolicyRefusal::DailyReplacements { node: node.to_owned(), count: recent })
 }
 
 /// Whether a host with `here` of the voters can have missed no recovery, though `silent` voters elsewhere were not heard: each quorum that
@@ -129,12 +148,15 @@ impl std::fmt::Display for Grounds {
 ///
 /// # Errors
 /// Why not, and who may.
-pub(crate) fn may_begin(spec: &RecoverySpec, past: &[Recovery], now_ms: u64) -> Result<(), String> {
-    const BY_HAND: &str = "`etcd-manager recover` does it by hand";
+pub(crate) fn may_begin(
+    spec: &RecoverySpec,
+    past: &[Recovery],
+    now_ms: u64,
+) -> Result<(), PolicyRefusal> {
     match spec.mode {
         RecoveryMode::Auto => {}
-        RecoveryMode::Ask => return Err(format!("`[recovery] mode` is ask: {BY_HAND}")),
-        RecoveryMode::Off => return Err(format!("`[recovery] mode` is off: {BY_HAND}")),
+        RecoveryMode::Ask => return Err(PolicyRefusal::Mode("ask")),
+        RecoveryMode::Off => return Err(PolicyRefusal::Mode("off")),
     }
     let own = || past.iter().filter(|recovery| !recovery.question.by_hand);
     let ended = |recovery: &Recovery| recovery.ended_ms.unwrap_or(recovery.begun_ms);
@@ -142,14 +164,13 @@ pub(crate) fn may_begin(spec: &RecoverySpec, past: &[Recovery], now_ms: u64) -> 
     let recent = |it: &&Recovery| now_ms.saturating_sub(it.begun_ms) < DAY_MS;
     let done = own().filter(|it| it.phase == Phase::Closed).filter(recent).count();
     if done >= usize::try_from(spec.per_day).unwrap_or(usize::MAX) {
-        return Err(format!("it has recovered itself {done} times within a day: {BY_HAND}"));
+        return Err(PolicyRefusal::DailyRecoveries(done));
     }
     if let Some(last) = own().rfind(|it| it.phase == Phase::Closed)
         && since(ended(last)) < spec.cool_down
     {
         let until = UNIX_EPOCH + Duration::from_millis(ended(last)) + spec.cool_down;
-        let until = humantime::format_rfc3339_seconds(until);
-        return Err(format!("recovery {} is not long ago; not before {until}: {BY_HAND}", last.id));
+        return Err(PolicyRefusal::CoolDown { id: last.id, until });
     }
     // Another attempt would stop the nodes again, and most likely find the same.
     if let Some(last) = own().next_back().filter(|it| it.phase == Phase::Aborted)
@@ -157,7 +178,7 @@ pub(crate) fn may_begin(spec: &RecoverySpec, past: &[Recovery], now_ms: u64) -> 
         && let Some(refusal) = last.refusal(salvage)
         && since(ended(last)) < spec.cool_down
     {
-        return Err(format!("recovery {} needs a decision: {refusal}", last.id));
+        return Err(PolicyRefusal::NeedsDecision { id: last.id, reason: refusal });
     }
     let vain = own().rev().take_while(|it| it.phase == Phase::Aborted).count();
     if let Some(last) = own().next_back().filter(|_| vain > 0) {
@@ -165,7 +186,7 @@ pub(crate) fn may_begin(spec: &RecoverySpec, past: &[Recovery], now_ms: u64) -> 
         let pause = ABORTED_PAUSE.saturating_mul(2_u32.saturating_pow(doubled)).min(spec.cool_down);
         if since(ended(last)) < pause {
             let why = last.timeline.last().map(|told| told.text.clone()).unwrap_or_default();
-            return Err(format!("recovery {} came to nothing ({why}); it tries again", last.id));
+            return Err(PolicyRefusal::BackingOff { id: last.id, reason: why });
         }
     }
     Ok(())

@@ -16,8 +16,9 @@ use uuid::Uuid;
 use crate::{
     fixture::Scene,
     recovery::{
+        follow::is_healthy_voter,
         outcome, preview,
-        suspicion::{grounds, may_begin, may_replace, misses_nothing},
+        suspicion::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
     },
 };
 
@@ -126,7 +127,7 @@ fn a_member_that_loses_its_data_again_and_again_is_a_persons_case_r16() {
     let past = [replaced("n1", day), replaced("n2", day), replaced("n1", day + 5)];
     assert_eq!(may_replace(&spec, &past, "n2", day + 10), Ok(()), "twice a day");
     let refused = may_replace(&spec, &past, "n1", day + 10).unwrap_err();
-    assert!(refused.contains("2 times within a day"), "{refused}");
+    assert_eq!(refused, PolicyRefusal::DailyReplacements { node: "n1".to_owned(), count: 2 });
     assert_eq!(may_replace(&spec, &past, "n1", 2 * day + 1), Ok(()));
 }
 
@@ -167,15 +168,15 @@ fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
     let auto = spec(RecoveryMode::Auto);
     assert_eq!(may_begin(&auto, &[], HOUR), Ok(()));
     for policy in [RecoveryMode::Ask, RecoveryMode::Off] {
-        let why = may_begin(&spec(policy), &[], HOUR).unwrap_err();
+        let why = may_begin(&spec(policy), &[], HOUR).unwrap_err().to_string();
         assert!(why.contains("etcd-manager recover"), "{why}");
     }
     let closed = |id, at| past(id, Phase::Closed, at, false);
-    let cooling = may_begin(&auto, &[closed(1, HOUR)], HOUR + HOUR / 2).unwrap_err();
+    let cooling = may_begin(&auto, &[closed(1, HOUR)], HOUR + HOUR / 2).unwrap_err().to_string();
     assert!(cooling.contains("not before 1970-01-01T02:00:00Z"), "{cooling}");
     assert_eq!(may_begin(&auto, &[closed(1, HOUR)], 2 * HOUR), Ok(()));
     let both = [closed(1, HOUR), closed(2, 3 * HOUR)];
-    assert!(may_begin(&auto, &both, 5 * HOUR).unwrap_err().contains("2 times within a day"));
+    assert_eq!(may_begin(&auto, &both, 5 * HOUR), Err(PolicyRefusal::DailyRecoveries(2)));
     assert_eq!(may_begin(&auto, &both, 26 * HOUR), Ok(()), "another day");
     let by_hand = past(1, Phase::Closed, HOUR, true);
     assert_eq!(may_begin(&auto, &[by_hand], HOUR + 1), Ok(()), "a person's count for nothing");
@@ -202,7 +203,7 @@ fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
     stopped.question.loss_max = Some(10_000);
     stopped.salvage = Some(Salvage { objections, ..Salvage::default() });
     let past = [stopped];
-    let why = may_begin(&auto, &past, 2 * HOUR - 1).unwrap_err();
+    let why = may_begin(&auto, &past, 2 * HOUR - 1).unwrap_err().to_string();
     assert!(why.contains("`etcd-manager recover --yes --accept-loss any`"), "{why}");
     assert_eq!(may_begin(&auto, &past, 2 * HOUR), Ok(()));
 }
@@ -293,7 +294,7 @@ fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
 #[test]
 fn a_recovery_is_not_complete_while_a_node_is_a_learner() {
     let mut scene = Scene::healthy(3);
-    assert!(super::is_healthy_voter(scene.see("n3")));
+    assert!(is_healthy_voter(scene.see("n3")));
     scene.status("n3").role = plan::Role::Learner;
-    assert!(scene.see("n3").is_healthy() && !super::is_healthy_voter(scene.see("n3")));
+    assert!(scene.see("n3").is_healthy() && !is_healthy_voter(scene.see("n3")));
 }

@@ -1,21 +1,17 @@
 //! What a person is shown of evidence and of what follows from it: `recover --dry-run` and `report`. docs/recovery.md
 
-use std::{
-    collections::BTreeSet,
-    fmt::{self, Write as _},
-};
+use std::{collections::BTreeSet, fmt};
 
 use base::MemberId;
-use control::recovery::{Built, Recovery, RecoveryRequest, evidence};
+use control::recovery::{Recovery, RecoveryRequest, evidence};
 use lineage::{
-    Candidates, Evidence, Loss, Step, Verdict, VoterReport, authority, decide, is_blocked,
+    Candidates, Class, Evidence, Loss, Step, Verdict, VoterReport, authority, decide, is_blocked,
     is_witnessed, unblocked_by,
 };
 use plan::Observation;
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::{
-    outcome::Outcome,
     outlook::Outlook,
     preview::{self, Preview},
 };
@@ -35,8 +31,7 @@ pub(crate) struct View {
     pub(crate) voters: Vec<VoterView>,
     /// Every configuration that may be in force.
     pub(crate) configurations: Vec<ConfigurationView>,
-    /// `serves`, `restart`, `choose`, `adopt` or `wait`.
-    pub(crate) verdict: &'static str,
+    pub(crate) verdict: Conclusion,
     /// Node whose log the new lineage would begin with.
     pub(crate) seed: Option<String>,
     /// The snapshot file in the place of a log.
@@ -56,6 +51,68 @@ pub(crate) struct View {
     pub(crate) outlook: Outlook,
 }
 
+/// The `verdict` of the JSON document: [`Verdict`] without its data, and one more case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Conclusion {
+    /// The cluster has a quorum.
+    Serves,
+    /// Restarting the nodes may restore the quorum.
+    Restart,
+    /// A recovery can start, from a log or a snapshot.
+    Choose,
+    /// A recovery can start, and must continue with the seed that an earlier attempt chose.
+    Adopt,
+    /// A recovery would not be safe yet.
+    Wait,
+}
+
+impl Conclusion {
+    /// The name in JSON and in the API.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Serves => "serves",
+            Self::Restart => "restart",
+            Self::Choose => "choose",
+            Self::Adopt => "adopt",
+            Self::Wait => "wait",
+        }
+    }
+}
+
+/// The `class` of a voter in the JSON document: [`Class`] without its data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum VoterClass {
+    Live,
+    Lost,
+    Fenced,
+    Amnesiac,
+    Unknown,
+}
+
+impl VoterClass {
+    const fn of(class: &Class) -> Self {
+        match class {
+            Class::Live(_) => Self::Live,
+            Class::Lost(_) => Self::Lost,
+            Class::Fenced => Self::Fenced,
+            Class::Amnesiac => Self::Amnesiac,
+            Class::Unknown(_) => Self::Unknown,
+        }
+    }
+
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Live => "LIVE",
+            Self::Lost => "LOST",
+            Self::Fenced => "FENCED",
+            Self::Amnesiac => "AMNESIAC",
+            Self::Unknown => "UNKNOWN",
+        }
+    }
+}
+
 /// One voter.
 #[derive(Debug, Serialize)]
 pub(crate) struct VoterView {
@@ -65,8 +122,7 @@ pub(crate) struct VoterView {
     pub(crate) host: String,
     /// Its id.
     pub(crate) member: String,
-    /// `LIVE`, `LOST`, `FENCED`, `AMNESIAC` or `UNKNOWN`.
-    pub(crate) class: String,
+    pub(crate) class: VoterClass,
     /// Why.
     pub(crate) reason: String,
     /// Whether its process runs.
@@ -138,7 +194,7 @@ impl View {
         let Preview { question, attempt, words, running, .. } = preview;
         let mut view = Self::new(question, &evidence(question, *attempt, words.clone()), running);
         if observation.members.known().is_some() && !question.restores() {
-            view.verdict = "serves"; // R1
+            view.verdict = Conclusion::Serves; // R1
             (view.seed, view.seed_end, view.loss) = (None, None, None);
             view.missing.clear();
             view.unblocked_by.clear();
@@ -148,7 +204,7 @@ impl View {
             let text = format!("{}: {why}", name(question, member));
             // Who wants an earlier state can wait until all hosts can take it.
             if question.restores() || view.seed == Some(name(question, member)) {
-                view.verdict = "wait";
+                view.verdict = Conclusion::Wait;
                 view.missing.push(text);
             } else {
                 view.left_out.push(text);
@@ -191,7 +247,7 @@ impl View {
                 .map(|it| voter(question, evidence, *it, running))
                 .collect(),
             configurations: candidates.iter().map(configuration).collect(),
-            verdict: "restart",
+            verdict: Conclusion::Restart,
             seed: None,
             snapshot: None,
             seed_end: None,
@@ -210,7 +266,7 @@ impl View {
     fn conclude(&mut self, question: &RecoveryRequest, evidence: &Evidence) {
         let name = |member: MemberId| name(question, member);
         if let Some((snapshot, _)) = question.begins_with_snapshot(evidence) {
-            self.verdict = "choose";
+            self.verdict = Conclusion::Choose;
             self.snapshot = Some(snapshot.to_string());
             self.loss = (!question.restores()).then(|| Loss::Unknown.into());
             return;
@@ -218,19 +274,19 @@ impl View {
         match decide(evidence) {
             Verdict::Restart => {}
             Verdict::Choose { seed, log, loss } => {
-                self.verdict = "choose";
+                self.verdict = Conclusion::Choose;
                 self.seed = Some(name(seed));
                 self.seed_end = Some(log.last.index.get());
                 self.loss = Some(loss.into());
             }
             Verdict::Adopt { choice, loss } => {
-                self.verdict = "adopt";
+                self.verdict = Conclusion::Adopt;
                 self.seed = Some(name(choice.seed));
                 self.seed_end = Some(choice.image_end.index.get());
                 self.loss = Some(loss.into());
             }
             Verdict::Wait { missing } => {
-                self.verdict = "wait";
+                self.verdict = Conclusion::Wait;
                 self.missing =
                     missing.iter().map(|one| named(question, &one.to_string())).collect();
                 self.unblocked_by = steps(question, evidence);
@@ -248,94 +304,9 @@ impl View {
             }
         }
     }
-
-    /// For people.
-    pub(crate) fn text(&self) -> String {
-        let mut text = format!("cluster {}, lineage {}\n\n", self.cluster, self.replaces);
-        for voter in &self.voters {
-            let runs = if voter.runs { "  (runs)" } else { "" };
-            let why = &voter.reason;
-            let why = if why.is_empty() { String::new() } else { format!(": {why}") };
-            line(
-                &mut text,
-                &format!("{:<12} {:<16} {}{why}{runs}", voter.node, voter.host, voter.class),
-            );
-        }
-        text.push('\n');
-        for one in &self.configurations {
-            let yes = |is: bool| if is { "yes" } else { "no" };
-            let (blocked, witnessed) = (yes(one.blocked), yes(one.witnessed));
-            let right = one.authority.unwrap_or("none");
-            let voters = one.voters.join(", ");
-            line(
-                &mut text,
-                &format!(
-                    "voters since entry {}: {voters}; blocked: {blocked}, witnessed: {witnessed}, right to decide: {right}",
-                    one.index
-                ),
-            );
-        }
-        let sources = self.outlook.source_lines();
-        if !sources.is_empty() {
-            line(&mut text, "\nbackups and deltas:");
-        }
-        for source in sources {
-            line(&mut text, &format!("  {source}"));
-        }
-        text + &self.verdict_text()
-    }
-
-    fn verdict_text(&self) -> String {
-        let mut text = String::new();
-        let seed = self.seed.as_deref().unwrap_or("nobody");
-        let end = self.seed_end.unwrap_or(0);
-        let loss = match self.loss {
-            Some(loss) => loss.to_string(),
-            None if self.snapshot.is_some() => "what came after it".to_owned(),
-            None => "not known".to_owned(),
-        };
-        let then = match self.verdict {
-            "serves" => "none is needed: a quorum answers".to_owned(),
-            "restart" => {
-                "no recovery: the intact logs are a quorum, or may be; start the nodes (etcd-manager start)".to_owned()
-            }
-            "wait" => "no recovery now".to_owned(),
-            "adopt" => {
-                format!(
-                    "go on with the choice of {seed} that was accepted before; may be lost: {loss}"
-                )
-            }
-            _ if self.snapshot.is_some() => {
-                let snapshot = self.snapshot.as_deref().unwrap_or_default();
-                format!("a new lineage from the snapshot {snapshot}; may be lost: {loss}")
-            }
-            _ => format!(
-                "a new lineage from the log of {seed}, which ends at entry {end}; may be lost: {loss}"
-            ),
-        };
-        line(&mut text, &format!("\nverdict: {then}"));
-        for remark in self.outlook.remarks() {
-            line(&mut text, &format!("  {remark}"));
-        }
-        for missing in &self.missing {
-            line(&mut text, &format!("  in the way: {missing}"));
-        }
-        for node in &self.left_out {
-            line(&mut text, &format!("  joins later, as a new member: {node}"));
-        }
-        for step in &self.unblocked_by {
-            line(&mut text, &format!("  would unblock it: {step}"));
-        }
-        text
-    }
 }
 
-fn line(text: &mut String, line: &str) {
-    // A String takes everything.
-    writeln!(text, "{line}").unwrap_or_default();
-}
-
-fn name(question: &RecoveryRequest, member: MemberId) -> String {
+pub(super) fn name(question: &RecoveryRequest, member: MemberId) -> String {
     let asked = question.voters.get(&member);
     asked.map_or_else(|| format!("member {member}"), |asked| asked.node.clone())
 }
@@ -353,8 +324,10 @@ fn voter(
     member: MemberId,
     running: &[MemberId],
 ) -> VoterView {
-    let told = evidence.class(member).to_string();
-    let (class, reason) = told.split_once(": ").unwrap_or((&told, ""));
+    let class = evidence.class(member);
+    let text = class.to_string();
+    // The text repeats the class before the reason.
+    let reason = text.split_once(": ").map_or("", |(_, reason)| reason);
     let asked = question.voters.get(&member);
     let reserved = match evidence.words.get(&member) {
         Some(VoterReport::Attested(word)) => word.reservation.map(|it| it.index.get()),
@@ -364,7 +337,7 @@ fn voter(
         node: name(question, member),
         host: asked.map(|asked| asked.host.clone()).unwrap_or_default(),
         member: member.to_string(),
-        class: class.to_owned(),
+        class: VoterClass::of(&class),
         reason: reason.to_owned(),
         runs: running.contains(&member),
         reserved,
@@ -396,83 +369,4 @@ fn steps(question: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
     };
     let both = |set: &Vec<Step>| set.iter().map(step).collect::<Vec<_>>().join(", and ");
     unblocked_by(evidence).iter().map(both).collect()
-}
-
-/// The lines of a report that describe the content of the image.
-fn content(recovery: &Recovery) -> Vec<String> {
-    let outcome = Outcome::of(recovery);
-    let mut lines = Vec::new();
-    if let Some(salvage) = &recovery.salvage {
-        lines.push(format!("content: {salvage}"));
-        lines.extend(salvage.warnings.iter().map(|warning| format!("warning: {warning}")));
-    } else if outcome.is_some() {
-        let is_adopted = recovery.chosen.as_ref().is_some_and(|chosen| chosen.is_adopted);
-        let why = if is_adopted {
-            "the choice of an earlier attempt was adopted"
-        } else {
-            "an agent was of an earlier build"
-        };
-        lines.push(format!("content: backups and deltas were not considered, because {why}"));
-    }
-    lines.extend(outcome.iter().flat_map(Outcome::lines));
-    lines
-}
-
-/// The written report of a recovery.
-pub(crate) fn report(recovery: &Recovery) -> String {
-    let at = |at_ms: u64| {
-        let at = std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms);
-        humantime::format_rfc3339_millis(at).to_string()
-    };
-    let Recovery { id, attempt, question, .. } = recovery;
-    let mut text = format!(
-        "recovery {id}: {}, epoch {}, in the place of lineage {}\n",
-        recovery.phase.word(),
-        attempt.epoch,
-        question.replaces
-    );
-    let who =
-        if question.by_hand { "a person asked for it" } else { "the cluster began it by itself" };
-    line(&mut text, &format!("{who}: {}", question.why));
-    if let Some(chosen) = &recovery.chosen {
-        let seed = name(question, chosen.choice.seed);
-        let epoch = chosen.choice.lineage.epoch;
-        let from = match &question.snapshot {
-            Some(file) if chosen.choice.is_of_snapshot() => format!("the snapshot {file}"),
-            _ => {
-                let end = chosen.choice.image_end.index;
-                format!("the log of {seed}, which ends at entry {end}")
-            }
-        };
-        line(&mut text, &format!("decision: lineage {epoch} from {from}"));
-        let unit = match chosen.loss {
-            Loss::None => "; nothing that was acknowledged",
-            Loss::AtMost { .. } => "; a bound, not a count",
-            Loss::Unknown => "",
-        };
-        line(&mut text, &format!("loss: {}{unit}", question.loss_words(chosen.loss)));
-    }
-    for part in content(recovery) {
-        line(&mut text, &part);
-    }
-    if let Some(image) = &recovery.image {
-        line(
-            &mut text,
-            &format!(
-                "image: {} bytes, revision {}, sha256 {}",
-                image.bytes, image.revision, image.sha256
-            ),
-        );
-    }
-    for (node, built) in &recovery.built {
-        if let Built::Installed(place) = built {
-            line(&mut text, &format!("archived: {node}: {place}"));
-        }
-    }
-    line(&mut text, "\ntimeline:");
-    for told in &recovery.timeline {
-        line(&mut text, &format!("  {}  {}", at(told.at_ms), told.text));
-    }
-    line(&mut text, &format!("\nevidence:\n{}", View::of(recovery).text()));
-    text
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use base::{ClusterId, Epoch, MemberId};
-use control::{ControlState, Entry};
+use control::{ControlError, ControlState, Entry};
 use plan::{DataDir, Fact, History, Member, NoteKind, Observation};
 use spec::{ClusterSpec, Goal, Lineage, Loaded, tls::MANAGER_TRUSTS};
 use uuid::Uuid;
@@ -16,10 +16,44 @@ use wire::agentpb::AdoptRequest;
 
 use crate::{
     cluster::Cluster,
-    group_membership::form_group,
+    group_membership::form_group::{self, FormError},
     hosts::{self, Draft},
-    requests::pause::commit_soon,
+    requests::{adopt::identity::IdentityError, pause::commit_soon},
 };
+
+/// A cluster was not adopted or released. Nothing has been recorded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdoptError {
+    #[error("this manager has formed a cluster of its own (lineage {0}): it adopts no other")]
+    HasOwnCluster(Uuid),
+    #[error("it is adopted already, by another spec: `etcd-manager apply` changes that")]
+    AdoptedWithOtherSpec,
+    #[error("nothing is changed while it is paused: `etcd-manager resume` first")]
+    Paused,
+    #[error("this manager keeps no cluster")]
+    NothingToRelease,
+    #[error("{0}")]
+    Spec(String),
+    #[error("{}", .0.join("; "))]
+    DataDirs(Vec<String>),
+    #[error("the data dirs are of different clusters: {}", .0.join(", "))]
+    MixedClusters(Vec<String>),
+    #[error("no member of the cluster runs on {host}, whose agent leads: start it first; {}", problems.join("; "))]
+    NoLocalMember { host: String, problems: Vec<String> },
+    #[error("{0}")]
+    MemberList(String),
+    #[error("{}", .0.join("; "))]
+    MembersDiffer(Vec<String>),
+    /// The plan to start the adopted nodes is refused or blocked.
+    #[error("{0}")]
+    CannotStart(String),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Form(#[from] FormError),
+    #[error(transparent)]
+    Commit(#[from] ControlError),
+}
 
 /// Records the cluster as this manager's, if the spec names its members as they are. Nothing is recorded if that was done before, or if
 /// this is only a look.
@@ -30,23 +64,15 @@ pub(crate) async fn record(
     cluster: &Cluster,
     loaded: &Loaded,
     request: &AdoptRequest,
-) -> Result<(), String> {
+) -> Result<(), AdoptError> {
     let state = cluster.control.state();
     if let Some(lineage) = state.lineage() {
-        let own = || {
-            format!(
-                "this manager has formed a cluster of its own (lineage {}): it adopts no other",
-                lineage.uuid
-            )
-        };
-        lineage.adopted.ok_or_else(own)?;
+        lineage.adopted.ok_or(AdoptError::HasOwnCluster(lineage.uuid))?;
         let differs = state.spec.as_ref().is_some_and(|in_force| in_force.text != loaded.text);
-        let refused =
-            || "it is adopted already, by another spec: `etcd-manager apply` changes that";
-        return if differs { Err(refused().to_owned()) } else { Ok(()) };
+        return if differs { Err(AdoptError::AdoptedWithOtherSpec) } else { Ok(()) };
     }
     if state.paused.is_some() {
-        return Err("nothing is changed while it is paused: `etcd-manager resume` first".to_owned());
+        return Err(AdoptError::Paused);
     }
     let spec = &loaded.spec;
     if let Some(group) = &cluster.group {
@@ -57,7 +83,7 @@ pub(crate) async fn record(
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
     let held = held(spec, &observation)?;
     if request.stopped {
-        identity::check_programs(&answers).map_err(|it| it.to_string())?;
+        identity::check_programs(&answers)?;
     }
     let members = match members(cluster, spec, held.id).await {
         Err(_) if request.stopped => held.members(spec),
@@ -70,15 +96,15 @@ pub(crate) async fn record(
         .collect();
     let before = epoch_before(&state);
     let mut lineage = Lineage::adopted(spec, Uuid::new_v4(), before, held.id, &members);
-    if let Some(identity) = identity::common(&answers, before).map_err(|it| it.to_string())? {
+    if let Some(identity) = identity::common(&answers, before)? {
         lineage = lineage.with_identity(identity);
     }
     check_start(spec, &observation, &state, &lineage)?;
     if request.looks_only {
         return Ok(());
     }
-    let recorded = commit_soon(cluster, Entry::Adopted { lineage }).await;
-    recorded.map(drop).map_err(|error| base::ErrorChain(&error).to_string())
+    commit_soon(cluster, Entry::Adopted { lineage }).await?;
+    Ok(())
 }
 
 /// Plans the start that follows the adoption, so that a dry run reports its obstacles and a real run records nothing in vain.
@@ -87,32 +113,32 @@ fn check_start(
     observation: &Observation,
     state: &ControlState,
     lineage: &Lineage,
-) -> Result<(), String> {
+) -> Result<(), AdoptError> {
     let mut history =
         History { lineage: Fact::Known(Some(lineage.clone())), ..host::history(state) };
     history.stopped.clear();
     let nodes = spec.nodes.iter().map(|node| node.name.clone()).collect();
     let plan = plan::plan(&Goal::Start { nodes }, spec, observation, &history);
     let obstacle = [NoteKind::Refused, NoteKind::Blocked].into_iter().find(|kind| plan.has(*kind));
-    obstacle.map_or(Ok(()), |kind| Err(plan.notes_of(kind)))
+    obstacle.map_or(Ok(()), |kind| Err(AdoptError::CannotStart(plan.notes_of(kind))))
 }
 
 /// The cluster is kept without this manager again: its processes run on, and each host puts back what started them at boot.
 ///
 /// # Errors
 /// Why it must not be.
-pub(crate) async fn release(cluster: &Cluster) -> Result<(), String> {
+pub(crate) async fn release(cluster: &Cluster) -> Result<(), AdoptError> {
     let state = cluster.control.state();
     let last = state.destroyed.as_ref().filter(|last| last.is_released && state.lineage.is_none());
     let entry = if let Some(last) = last {
         // Each host tries again with what it could not put back.
         Entry::happened(format!("what started {} before is to start it again", last.cluster))
     } else {
-        let spec = cluster.spec()?.ok_or("this manager keeps no cluster")?;
+        let spec = cluster.spec().map_err(AdoptError::Spec)?.ok_or(AdoptError::NothingToRelease)?;
         Entry::Released { cluster: spec.name.clone() }
     };
-    let released = commit_soon(cluster, entry).await;
-    released.map(drop).map_err(|error| base::ErrorChain(&error).to_string())
+    commit_soon(cluster, entry).await?;
+    Ok(())
 }
 
 /// The highest epoch that was used here.
@@ -143,7 +169,7 @@ impl Held {
     }
 }
 
-fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, String> {
+fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptError> {
     let (mut nodes, mut clusters, mut trouble) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for node in &spec.nodes {
         match observation.node(&node.name).map(|seen| &seen.data_dir) {
@@ -162,9 +188,9 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, String> {
     }
     let ids: Vec<String> = clusters.iter().map(ToString::to_string).collect();
     match (clusters.first(), clusters.len()) {
-        _ if !trouble.is_empty() => Err(trouble.join("; ")),
+        _ if !trouble.is_empty() => Err(AdoptError::DataDirs(trouble)),
         (Some(id), 1) => Ok(Held { id: *id, nodes }),
-        _ => Err(format!("the data dirs are of different clusters: {}", ids.join(", "))),
+        _ => Err(AdoptError::MixedClusters(ids)),
     }
 }
 
@@ -173,23 +199,20 @@ async fn members(
     cluster: &Cluster,
     spec: &ClusterSpec,
     id: ClusterId,
-) -> Result<Vec<Member>, String> {
+) -> Result<Vec<Member>, AdoptError> {
     let trusted = spec.nodes.iter().find_map(|node| node.environment.get(MANAGER_TRUSTS));
     let disk = &*cluster.host.settings.disk;
     let (found, trouble) = host::find_members(disk, None, trusted.map(PathBuf::from)).await;
     let member = found.into_iter().find(|member| member.ids.0 == id.get());
-    let silent = || {
-        let host = cluster.host.name().unwrap_or("this host");
-        format!(
-            "no member of the cluster runs on {host}, whose agent leads: start it first; {}",
-            trouble.join("; ")
-        )
+    let Some(member) = member else {
+        let host = cluster.host.name().unwrap_or("this host").to_owned();
+        return Err(AdoptError::NoLocalMember { host, problems: trouble });
     };
-    member.ok_or_else(silent)?.members
+    member.members.map_err(AdoptError::MemberList)
 }
 
 /// Whether the spec names exactly the members, each by its name.
-fn compare(held: &Held, members: &[Member]) -> Result<(), String> {
+fn compare(held: &Held, members: &[Member]) -> Result<(), AdoptError> {
     let unnamed = members.iter().filter(|member| held.nodes.get(&member.name) != Some(&member.id));
     let unnamed = unnamed.map(|member| {
         let name = if member.name.is_empty() { "never started" } else { &member.name };
@@ -204,7 +227,7 @@ fn compare(held: &Held, members: &[Member]) -> Result<(), String> {
     let gone =
         gone.map(|(name, id)| format!("{name} holds member {id}, which the cluster does not list"));
     let trouble: Vec<String> = unnamed.chain(gone).collect();
-    if trouble.is_empty() { Ok(()) } else { Err(trouble.join("; ")) }
+    if trouble.is_empty() { Ok(()) } else { Err(AdoptError::MembersDiffer(trouble)) }
 }
 
 #[cfg(test)]
@@ -227,12 +250,14 @@ mod tests {
         let nodes = [("n1".to_owned(), 1.into()), ("n2".to_owned(), 2.into())];
         let held = Held { id: 9.into(), nodes: nodes.into() };
         compare(&held, &[member(1, "n1"), member(2, "n2")]).unwrap();
-        let more = compare(&held, &[member(1, "n1"), member(2, "n2"), member(3, "")]).unwrap_err();
+        let more = compare(&held, &[member(1, "n1"), member(2, "n2"), member(3, "")])
+            .unwrap_err()
+            .to_string();
         assert!(
             more.contains("member 3 (never started, http://10.0.0.3:2380) is no node"),
             "{more}"
         );
-        let fewer = compare(&held, &[member(1, "n1")]).unwrap_err();
+        let fewer = compare(&held, &[member(1, "n1")]).unwrap_err().to_string();
         assert!(fewer.contains("n2 holds member 2, which the cluster does not list"), "{fewer}");
         assert!(compare(&held, &[member(2, "n1"), member(1, "n2")]).is_err(), "names are crossed");
     }

@@ -122,7 +122,8 @@ async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
         if is_over || state.goal_number > goal {
             return;
         }
-        let failed = router.interrupt(goal).await.err().unwrap_or_default();
+        let failed =
+            router.interrupt(goal).await.err().map(|error| error.to_string()).unwrap_or_default();
         if failed != told {
             tracing::info!(
                 "request {goal} was interrupted, but the leading agent could not be told: {failed}"

@@ -8,7 +8,7 @@ use spec::{ClusterSpec, DataPlace, Loaded, NodeSpec};
 
 use crate::{
     cluster::Cluster,
-    group::connection::Target,
+    group::{connection::Target, peers::PeerError},
     group_membership::{
         clones::{self, CloneError},
         form_group,
@@ -20,6 +20,34 @@ use crate::{
 const NAMES_SINCE: u32 = 7;
 /// The first one whose builds move data.
 const MOVES_SINCE: u32 = 5;
+
+/// A spec changes a node's host in a way that does not fit the machine there.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MoveError {
+    #[error(
+        "{host} is the machine that {node} is on already, by another name: `etcd-manager member move {node} --host {host} --keep-data` tells the cluster so, and its data and member stay"
+    )]
+    SameMachine { node: String, host: String },
+    #[error(
+        "node {node} is on {before}, and {host} is another machine: its data does not come along. `etcd-manager member move {node} --host {host}` begins a new member there (it counts `incarnation` up)"
+    )]
+    OtherMachine { node: String, before: String, host: String },
+    #[error(
+        "node {node} is on {before}, and {host} does not answer as the same machine: {cause}. If it is, write `host = \"{host}\"` in its agent.toml and restart its agent; if it is another, `etcd-manager member move {node} --host {host}` begins a new member there"
+    )]
+    Unidentified { node: String, before: String, host: String, cause: Box<IdentifyError> },
+}
+
+/// The machine behind a host name could not be identified.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IdentifyError {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("the agent there is that of {0:?}")]
+    OtherHost(String),
+    #[error(transparent)]
+    Clone(CloneError),
+}
 
 /// The version of control entries whose builds know the keys of a spec and, where it wants a member's data in another place, can
 /// move it.
@@ -37,36 +65,23 @@ pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
 ///
 /// # Errors
 /// The first that is neither, and what to do.
-pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, String> {
+pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, MoveError> {
     let state = cluster.control.state();
     let mut version = needed_version(&state, &loaded.spec);
     for node in &loaded.spec.nodes {
         let before = state.node(&node.name).and_then(|record| record.host.as_deref());
         let Some(before) = before.filter(|before| *before != node.host) else { continue };
         let is_same = is_same_machine(cluster, before, node, loaded).await;
-        let (name, host) = (&node.name, &node.host);
-        match (is_renewed(&state, node), is_same) {
+        let is_new_member = is_renewed(&state, node);
+        let (node, before, host) = (node.name.clone(), before.to_owned(), node.host.clone());
+        match (is_new_member, is_same) {
             (false, Ok(true)) => version = version.max(NAMES_SINCE),
-            (true, Ok(true)) => {
-                return Err(format!(
-                    "{host} is the machine that {name} is on already, by another name: `etcd-manager member move {name} --host {host} \
-                     --keep-data` tells the cluster so, and its data and member stay"
-                ));
-            }
+            (true, Ok(true)) => return Err(MoveError::SameMachine { node, host }),
             // Whether a new member can begin there is the plan's to say.
             (true, Ok(false) | Err(_)) => {}
-            (false, Ok(false)) => {
-                return Err(format!(
-                    "node {name} is on {before}, and {host} is another machine: its data does not come along. `etcd-manager member move \
-                     {name} --host {host}` begins a new member there (it counts `incarnation` up)"
-                ));
-            }
-            (false, Err(reason)) => {
-                return Err(format!(
-                    "node {name} is on {before}, and {host} does not answer as the same machine: {reason}. If it is, write `host = \
-                     \"{host}\"` in its agent.toml and restart its agent; if it is another, `etcd-manager member move {name} --host \
-                     {host}` begins a new member there"
-                ));
+            (false, Ok(false)) => return Err(MoveError::OtherMachine { node, before, host }),
+            (false, Err(cause)) => {
+                return Err(MoveError::Unidentified { node, before, host, cause: Box::new(cause) });
             }
         }
     }
@@ -79,7 +94,7 @@ async fn is_same_machine(
     before: &str,
     node: &NodeSpec,
     loaded: &Loaded,
-) -> Result<bool, String> {
+) -> Result<bool, IdentifyError> {
     let Some(group) = &cluster.group else { return Ok(true) };
     let (host, spec) = (&node.host, &loaded.spec);
     let is_here = *host == group.file.host;
@@ -90,7 +105,7 @@ async fn is_same_machine(
         group.peers.greet(Target { host, address: &address }).await?
     };
     if greeting.host != *host {
-        return Err(format!("the agent there is that of {:?}", greeting.host));
+        return Err(IdentifyError::OtherHost(greeting.host));
     }
     let state = cluster.control.state();
     if let Some((member, recorded)) = state.group.of_host(before) {
@@ -98,7 +113,7 @@ async fn is_same_machine(
             && let Err(clone @ CloneError::Certain { .. }) =
                 clones::check_moved(cluster, group, spec, recorded, &greeting).await
         {
-            return Err(clone.to_string());
+            return Err(IdentifyError::Clone(clone));
         }
         return Ok(member == greeting.member);
     }

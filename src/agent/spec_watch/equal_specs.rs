@@ -10,7 +10,7 @@ use tokio_stream::StreamExt;
 use wire::agentpb::{ApplyRequest, progress::Kind};
 
 use crate::{
-    group::{AgentGroup, connection::Target},
+    group::{AgentGroup, connection::Target, peers::PeerError},
     group_membership::form_group,
     requests::{Call, Origin, RequestRouter},
     spec_watch::load_unwritten,
@@ -18,6 +18,17 @@ use crate::{
 
 /// Pause between two looks at the other agents.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Another host is not known to have the same spec file.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error("the agent of {0} has no spec file that can be read")]
+    NoFile(String),
+    #[error("the spec file of {0} says something else")]
+    Differs(String),
+    #[error("the agent of {0}: {1}")]
+    Unreachable(String, PeerError),
+}
 
 /// Runs until a spec is on record, whoever put it there.
 pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>) {
@@ -30,7 +41,8 @@ pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>
         if !is_its_turn(&router, &group, &loaded) {
             continue;
         }
-        if let Err(reason) = all_have_it(&group, &loaded).await {
+        if let Err(mismatch) = all_have_it(&group, &loaded).await {
+            let reason = mismatch.to_string();
             if reason != told {
                 tracing::info!("{} is not applied by itself: {reason}", path.display());
                 told = reason;
@@ -57,19 +69,18 @@ fn is_its_turn(router: &RequestRouter, group: &AgentGroup, loaded: &Loaded) -> b
     }
 }
 
-async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), String> {
+async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), Mismatch> {
     let calls = form_group::hosts(&loaded.spec).into_iter().map(|host| async move {
         if host == group.file.host {
             return Ok(());
         }
         let address = format!("{host}:{}", loaded.spec.agent.port);
-        match group.peers.greet(Target { host: &host, address: &address }).await {
+        let greeting = group.peers.greet(Target { host: &host, address: &address }).await;
+        match greeting {
             Ok(greeting) if greeting.spec_digest == loaded.digest => Ok(()),
-            Ok(greeting) if greeting.spec_digest.is_empty() => {
-                Err(format!("the agent of {host} has no spec file that can be read"))
-            }
-            Ok(_) => Err(format!("the spec file of {host} says something else")),
-            Err(reason) => Err(format!("the agent of {host}: {reason}")),
+            Ok(greeting) if greeting.spec_digest.is_empty() => Err(Mismatch::NoFile(host)),
+            Ok(_) => Err(Mismatch::Differs(host)),
+            Err(error) => Err(Mismatch::Unreachable(host, error)),
         }
     });
     join_all(calls).await.into_iter().collect()

@@ -95,9 +95,10 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     }
     let is_open =
         matches!(state.goal.as_ref().or(state.deferred.as_ref()), Some(Goal::Converge(_)));
-    let when = (&*spec.running.windows, cluster.host.settings.clock.wall());
-    let now_ms = base::unix_ms(when.1);
-    if is_open && let Some(waits) = progress::waits(&plan, &observation, when) {
+    let now = cluster.host.settings.clock.wall();
+    let now_ms = base::unix_ms(now);
+    if is_open && let Some(waits) = progress::waits(&plan, &observation, &spec.running.windows, now)
+    {
         report.notes.insert(0, waits);
     }
     report.cluster_id = observation

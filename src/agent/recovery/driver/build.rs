@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::MemberId;
+use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
     recovery::{Built, Image, Recovery, RecoveryEntry},
@@ -100,8 +100,9 @@ impl RecoveryDriver {
             (*node, self.order(spec, node, task).await)
         });
         for (node, done) in join_all(orders).await {
-            if let Err(reason) = done {
-                self.tell(recovery, format!("{node} does not accept: {reason}")).await?;
+            if let Err(error) = done {
+                let text = format!("{node} does not accept: {}", ErrorChain(&error));
+                self.tell(recovery, text).await?;
             }
         }
         Ok(())
@@ -122,7 +123,7 @@ impl RecoveryDriver {
         };
         let task = Task::Image { attempt, choice: choice.clone() };
         let made = self.order(spec, &asked.node, task).await;
-        let made = made.and_then(|text| {
+        let made = made.map_err(|error| ErrorChain(&error).to_string()).and_then(|text| {
             serde_json::from_str::<ImageFacts>(&text).map_err(|error| format!("{text}: {error}"))
         });
         let Some(renewed) = self.renewed(recovery) else { return Ok(Next::Again) };
@@ -185,9 +186,10 @@ impl RecoveryDriver {
                     let entry = RecoveryEntry::Staged { attempt, node, with };
                     self.commit_recovery(entry).await?;
                 }
-                Err(reason) => {
+                Err(error) => {
                     self.failed(&stage(&node));
-                    self.tell(recovery, format!("{node} is not built: {reason}")).await?;
+                    let text = format!("{node} is not built: {}", ErrorChain(&error));
+                    self.tell(recovery, text).await?;
                     next = Next::Wait;
                 }
             }

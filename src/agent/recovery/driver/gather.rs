@@ -1,6 +1,6 @@
 //! Gathering: nodes are stopped, hosts promise and tell, and it is decided on what they told.
 
-use base::MemberId;
+use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
     recovery::{Recovery, RecoveryEntry},
@@ -95,7 +95,7 @@ impl RecoveryDriver {
         });
         let mut silent: Vec<(MemberId, String)> = Vec::new();
         for (member, done) in join_all(orders).await {
-            silent.extend(done.err().map(|reason| (member, reason)));
+            silent.extend(done.err().map(|error| (member, ErrorChain(&error).to_string())));
         }
         for (member, asked) in &recovery.question.voters {
             let away = match answering.get(&asked.host) {

@@ -20,7 +20,7 @@ use crate::{
         driver::RecoveryDriver,
         preview::{self, Preview},
         suspicion::{self, Grounds},
-        view::View,
+        view::{Conclusion, View},
     },
 };
 
@@ -173,7 +173,7 @@ impl RecoveryDriver {
     ) -> Result<(), ControlError> {
         let preview = match preview::ask_all_hosts(&self.cluster, spec).await {
             Ok(preview) => preview,
-            Err(reason) => return self.complain(reason).await,
+            Err(reason) => return self.complain(reason.to_string()).await,
         };
         let preview = if grounds.depends_on_silent {
             match self.switch_off(spec, grounds, preview).await {
@@ -185,12 +185,12 @@ impl RecoveryDriver {
         };
         let view = View::of_look(&preview, &hosts::observe(&self.cluster, spec).await);
         // Time has passed: disks come back, and people do something.
-        if matches!(view.verdict, "serves" | "restart")
+        if matches!(view.verdict, Conclusion::Serves | Conclusion::Restart)
             || !is_undisturbed(&self.cluster.control.state())
         {
             return Ok(());
         }
-        if let (Some(seed), "wait") = (&view.seed, view.verdict) {
+        if let (Some(seed), Conclusion::Wait) = (&view.seed, view.verdict) {
             let reasons = view.missing.join("; ");
             return self
                 .complain(format!("{grounds}; {seed} cannot be begun with: {reasons}"))
@@ -205,7 +205,7 @@ impl RecoveryDriver {
         let confirmed = question.confirmed.iter().filter_map(|it| question.voters.get(it));
         let lost: Vec<String> = confirmed.map(|asked| asked.host.clone()).collect();
         if let Err(reason) = keep_group::dismiss(&self.cluster, &lost).await {
-            return self.complain(reason).await;
+            return self.complain(reason.to_string()).await;
         }
         tracing::warn!("begins a recovery: {grounds}");
         match begin(&self.cluster, question, &preview).await {

@@ -1,5 +1,6 @@
 //! Opened: the built dirs are put into place and started, and it is over once the new lineage serves.
 
+use base::ErrorChain;
 use control::{
     ControlError, NodeRecord, Task,
     recovery::{Built, Recovery, RecoveryEntry},
@@ -57,8 +58,9 @@ impl RecoveryDriver {
                     next = Next::Again;
                     self.commit_recovery(RecoveryEntry::Installed { attempt, node, text }).await?;
                 }
-                Err(reason) => {
-                    self.tell(recovery, format!("{node} is not in place: {reason}")).await?;
+                Err(error) => {
+                    let text = format!("{node} is not in place: {}", ErrorChain(&error));
+                    self.tell(recovery, text).await?;
                 }
             }
         }
@@ -103,8 +105,9 @@ impl RecoveryDriver {
             .into_iter()
             .map(async |(node, task)| (node.to_owned(), self.order(spec, node, task).await));
         for (node, done) in join_all(orders).await {
-            if let Err(reason) = done {
-                self.tell(recovery, format!("{node} is not started: {reason}")).await?;
+            if let Err(error) = done {
+                let text = format!("{node} is not started: {}", ErrorChain(&error));
+                self.tell(recovery, text).await?;
             }
         }
         let observation =

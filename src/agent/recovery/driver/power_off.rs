@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use base::ErrorChain;
-use control::Entry;
+use control::{ControlError, Entry};
 use futures::future::join_all;
 use host::HOOK_PATH;
 use lineage::VoterReport;
@@ -15,16 +15,57 @@ use tokio::time::{Duration, Instant};
 use crate::{
     hosts,
     recovery::{
-        confirm,
         driver::{RecoveryDriver, monitor::is_undisturbed},
+        error::RecoveryError,
+        liveness::confirm,
         preview::Preview,
         suspicion::{self, Grounds},
-        view::View,
+        view::{Conclusion, LossView, View},
     },
 };
 
 /// Pause after a try that failed.
 const PAUSE: Duration = Duration::from_secs(60);
+
+/// Unreachable hosts were not confirmed to be powered off, so no recovery starts. The monitor tries
+/// again at its next check.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PowerOffError {
+    #[error("{0} answers again")]
+    HostReturned(String),
+    #[error("something has changed meanwhile: it is looked at again")]
+    StateChanged,
+    #[error("`[recovery] fence` names no program that switches a host off: {}", by_hand(hosts))]
+    NoProgram { hosts: String },
+    #[error("it would not help to switch {hosts} off: {}", obstacles.join("; "))]
+    Useless { hosts: String, obstacles: Vec<String> },
+    #[error("may be lost: {loss}, and `max-loss` allows {allowed}: {}", by_hand(hosts))]
+    LossTooLarge { hosts: String, loss: LossView, allowed: u64 },
+    #[error("{cause}; {}", by_hand(hosts))]
+    Program { hosts: String, cause: FenceError },
+    #[error(transparent)]
+    Unconfirmed(#[from] RecoveryError),
+}
+
+/// The fence program did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FenceError {
+    #[error("{0}")]
+    NotAllowed(String),
+    #[error("{host} is not known to be off: {reason}")]
+    Failed { host: String, reason: String },
+    /// It failed less than [`PAUSE`] ago, with this text.
+    #[error("{0}")]
+    BackingOff(String),
+    #[error("{}", ErrorChain(.0.as_ref()))]
+    Commit(Box<ControlError>),
+}
+
+fn by_hand(hosts: &str) -> String {
+    format!(
+        "`etcd-manager recover --confirm-lost HOST` takes your word that {hosts} is off for good"
+    )
+}
 
 impl RecoveryDriver {
     /// Has the silent hosts switched off, and returns the evidence with them counted as gone.
@@ -36,22 +77,18 @@ impl RecoveryDriver {
         spec: &ClusterSpec,
         grounds: &Grounds,
         preview: Preview,
-    ) -> Result<Preview, String> {
+    ) -> Result<Preview, PowerOffError> {
         let silent =
             preview.question.voters.iter().filter(|(_, it)| grounds.silent.contains(&it.node));
         let answers = |member| matches!(preview.words.get(member), Some(VoterReport::Attested(_)));
         if let Some((_, asked)) = silent.clone().find(|(member, _)| answers(*member)) {
-            return Err(format!("{} answers again", asked.host));
+            return Err(PowerOffError::HostReturned(asked.host.clone()));
         }
         let hosts: BTreeSet<String> = silent.map(|(_, asked)| asked.host.clone()).collect();
         let named = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
-        let by_hand = format!(
-            "`etcd-manager recover --confirm-lost HOST` takes your word that {named} is off for good"
-        );
+
         let Some(fence) = &spec.recovery.fence else {
-            return Err(format!(
-                "`[recovery] fence` names no program that switches a host off: {by_hand}"
-            ));
+            return Err(PowerOffError::NoProgram { hosts: named });
         };
         let supposed = hosts.iter().fold(preview.clone(), |preview, host| preview.without(host));
         // The evidence may have taken a minute: a host that answers by now is not switched off, nor any during a pause.
@@ -60,29 +97,26 @@ impl RecoveryDriver {
             preview.question.voters.values().map(|asked| asked.node.clone()).collect();
         let now = suspicion::grounds(&voters, &observation);
         if now.as_ref() != Some(grounds) || !is_undisturbed(&self.cluster.control.state()) {
-            return Err("something has changed meanwhile: it is looked at again".to_owned());
+            return Err(PowerOffError::StateChanged);
         }
         let view = View::of_look(&supposed, &observation);
-        if !matches!(view.verdict, "choose" | "adopt") {
-            return Err(format!(
-                "it would not help to switch {named} off: {}",
-                view.missing.join("; ")
-            ));
+        if !matches!(view.verdict, Conclusion::Choose | Conclusion::Adopt) {
+            return Err(PowerOffError::Useless { hosts: named, obstacles: view.missing });
         }
         let allowed = spec.recovery.loss_max;
         if let Some(loss) = view.loss.filter(|loss| loss.entries.is_none_or(|most| most > allowed))
         {
-            return Err(format!("may be lost: {loss}, and `max-loss` allows {allowed}: {by_hand}"));
+            return Err(PowerOffError::LossTooLarge { hosts: named, loss, allowed });
         }
         self.run_where_needed(spec, fence, &hosts)
             .await
-            .map_err(|why| format!("{why}; {by_hand}"))?;
+            .map_err(|cause| PowerOffError::Program { hosts: named, cause })?;
         let list = Vec::from_iter(hosts);
         let confirmed = confirm(&self.cluster, spec, preview, &list).await;
         if confirmed.is_err() {
             self.monitor.off.clear();
         }
-        confirmed
+        Ok(confirmed?)
     }
 
     /// Runs the program, but not again for hosts that it has switched off since they fell silent.
@@ -91,7 +125,7 @@ impl RecoveryDriver {
         spec: &ClusterSpec,
         fence: &HookSpec,
         hosts: &BTreeSet<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FenceError> {
         let on: BTreeSet<String> = hosts.difference(&self.monitor.off).cloned().collect();
         if on.is_empty() {
             return Ok(());
@@ -99,10 +133,10 @@ impl RecoveryDriver {
         if let Some((failed, why)) = &self.monitor.fence_failed
             && failed.elapsed() < PAUSE
         {
-            return Err(why.clone());
+            return Err(FenceError::BackingOff(why.clone()));
         }
         if let Err(why) = self.run_fence(spec, fence, &on).await {
-            self.monitor.fence_failed = Some((Instant::now(), why.clone()));
+            self.monitor.fence_failed = Some((Instant::now(), why.to_string()));
             return Err(why);
         }
         let (node, restarts, ended_run) = (String::new(), 0, None);
@@ -111,7 +145,7 @@ impl RecoveryDriver {
         let entry = Entry::Happened { node, text, restarts, ended_run };
         self.monitor.off.extend(on);
         let told = self.cluster.commit_as_leader(entry).await;
-        told.map(drop).map_err(|error| ErrorChain(&error).to_string())
+        told.map(drop).map_err(|error| FenceError::Commit(Box::new(error)))
     }
 
     async fn run_fence(
@@ -119,10 +153,14 @@ impl RecoveryDriver {
         spec: &ClusterSpec,
         HookSpec { program, timeout }: &HookSpec,
         hosts: &BTreeSet<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), FenceError> {
         let settings = &self.cluster.host.settings;
         if let Some(group) = &self.cluster.group {
-            group.file.allow.permits_hook(program, &group.file.host)?;
+            group
+                .file
+                .allow
+                .permits_hook(program, &group.file.host)
+                .map_err(FenceError::NotAllowed)?;
         }
         // Its rounds wait for the program.
         self.cluster.watchdog.expect_round(*timeout);
@@ -144,7 +182,7 @@ impl RecoveryDriver {
             };
             hook::run(&hook)
                 .await
-                .map_err(|reason| format!("{host} is not known to be off: {reason}"))
+                .map_err(|reason| FenceError::Failed { host: host.clone(), reason })
         });
         join_all(runs).await.into_iter().collect()
     }

@@ -7,7 +7,7 @@ use crate::hosts::HostAnswer;
 
 /// Why the identity in the data directories cannot be kept.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum IdentityError {
+pub(crate) enum IdentityError {
     #[error("{node}: {reason}")]
     Unusable { node: String, reason: String },
     #[error(

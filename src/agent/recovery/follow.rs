@@ -1,0 +1,145 @@
+//! Streams the progress of a recovery to the client, until the recovered cluster is healthy.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use control::recovery::{Phase, Recovery};
+use lineage::VoterReport;
+use wire::agentpb::progress::Outcome;
+
+use crate::{cluster::Cluster, hosts, progress::ProgressSender};
+
+/// Between two looks at how far it is.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// So many times in a row the agent of a host must have been silent before it is not waited for.
+const LOOKS: u32 = 20;
+
+/// Tells each line of the timeline once, until every node is healthy or only hosts that do not answer are missing.
+pub(super) async fn follow(
+    cluster: &Cluster,
+    id: u64,
+    timeout: Duration,
+    progress: &ProgressSender,
+) -> (Outcome, String) {
+    let mut told = 0;
+    let mut looks_without_a_host = 0;
+    let ended = async {
+        loop {
+            let state = cluster.control.state();
+            let Some(recovery) = state.recovery_of(id) else {
+                return (Outcome::Failed, "it is not on record any more".to_owned());
+            };
+            for line in recovery.timeline.iter().skip(told) {
+                progress.note(line.text.clone()).await;
+            }
+            told = recovery.timeline.len();
+            match recovery.phase {
+                Phase::Gathering | Phase::Chosen => {}
+                Phase::Aborted => return (Outcome::Failed, given_up(recovery)),
+                Phase::Opened | Phase::Closed => match served(cluster, recovery).await {
+                    Served::NotYet => looks_without_a_host = 0,
+                    Served::ByAll(text) => return (Outcome::Converged, text),
+                    Served::Without(text) if looks_without_a_host >= LOOKS => {
+                        return (Outcome::Held, text);
+                    }
+                    Served::Without(_) => looks_without_a_host += 1,
+                },
+            }
+            tokio::time::sleep(LOOK_PAUSE).await;
+        }
+    };
+    match tokio::time::timeout(timeout, ended).await {
+        Ok(end) => end,
+        Err(_elapsed) => (Outcome::Failed, late(cluster, id, timeout)),
+    }
+}
+
+/// How far the new lineage serves.
+enum Served {
+    NotYet,
+    /// Every node of the spec is healthy.
+    ByAll(String),
+    /// All are whose hosts answer.
+    Without(String),
+}
+
+async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
+    let Ok(Some(spec)) = cluster.spec() else { return Served::NotYet };
+    let observation = hosts::observe(cluster, &spec).await;
+    // Not by the list of members: a backup may bring users with it, of whom the manager is none.
+    if !observation.nodes.iter().any(plan::NodeObservation::is_healthy) {
+        return Served::NotYet;
+    }
+    let state = cluster.control.state();
+    let mut silent = BTreeSet::new();
+    for node in spec.nodes.iter().filter(|node| state.is_wanted(&node.name)) {
+        match observation.node(&node.name) {
+            Some(seen) if is_healthy_voter(seen) => {}
+            Some(seen) if seen.process.known().is_some() => return Served::NotYet,
+            _ => {
+                silent.insert(node.host.as_str());
+            }
+        }
+    }
+    let Recovery { id, attempt, phase, .. } = recovery;
+    let report = format!("etcd-manager report {id}");
+    if !silent.is_empty() {
+        let hosts = Vec::from_iter(silent).join(", ");
+        return Served::Without(format!(
+            "lineage {} serves, and waits for {hosts}: what is there joins by itself when the agent answers; {report}",
+            attempt.epoch
+        ));
+    }
+    if *phase != Phase::Closed {
+        return Served::NotYet;
+    }
+    let lost = recovery.question.confirmed.iter();
+    let lost = lost.filter_map(|member| recovery.question.voters.get(member));
+    let lost: Vec<&str> = lost.map(|asked| asked.node.as_str()).collect();
+    let is_back = |name: &str| observation.node(name).is_some_and(is_healthy_voter);
+    let names = spec.nodes.iter().map(|node| node.name.as_str());
+    let absent: Vec<&str> = names.filter(|name| !is_back(name) && !lost.contains(name)).collect();
+    if !absent.is_empty() {
+        let absent = absent.join(", ");
+        return Served::ByAll(format!(
+            "the cluster serves without {absent}: see etcd-manager status; {report}"
+        ));
+    }
+    if lost.is_empty() {
+        return Served::ByAll(format!("every node is healthy; {report}"));
+    }
+    Served::ByAll(format!(
+        "every node that is left is healthy; {report}. For {}: `etcd-manager member move NODE --host HOST` begins it anew on another \
+         machine, `member remove` takes it out",
+        lost.join(", ")
+    ))
+}
+
+/// A learner answers reads, but adds no fault tolerance. The role is unknown if a restored backup locks the manager out.
+pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
+    node.is_healthy() && node.status.known().is_none_or(|it| it.role != plan::Role::Learner)
+}
+
+fn given_up(recovery: &Recovery) -> String {
+    let why = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
+    format!("{why}; the nodes may run again as they were, and `etcd-manager recover` tries anew")
+}
+
+fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
+    let state = cluster.control.state();
+    let Some(recovery) = state.recovery_of(id) else { return "out of time".to_owned() };
+    let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
+    let held = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
+    let held: Vec<&str> = held.map(|(_, asked)| asked.node.as_str()).collect();
+    match recovery.phase {
+        Phase::Closed => format!(
+            "the new lineage serves, and after {timeout:?} not every node is healthy: etcd-manager status says why"
+        ),
+        Phase::Opened => format!(
+            "recovery {id} is not over after {timeout:?}: it goes on, and the same command follows it"
+        ),
+        _ => format!(
+            "recovery {id} is not over after {timeout:?}: {} stay stopped meanwhile; it goes on, and the same command follows it",
+            held.join(", ")
+        ),
+    }
+}

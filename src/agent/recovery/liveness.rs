@@ -1,0 +1,91 @@
+//! Checks the claim that a host is permanently off, by looking for any sign of life from it (R1).
+
+use std::time::Duration;
+
+use base::MemberId;
+use client::ClientOptions;
+use control::recovery::Asked;
+use futures::future::join_all;
+use hyper::Uri;
+use lineage::VoterReport;
+use spec::ClusterSpec;
+
+use crate::{
+    cluster::Cluster,
+    group_membership::succession::is_up,
+    recovery::{error::RecoveryError, preview::Preview},
+};
+
+/// Longest wait for a host that is said to be off.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// Takes the word of a person, or of the fence program, that these hosts are off for good: refused for one that answers.
+pub(crate) async fn confirm(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    preview: Preview,
+    hosts: &[String],
+) -> Result<Preview, RecoveryError> {
+    // All at once: each look waits for an answer that does not come.
+    let looks = hosts.iter().map(|host| sign_of_life(cluster, spec, &preview, host));
+    if let Some(answers) = join_all(looks).await.into_iter().flatten().next() {
+        return Err(RecoveryError::HostIsUp(answers));
+    }
+    Ok(hosts.iter().fold(preview, |preview, host| preview.without(host)))
+}
+
+/// How a host that is said to be off answers, if it does.
+async fn sign_of_life(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    preview: &Preview,
+    host: &str,
+) -> Option<String> {
+    if cluster.group.is_none() {
+        return Some(format!("{host} is this machine"));
+    }
+    // Its agent leaves the others, so it must be off even if no voter is there.
+    if cluster.host.name() == Some(host) {
+        return Some(format!("{host} is the host of the agent that answers"));
+    }
+    let voters = preview.question.voters.iter().filter(|(_, asked)| asked.host == host);
+    let voters: Vec<(MemberId, &Asked)> = voters.map(|(member, asked)| (*member, asked)).collect();
+    if voters
+        .iter()
+        .any(|(member, _)| matches!(preview.words.get(member), Some(VoterReport::Attested(_))))
+    {
+        return Some(format!("the agent of {host} answers"));
+    }
+    let at_agent = async {
+        let address = cluster.host.address_of(host, Some(spec))?;
+        is_up(&address).await.then(|| format!("{host} answers at {address}"))
+    };
+    let at_voters = join_all(voters.into_iter().map(|(member, asked)| async move {
+        let (address, serves) =
+            tokio::join!(answering(asked), serves(cluster, spec, &asked.node, member));
+        let serves = serves.then(|| format!("{} on {host} serves clients", asked.node));
+        address.map(|address| format!("{host} answers at {address}")).or(serves)
+    }));
+    let (at_agent, at_voters) = tokio::join!(at_agent, at_voters);
+    at_agent.or_else(|| at_voters.into_iter().flatten().next())
+}
+
+/// The first peer URL of a voter at which a machine answers (R1): a node serves it without a quorum too. A refused connection is an
+/// answer: whoever refuses it is not off.
+async fn answering(asked: &Asked) -> Option<String> {
+    let authority = |url: &String| Some(url.parse::<Uri>().ok()?.authority()?.to_string());
+    let addresses = asked.peer_urls.iter().filter_map(authority);
+    let tries = addresses.map(|address| async move { is_up(&address).await.then_some(address) });
+    join_all(tries).await.into_iter().flatten().next()
+}
+
+/// Whether that very member answers where clients are told to go, which may be another network.
+async fn serves(cluster: &Cluster, spec: &ClusterSpec, node: &str, member: MemberId) -> bool {
+    let state = cluster.control.state();
+    let (Some(node), Some(lineage)) = (spec.node(node), state.lineage()) else { return false };
+    let launch = spec::launch(spec, node, lineage, &cluster.host.settings.manager);
+    let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
+    let Ok(client) = host::cluster_client(&[launch], options) else { return false };
+    let status = client.with_credential(cluster.host.wanted.credential()).status().await;
+    status.is_ok_and(|status| status.member == member)
+}

@@ -1,0 +1,50 @@
+//! The reasons for which a request is rejected before the reconcile loop sees it.
+
+use base::ErrorChain;
+use control::ControlError;
+use spec::SpecErrors;
+use wire::agentpb::progress::Outcome;
+
+use crate::{
+    backups::error::BackupError, progress::commit_failure, requests::moved_nodes::MoveError,
+};
+
+/// This agent does not accept a spec.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SpecRefusal {
+    #[error("{0}")]
+    Invalid(SpecErrors),
+    /// `[allow]` in this host's agent.toml forbids a program, path or user.
+    #[error("{0}")]
+    NotAllowed(String),
+    #[error("{0}")]
+    Certificates(String),
+    #[error(
+        "this agent runs nodes of its own machine, and {} {} another",
+        .0.join(", "),
+        if .0.len() == 1 { "is" } else { "are" }
+    )]
+    RemoteHosts(Vec<String>),
+    #[error(
+        "this agent keeps cluster {current:?}; give cluster {requested:?} a state-dir of its own"
+    )]
+    OtherCluster { current: String, requested: String },
+    #[error("{0}")]
+    Backups(BackupError),
+    #[error(transparent)]
+    Move(#[from] MoveError),
+    /// It could not be established that every agent understands the spec.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+}
+
+impl SpecRefusal {
+    /// The outcome and the last line for the client.
+    pub(crate) fn end(&self) -> (Outcome, String) {
+        match self {
+            Self::Invalid(errors) => (Outcome::BadSpec, errors.to_string()),
+            Self::Control(error) => commit_failure(error),
+            _ => (Outcome::Refused, ErrorChain(self).to_string()),
+        }
+    }
+}
