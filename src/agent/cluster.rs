@@ -12,7 +12,7 @@ use std::{
 
 use base::MemberId;
 use control::{Control, ControlError, ControlState, Entry};
-use host::{Host, HostSettings, OtherHosts};
+use host::{Host, HostSettings, InvalidSpec, OtherHosts};
 use parking_lot::Mutex;
 use spec::ClusterSpec;
 use supervise::NodeEvent;
@@ -88,8 +88,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If this build does not accept the spec that an earlier one did.
-    pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, String> {
-        Ok(self.host.spec()?)
+    pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
+        self.host.spec()
     }
 
     /// All hosts with nodes, or that are to have some, each once, in the order of the spec.

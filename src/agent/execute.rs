@@ -345,7 +345,7 @@ impl Step<'_> {
             return run_hook(&self.cluster.host, self.spec, &call)
                 .await
                 .map(drop)
-                .map_err(HookError::Local);
+                .map_err(|error| HookError::Local(Box::new(error)));
         }
         if !self.cluster.control.state().group.understands(3) {
             return Err(HookError::Unsupported);

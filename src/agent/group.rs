@@ -218,8 +218,7 @@ impl OtherHosts for AgentGroup {
     ) -> BoxFuture<'_, Result<ImagePieces, host::BoxError>> {
         let begin = async move {
             let target = Target { host: &host, address: &address };
-            let chunks =
-                self.peers.image(target, request).await.map_err(|error| error.to_string())?;
+            let chunks = self.peers.image(target, request).await?;
             let pieces = chunks.map(|chunk| match chunk {
                 Ok(chunk) => Ok(chunk.content),
                 Err(status) => Err(status.message().into()),

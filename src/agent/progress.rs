@@ -211,6 +211,11 @@ pub(crate) fn superseded_by(revision: u64) -> String {
     )
 }
 
+/// The status for a call that the agent's current state does not allow.
+pub(crate) fn precondition(error: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
 /// A goal's end as its listener is told.
 pub(crate) fn outcome_of(outcome: GoalOutcome) -> Outcome {
     match outcome {

@@ -347,7 +347,7 @@ impl Reconciler {
                 let reason = "no spec was applied yet: etcd-manager apply cluster.toml".to_owned();
                 Err(Turn::Over(GoalOutcome::Failed, reason))
             }
-            (Err(reason), _) => Err(Turn::Over(GoalOutcome::Failed, reason)),
+            (Err(error), _) => Err(Turn::Over(GoalOutcome::Failed, error.to_string())),
         }
     }
 

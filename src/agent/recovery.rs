@@ -35,7 +35,7 @@ use crate::{
     cluster::Cluster,
     group_membership::keep_group,
     hosts,
-    progress::{ProgressSender, ProgressStream, in_task},
+    progress::{ProgressSender, ProgressStream, in_task, precondition},
     recovery::{
         driver::monitor,
         error::RecoveryError,
@@ -56,10 +56,10 @@ pub(crate) async fn evidence(
     request: &EvidenceRequest,
 ) -> Result<EvidenceResponse, Status> {
     let confirmed = request.confirm_lost.as_slice();
-    let spec = cluster.spec().map_err(Status::failed_precondition)?;
+    let spec = cluster.spec().map_err(precondition)?;
     let spec = spec.ok_or_else(|| Status::failed_precondition("no spec was applied"))?;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
-    let preview = preview.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let preview = preview.map_err(precondition)?;
     if let Some(unknown) = unknown_host(&spec, &preview.question, confirmed) {
         return Err(Status::not_found(unknown.to_string()));
     }

@@ -34,7 +34,9 @@ use crate::{
     },
     hosts,
     maintenance::space,
-    progress::{PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded},
+    progress::{
+        PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded, precondition,
+    },
     reconcile::GoalRequest,
     recovery,
     requests::{error::SpecRefusal, follow::Passage},
@@ -357,10 +359,7 @@ impl RequestRouter {
     /// The wanted spec.
     pub(crate) fn spec(&self) -> Result<Arc<ClusterSpec>, Status> {
         let none = "no spec was applied yet: etcd-manager apply cluster.toml";
-        self.cluster
-            .spec()
-            .map_err(Status::failed_precondition)?
-            .ok_or_else(|| Status::failed_precondition(none))
+        self.cluster.spec().map_err(precondition)?.ok_or_else(|| Status::failed_precondition(none))
     }
 
     /// The nodes of these names; all of them if none is named.
@@ -429,7 +428,7 @@ pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), SpecR
         let known = current.as_ref().and_then(|current| current.node(&node.name));
         if !known.is_some_and(|known| host::needs_same_certificates(known, node)) {
             host::check_certificates(spec, node, cluster.host.settings.clock.wall())
-                .map_err(SpecRefusal::Certificates)?;
+                .map_err(|error| SpecRefusal::Certificates(Box::new(error)))?;
         }
     }
     let remote = if cluster.group.is_some() { Vec::new() } else { remote_hosts(spec) };

@@ -21,7 +21,6 @@ mod probe;
 mod recovery;
 mod start_error;
 mod storage;
-mod string_errors;
 mod tasks;
 mod wanted;
 

@@ -29,6 +29,7 @@ use crate::{
         succession,
     },
     hosts,
+    progress::precondition,
 };
 
 /// How long a look waits until what the asker knows is known here.
@@ -152,7 +153,7 @@ impl Peers for PeerService {
         if caught_up.await.is_err() {
             return Err(Status::unavailable(BEHIND));
         }
-        let wanted = self.cluster.spec().map_err(Status::failed_precondition);
+        let wanted = self.cluster.spec().map_err(precondition);
         let (spec, look) = if text.is_empty() {
             let none = || Status::failed_precondition("it knows of no spec");
             let spec = wanted?.ok_or_else(none)?;
@@ -215,7 +216,7 @@ impl Peers for PeerService {
         let attempt = serde_json::from_str(&request.attempt)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let pieces = host::image_pieces(&self.cluster.host, attempt);
-        let pieces = ReceiverStream::new(pieces.map_err(Status::failed_precondition)?);
+        let pieces = ReceiverStream::new(pieces.map_err(precondition)?);
         let chunks = pieces.map(|piece| match piece {
             Ok(content) => Ok(ImageChunk { content }),
             Err(error) => Err(Status::internal(error.to_string())),
@@ -241,8 +242,7 @@ impl Peers for PeerService {
         let caller = Caller::of_request(&request);
         self.judge(caller.as_ref(), "Witness", None).await?;
         self.check_group(request.into_inner().group)?;
-        let voters =
-            host::preview_voters(&self.cluster.host).await.map_err(Status::failed_precondition)?;
+        let voters = host::preview_voters(&self.cluster.host).await.map_err(precondition)?;
         let json =
             serde_json::to_string(&voters).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(WitnessResponse { json }))

@@ -29,7 +29,7 @@ use crate::{
     group_membership::{calls::Caller, current, succession},
     hosts,
     maintenance::archives,
-    progress::{self, ProgressStream, forwarded},
+    progress::{self, ProgressStream, forwarded, precondition},
     recovery,
     requests::{Call, Origin, RequestRouter, load_draft, moved_nodes},
     spec_watch,
@@ -123,9 +123,9 @@ impl Agent for Service {
             backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
         }
         let version = moved_nodes::check(cluster, &loaded).await;
-        let version = version.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let version = version.map_err(precondition)?;
         let known = cluster.control.all_understand(version).await;
-        known.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        known.map_err(precondition)?;
         let observation = hosts::observe_draft(cluster, &loaded, asks_programs).await;
         let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
         backup_notes

@@ -26,7 +26,7 @@ pub(crate) enum TaskError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HookError {
     #[error("{0}")]
-    Local(String),
+    Local(Box<host::TaskError>),
     #[error(transparent)]
     Remote(#[from] TaskError),
     #[error("an agent of an earlier build does not know of hooks")]
@@ -83,7 +83,7 @@ pub(crate) enum StepError {
     #[error(transparent)]
     Etcd(#[from] ClientError),
     #[error("{0}")]
-    Connect(String),
+    Connect(host::ConnectError),
     #[error("{node}")]
     Bootstrap { node: String, source: Box<Self> },
     #[error("{node}: {reason}")]

@@ -18,7 +18,7 @@ use wire::agentpb::{
 use crate::{
     cluster::Cluster,
     group::connection::{self, Target},
-    progress::forwarded,
+    progress::{forwarded, precondition},
 };
 
 /// The timeout for listing a host, which reads the sizes of all files.
@@ -127,7 +127,7 @@ fn folders(
     request: &ArchivesRequest,
 ) -> Result<(BTreeSet<PathBuf>, Vec<ClusterSpec>), Status> {
     let mut specs = Vec::new();
-    if let Some(spec) = cluster.spec().map_err(Status::failed_precondition)? {
+    if let Some(spec) = cluster.spec().map_err(precondition)? {
         specs.push((*spec).clone());
     }
     if !request.text.is_empty() {

@@ -194,7 +194,7 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
         let spec = match cluster.spec() {
             Ok(Some(spec)) => spec,
             Ok(None) => return progress.end(Outcome::Refused, NO_CLUSTER.to_owned()).await,
-            Err(reason) => return progress.end(Outcome::Failed, reason).await,
+            Err(error) => return progress.end(Outcome::Failed, error.to_string()).await,
         };
         let term = cluster.leader_term();
         if cluster.space.turn.try_lock().is_err() {

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 enum Undecided {
     #[error("{0}")]
-    Spec(String),
+    Spec(host::InvalidSpec),
     #[error("no spec is in force")]
     NoSpec,
     #[error(transparent)]

@@ -20,9 +20,9 @@ pub(crate) enum RecoveryError {
     #[error("no spec was applied")]
     NoSpec,
     #[error("{0}")]
-    Spec(String),
+    Spec(host::InvalidSpec),
     #[error("{0}")]
-    NoVoters(String),
+    NoVoters(Box<host::RecoveryError>),
     #[error("no node is on host {host:?}; they are on: {known}")]
     UnknownHost { host: String, known: String },
     #[error("no voter is on {0}: restore on the host of one, which has the backups too")]

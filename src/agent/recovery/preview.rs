@@ -94,14 +94,15 @@ pub(crate) async fn ask_all_hosts(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
 ) -> Result<Preview, RecoveryError> {
-    let question = host::recovery_question(&cluster.host, spec).map_err(RecoveryError::NoVoters)?;
+    let question = host::recovery_question(&cluster.host, spec)
+        .map_err(|error| RecoveryError::NoVoters(Box::new(error)))?;
     let mut hosts: Vec<&str> = question.voters.values().map(|asked| asked.host.as_str()).collect();
     hosts.sort_unstable();
     hosts.dedup();
     let own = cluster.host.name().unwrap_or_default();
     let told = join_all(hosts.into_iter().map(|host| async move {
         let voters = if host == own {
-            host::preview_voters(&cluster.host).await.map_err(String::from)
+            host::preview_voters(&cluster.host).await.map_err(|error| error.to_string())
         } else {
             ask_host(cluster, host, spec).await.map_err(|error| error.to_string())
         };

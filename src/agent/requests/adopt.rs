@@ -33,7 +33,7 @@ pub(crate) enum AdoptError {
     #[error("this manager keeps no cluster")]
     NothingToRelease,
     #[error("{0}")]
-    Spec(String),
+    Spec(host::InvalidSpec),
     #[error("{}", .0.join("; "))]
     DataDirs(Vec<String>),
     #[error("the data dirs are of different clusters: {}", .0.join(", "))]

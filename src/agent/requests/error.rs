@@ -18,7 +18,7 @@ pub(crate) enum SpecRefusal {
     #[error("{0}")]
     NotAllowed(String),
     #[error("{0}")]
-    Certificates(String),
+    Certificates(Box<host::CertificateError>),
     #[error(
         "this agent runs nodes of its own machine, and {} {} another",
         .0.join(", "),

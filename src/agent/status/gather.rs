@@ -74,8 +74,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     let spec = match cluster.spec() {
         Ok(Some(spec)) => spec,
         Ok(None) => return report,
-        Err(reason) => {
-            report.notes.push(reason);
+        Err(error) => {
+            report.notes.push(error.to_string());
             return report;
         }
     };

@@ -53,7 +53,7 @@ pub(crate) enum FenceError {
     #[error("{0}")]
     NotAllowed(String),
     #[error("{host} is not known to be off: {reason}")]
-    Failed { host: String, reason: String },
+    Failed { host: String, reason: Box<hook::HookError> },
     /// It failed less than [`PAUSE`] ago, with this text.
     #[error("{0}")]
     BackingOff(String),
@@ -182,7 +182,7 @@ impl RecoveryDriver {
             };
             hook::run(&hook)
                 .await
-                .map_err(|reason| FenceError::Failed { host: host.clone(), reason })
+                .map_err(|error| FenceError::Failed { host: host.clone(), reason: Box::new(error) })
         });
         join_all(runs).await.into_iter().collect()
     }
