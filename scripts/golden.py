@@ -10,6 +10,7 @@ the files contain no local paths and no process outlives the script.
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -328,7 +329,10 @@ def recover(hosts: Hosts) -> None:
     obstacle.mkdir(parents=True)
     wait_for(
         "the first attempt is aborted",
-        lambda: "no image" in hosts.manager(*command, expect=[1]) + hosts.manager("report"),
+        lambda: re.search(
+            "no image|cannot create the recovered database",
+            hosts.manager(*command, expect=[1]) + hosts.manager("report"),
+        ),
     )
     shutil.rmtree(obstacle.parent)
     hosts.manager(*command, expect=[6])
@@ -400,7 +404,10 @@ def record_split(output: Path) -> None:
     with saving_versions(Path("agent15/control/given-up"), output / "transient"):
         wait_for(
             "host 15 forms its own group",
-            lambda: "begins the next group" in hosts.manager("control", "recover", *lost),
+            lambda: re.search(
+                "begins the next group|starts a new control group",
+                hosts.manager("control", "recover", *lost),
+            ),
         )
     hosts.manager("recover", "--accept-loss=any", *lost)
     partition("del")

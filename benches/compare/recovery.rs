@@ -136,7 +136,7 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     lose_majority(&cluster, &members)?;
     // Its agent has to notice.
     let shown = || cluster.run(&["recover", "--dry-run"]);
-    let is_seen = || shown().is_ok_and(|shown| shown.matches("LOST").count() == 2);
+    let is_seen = || shown().is_ok_and(|shown| shown.matches("  lost  ").count() == 2);
     ensure!((0..1000).any(|_| is_seen()), "the agent sees no loss");
     let start = Instant::now();
     let word = ["recover", "--yes", "--accept-loss", "any"];

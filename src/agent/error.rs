@@ -8,10 +8,10 @@ use control::ControlError;
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// Another agent has the state dir.
-    #[error("another agent runs on {}", .0.display())]
+    #[error("another agent is already using the state directory {}", .0.display())]
     Taken(PathBuf),
     /// The state dir cannot be used.
-    #[error("cannot use the state dir {}", path.display())]
+    #[error("cannot use the state directory {}", path.display())]
     StateDir {
         /// Which.
         path: PathBuf,
@@ -23,13 +23,14 @@ pub enum AgentError {
     #[error(transparent)]
     Control(#[from] ControlError),
     /// No interface has the address.
-    #[error("no interface of this host has {}: write `listen = \"0.0.0.0:{}\"` in agent.toml to serve on all addresses; others still dial `host`", address.ip(), address.port())]
+    #[error("no interface of this host has {}. To listen on all addresses, set `listen = \
+         \"0.0.0.0:{}\"` in agent.toml; other agents still connect to `host`", address.ip(), address.port())]
     NoSuchAddress {
         /// Which.
         address: SocketAddr,
     },
     /// The address for other agents cannot be served.
-    #[error("cannot serve {address}")]
+    #[error("cannot listen on {address}")]
     Address {
         /// Which.
         address: SocketAddr,
@@ -41,10 +42,11 @@ pub enum AgentError {
     #[error("cannot start the thread for connections with other agents")]
     Transport(#[source] io::Error),
     /// Its certificates cannot be used.
-    #[error("the certificates that agent.toml names cannot be used")]
+    #[error("cannot use the certificates configured in agent.toml")]
     Tls(#[from] tls::TlsError),
     /// Its certificate is another's.
-    #[error("{} is no certificate of the agent of {host}, but of {found}: `etcd-manager pki issue {host}` makes it", file.display())]
+    #[error("{} is the certificate of {found}, not of the agent on {host}. Create the right one with \
+         `etcd-manager pki issue {host}`", file.display())]
     WrongCertificate {
         /// Its file.
         file: PathBuf,
@@ -54,13 +56,13 @@ pub enum AgentError {
         found: String,
     },
     /// Its group was given up: it has to start again, as what was written down for it says.
-    #[error("the group of agents is given up: this agent begins anew")]
+    #[error("the agent must restart because its control group or state directory was replaced")]
     BeginsAnew,
     /// The nodes that run on, and why.
-    #[error("not stopped: {0}")]
+    #[error("cannot stop all nodes: {0}")]
     NotStopped(String),
     /// The socket cannot be served.
-    #[error("cannot serve {}", path.display())]
+    #[error("cannot listen on {}", path.display())]
     Socket {
         /// Which.
         path: PathBuf,

@@ -57,11 +57,11 @@ pub(crate) struct Step<'a> {
 /// Why it has not had its effect.
 pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, StepError> {
     match action {
-        Action::StartAgent => Ok("it runs".to_owned()),
+        Action::StartAgent => Ok("already running".to_owned()),
         Action::Bootstrap { nodes } => step.bootstrap(nodes).await,
         Action::SealBootstrap => {
             step.commit(Entry::LineageFormed).await?;
-            Ok("formed: nothing is started as new again".to_owned())
+            Ok("the cluster is formed and will not be bootstrapped again".to_owned())
         }
         Action::StartNode { node } => step.start(node, None, None).await,
         Action::AwaitHealthy { nodes } => {
@@ -86,7 +86,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::PutAway { node } => step.put_away(node).await,
         Action::EndLineage => {
             step.commit(Entry::LineageEnded).await?;
-            Ok("the cluster is no more".to_owned())
+            Ok("the cluster no longer exists".to_owned())
         }
     }
 }
@@ -129,13 +129,13 @@ impl Step<'_> {
         self.cluster.watchdog.extend(limit);
         let given_up = tokio::select! {
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
-                waited.err().map(|_elapsed| format!("has not done it within {limit:?}"))
+                waited.err().map(|_elapsed| format!("did not finish the task within {limit:?}"))
             }
-            () = self.silence_of(&host) => Some(format!("is silent for {SILENCE_MAX:?}")),
+            () = self.silence_of(&host) => Some(format!("has been unreachable for {SILENCE_MAX:?}")),
         };
         if let Some(why) = given_up {
             // It must not be carried out when nobody counts on it any more.
-            let text = format!("withdrawn: the agent of {host} {why}");
+            let text = format!("cancelled: the agent on {host} {why}");
             let node = name.to_owned();
             self.commit(Entry::OrderDone { node, id, done: false, text, untouched: false }).await?;
         }
@@ -182,7 +182,7 @@ impl Step<'_> {
                 source: Box::new(error),
             })?;
         }
-        Ok(format!("lineage {uuid}, {} nodes started", nodes.len()))
+        Ok(format!("started {} nodes of cluster {uuid}", nodes.len()))
     }
 
     /// With what the spec wants, or with what ran before; where the spec wants its data, or in another place.
@@ -240,7 +240,7 @@ impl Step<'_> {
                     Some(Fact::Known(Health::Unhealthy(reason)) | Fact::Unknown(reason)) => {
                         waiting.push(format!("{name}: {reason}"));
                     }
-                    None => waiting.push(format!("{name}: not looked at")),
+                    None => waiting.push(format!("{name}: state unknown")),
                 }
             }
             if waiting.is_empty() {
@@ -277,7 +277,7 @@ impl Step<'_> {
                 .iter()
                 .all(|node| node.status.known().is_none_or(|status| status.leader == Some(target)));
             if agree {
-                return Ok(format!("{to} leads"));
+                return Ok(format!("{to} is the leader"));
             }
             if Instant::now() >= deadline {
                 return Err(StepError::LeaderNotMoved {
@@ -364,7 +364,7 @@ fn reports_of<'a>(answers: &'a [HostAnswer], nodes: &[String]) -> Vec<&'a Member
 fn ends_so_far(reports: &[&MemberReport]) -> String {
     let ended = reports.iter().filter(|report| report.restarts > 0).filter_map(|report| {
         let end = report.last_exit.as_ref()?;
-        Some(format!("; {} had ended {} times: {}", report.name, report.restarts, end.text))
+        Some(format!("; {} has exited {} times: {}", report.name, report.restarts, end.text))
     });
     ended.collect()
 }
@@ -373,7 +373,10 @@ fn ends_so_far(reports: &[&MemberReport]) -> String {
 fn hopeless(report: &MemberReport) -> Option<StepError> {
     let end = || {
         let end = report.last_exit.as_ref();
-        end.map_or_else(|| "it ended".to_owned(), |end| format!("{} ({})", end.text, end.remedy))
+        end.map_or_else(
+            || "the process exited".to_owned(),
+            |end| format!("{} ({})", end.text, end.remedy),
+        )
     };
     let reason = match report.state.as_str() {
         "crash-loop" => format!("crash loop: {}", end()),

@@ -64,7 +64,7 @@ pub(crate) enum JoinError {
     #[error("{0}")]
     Refused(String),
     /// The agent has promised to a later proposal; forming the group can be tried again.
-    #[error("another group was proposed meanwhile: try again")]
+    #[error("another agent is forming a control group at the same time; try again")]
     Outbid,
     #[error(transparent)]
     Control(#[from] ControlError),

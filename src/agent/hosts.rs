@@ -26,7 +26,8 @@ use crate::{
 
 /// Applied entries behind the furthest member at which a member still counts as caught up.
 const LAG_MAX: u64 = 1000;
-const ON_RECORD: &str = "that host has the record of an earlier member of this node, which has to be moved away (docs/operations/addresses.md)";
+const ON_RECORD: &str = "that host still has the record of an earlier member of this node; move it aside \
+     (docs/operations/addresses.md)";
 
 /// One host's answer.
 #[derive(Debug, Clone)]
@@ -151,7 +152,7 @@ pub(crate) fn merge_answers(
     spec: &ClusterSpec,
 ) -> Observation {
     let (mut nodes, mut coming) = (Vec::new(), Vec::new());
-    let mut members = Fact::Unknown("no agent answers".to_owned());
+    let mut members = Fact::Unknown("no agent is reachable".to_owned());
     for HostAnswer { host, facts, elsewhere, .. } in answers {
         let is_coming = |name: &str| {
             elsewhere.contains(name) && spec.node(name).is_some_and(|node| node.host == *host)
@@ -225,7 +226,7 @@ fn begins_at(node: &mut NodeObservation, next: NodeObservation) {
     let used = match next.data_dir {
         Fact::Known(DataDir::Empty) => None,
         Fact::Known(DataDir::Emptied) => Some(ON_RECORD.to_owned()),
-        Fact::Known(_) => Some("its data dir there is not empty".to_owned()),
+        Fact::Known(_) => Some("the data directory on the new host is not empty".to_owned()),
         Fact::Unknown(reason) => Some(reason),
     };
     let unfit = silent.or(there.unfit).or(program).or(used);
@@ -235,7 +236,7 @@ fn begins_at(node: &mut NodeObservation, next: NodeObservation) {
 }
 
 fn unknown(name: &str, host: &str, reason: &str) -> NodeObservation {
-    let text = format!("the agent of {host} does not answer: {reason}");
+    let text = format!("the agent on {host} is unreachable: {reason}");
     NodeObservation {
         name: name.to_owned(),
         process: Fact::Unknown(text.clone()),
@@ -325,7 +326,8 @@ impl Cluster {
                 |name: &str| state.node(name).is_some_and(|it| it.host.as_deref() == Some(host));
             for node in facts.nodes.iter_mut().filter(|node| is_recorded(&node.name)) {
                 if node.process == Fact::Known(Process::Stopped { ended: None }) {
-                    let why = "its agent has lost its records, and is not in the group yet";
+                    let why = "its agent has lost its control state and has not rejoined the control \
+                         group yet";
                     node.process = Fact::Unknown(why.to_owned());
                 }
             }
@@ -415,7 +417,7 @@ mod tests {
             &scene.spec,
         );
         assert!(silent.nodes[2].is_healthy() && silent.nodes.len() == 3);
-        assert!(unfit(&silent).unwrap().contains("127.0.0.9 does not answer: timed out"));
+        assert!(unfit(&silent).unwrap().contains("127.0.0.9 is unreachable: timed out"));
         let answering = merge_answers(
             &[here, next(Ok(facts(&Scene::virgin(3))))],
             Path::new(MANAGER),

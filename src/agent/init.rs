@@ -41,7 +41,9 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
         if is_alive {
             tell(NotifyState::Watchdog);
         } else if !is_late {
-            tracing::error!("the reconcile loop hangs: no more signs of life to systemd");
+            tracing::error!(
+                "the reconcile loop is stuck; no longer sending watchdog notifications to systemd"
+            );
         }
         is_late = !is_alive;
         let states = cluster.host.nodes().into_iter();
@@ -58,7 +60,7 @@ fn status(nodes: impl Iterator<Item = (String, NodeState)>) -> String {
     let each: Vec<String> =
         nodes.map(|(name, state)| format!("{name} {}", word(&state.phase))).collect();
     if each.is_empty() {
-        return "agent up; no node of a spec is kept here yet".to_owned();
+        return "agent up; no nodes on this host yet".to_owned();
     }
     format!("agent up; {}", each.join(", "))
 }
@@ -68,10 +70,10 @@ fn word(phase: &Phase) -> String {
         Phase::Stopped => "is down".to_owned(),
         Phase::Running(run) => format!("runs (pid {})", run.process.pid),
         Phase::Stopping(run) => format!("is stopping (pid {})", run.process.pid),
-        Phase::BackingOff { .. } => "ended and will be started again".to_owned(),
-        Phase::Held => "ended and is held: etcd-manager status tells why".to_owned(),
+        Phase::BackingOff { .. } => "exited and will be restarted".to_owned(),
+        Phase::Held => "exited and will not be restarted (see `etcd-manager status`)".to_owned(),
         Phase::Foreign { owner } => format!("is blocked by {owner}"),
-        Phase::Unknown { reason } => format!("is unknown: {reason}"),
+        Phase::Unknown { reason } => format!("is in an unknown state: {reason}"),
     }
 }
 
@@ -105,7 +107,7 @@ fn write_pid_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 pub(crate) fn leave_pid_file(disk: &dyn Disk, path: Option<&PathBuf>) {
     let Some(path) = path else { return };
     if let Err(error) = write_pid_file(disk, path) {
-        tracing::error!("the pid file {}: {}", path.display(), ErrorChain(&error));
+        tracing::error!("cannot write the pid file {}: {}", path.display(), ErrorChain(&error));
     }
 }
 
@@ -126,9 +128,9 @@ mod tests {
             [("n1".to_owned(), state(Phase::Stopped)), ("n2".to_owned(), state(Phase::Held))];
         assert_eq!(
             status(nodes.into_iter()),
-            "agent up; n1 is down, n2 ended and is held: etcd-manager status tells why"
+            "agent up; n1 is down, n2 exited and will not be restarted (see `etcd-manager status`)"
         );
-        assert_eq!(status(std::iter::empty()), "agent up; no node of a spec is kept here yet");
+        assert_eq!(status(std::iter::empty()), "agent up; no nodes on this host yet");
     }
 
     #[test]

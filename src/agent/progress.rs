@@ -20,7 +20,8 @@ use wire::agentpb::{
 };
 
 /// What is said of a cluster that was formed for a restore which has not come to its end.
-pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` has put a backup into it; to begin without any, `etcd-manager destroy` it and apply again";
+pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` loads a backup. To start empty \
+     instead, run `etcd-manager destroy` and apply again";
 
 /// Lines waiting for a slow reader; more `WAITING` lines are dropped.
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
@@ -163,7 +164,8 @@ pub(crate) fn waits(
 pub(crate) fn waits_for_window(action: &Action, until: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(until);
     format!(
-        "{action} waits for the maintenance window that opens at {until}; etcd-manager apply --now does it at once"
+        "{action} waits for the maintenance window that opens at {until}; use `etcd-manager \
+         apply --now` to run it immediately"
     )
 }
 
@@ -206,9 +208,7 @@ pub(crate) fn after_notes(text: &str, stream: ProgressStream) -> ProgressStream 
 
 /// What is told to who asked before, when another apply takes over.
 pub(crate) fn superseded_by(revision: u64) -> String {
-    format!(
-        "superseded: another apply took over, and works towards revision {revision} of the spec"
-    )
+    format!("superseded by another apply, of spec revision {revision}")
 }
 
 /// The status for a call that the agent's current state does not allow.
@@ -231,8 +231,8 @@ pub(crate) fn commit_failure(error: &ControlError) -> (Outcome, String) {
     let text = base::ErrorChain(error).to_string();
     match error {
         ControlError::Unanswered(_) => {
-            let after =
-                "it may still be put on record when they answer again: look at the status then";
+            let after = "the request may still be committed when the agents regain a quorum; check \
+                 `etcd-manager status` then";
             (Outcome::NoQuorum, format!("{text}; {after}"))
         }
         ControlError::NotYet { .. } => (Outcome::Refused, text),

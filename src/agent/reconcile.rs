@@ -220,7 +220,7 @@ impl Reconciler {
             }
             Turn::Wait(reason) => {
                 if !std::mem::replace(&mut active.has_told, true) {
-                    active.progress.note(format!("waits: {reason}")).await;
+                    active.progress.note(format!("waiting: {reason}")).await;
                 }
                 active.progress.waiting(reason);
                 self.active = Some(active);
@@ -253,7 +253,7 @@ impl Reconciler {
             Err(over) => return Ok(over),
         };
         if self.is_interrupted(active) {
-            let reason = "interrupted; apply again to go on".to_owned();
+            let reason = "interrupted; apply again to continue".to_owned();
             return Ok(Turn::Over(GoalOutcome::Interrupted, reason));
         }
         if let Some(over) = self.must_stop(&state, &goal) {
@@ -269,7 +269,7 @@ impl Reconciler {
             return Ok(self.end_without_steps(active, &goal, &plan, &observation, late).await);
         };
         if late {
-            let reason = format!("out of time before: {}", first.action);
+            let reason = format!("timed out before this step: {}", first.action);
             let turn = Turn::Over(GoalOutcome::Failed, reason);
             return Ok(self.defer(&goal, turn).await);
         }
@@ -344,7 +344,8 @@ impl Reconciler {
                 Err(Turn::Over(GoalOutcome::Reached, carry::DESTROYED.to_owned()))
             }
             (Ok(None), _) => {
-                let reason = "no spec was applied yet: etcd-manager apply cluster.toml".to_owned();
+                let reason = "no spec has been applied yet; run `etcd-manager apply cluster.toml`"
+                    .to_owned();
                 Err(Turn::Over(GoalOutcome::Failed, reason))
             }
             (Err(error), _) => Err(Turn::Over(GoalOutcome::Failed, error.to_string())),

@@ -57,7 +57,7 @@ pub(crate) async fn evidence(
 ) -> Result<EvidenceResponse, Status> {
     let confirmed = request.confirm_lost.as_slice();
     let spec = cluster.spec().map_err(precondition)?;
-    let spec = spec.ok_or_else(|| Status::failed_precondition("no spec was applied"))?;
+    let spec = spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))?;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
     let preview = preview.map_err(precondition)?;
     if let Some(unknown) = unknown_host(&spec, &preview.question, confirmed) {
@@ -74,7 +74,7 @@ pub(crate) async fn evidence(
     };
     let file = Path::new(&request.snapshot);
     if !request.snapshot.is_empty() && !cluster.host.settings.disk.exists(file).unwrap_or(true) {
-        return Err(Status::not_found(format!("{} is not there", file.display())));
+        return Err(Status::not_found(format!("{} does not exist", file.display())));
     }
     let host = cluster.host.name().unwrap_or_default().to_owned();
     let snapshot = Snapshot {
@@ -149,8 +149,8 @@ pub(crate) fn report(state: &ControlState, id: u64) -> Result<ReportResponse, St
     let newest = || state.recovery.as_ref().or_else(|| state.recoveries.last());
     let found = if id == 0 { newest() } else { state.recovery_of(id) };
     let recovery = found.ok_or_else(|| match id {
-        0 => Status::failed_precondition("there was no recovery"),
-        _ => Status::not_found(format!("there is no recovery {id} on record")),
+        0 => Status::failed_precondition("this cluster has had no recovery"),
+        _ => Status::not_found(format!("recovery {id} not found")),
     })?;
     let document = Document { recovery, outcome: outcome::Outcome::of(recovery) };
     let json =
@@ -196,7 +196,7 @@ async fn carry_out(
         return Err(RecoveryError::Paused(pause.to_string()));
     }
     let hosts = &request.confirm_lost;
-    progress.note("looks at all hosts".to_owned()).await;
+    progress.note("checking all hosts".to_owned()).await;
     let mut preview = look(cluster, &spec, &request).await?;
     if request.restores && !request.no_backup {
         backups::take_first(cluster, progress)
@@ -210,9 +210,9 @@ async fn carry_out(
         }
     }
     let why = match hosts.as_slice() {
-        [] if request.restores => "back to a backup".to_owned(),
-        [] => "asked for".to_owned(),
-        hosts => format!("asked for; {} confirmed to be off for good", hosts.join(", ")),
+        [] if request.restores => "restore from a backup".to_owned(),
+        [] => "loss of quorum".to_owned(),
+        hosts => format!("loss of quorum; {} confirmed as permanently lost", hosts.join(", ")),
     };
     let question = RecoveryRequest {
         why,

@@ -82,7 +82,8 @@ impl RequestRouter {
         if self.cluster.control.leadership() == Leadership::NoGroup {
             let (router, group) = (self.clone(), self.cluster.group.clone());
             if call.spec().is_none() {
-                let text = "this agent is in no group yet: etcd-manager apply cluster.toml";
+                let text = "this agent is not in a control group yet; run `etcd-manager apply \
+                     cluster.toml`";
                 return Err(Status::failed_precondition(text));
             }
             tokio::spawn(async move {
@@ -115,9 +116,10 @@ impl RequestRouter {
             Err(error) => return rejected(&error),
         };
         match adopt::record(&self.cluster, &loaded, request).await {
-            Ok(()) => {
-                ended(Outcome::Converged, "it can be adopted; nothing was changed".to_owned())
-            }
+            Ok(()) => ended(
+                Outcome::Converged,
+                "the cluster can be adopted; nothing was changed".to_owned(),
+            ),
             Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
         }
     }
@@ -152,10 +154,10 @@ impl RequestRouter {
                 return;
             }
             if Instant::now() + FORMING_PAUSE >= deadline {
-                return progress.end(Outcome::Failed, format!("out of time: {reason}")).await;
+                return progress.end(Outcome::Failed, format!("timed out: {reason}")).await;
             }
             if reason != told {
-                progress.note(format!("waits: {reason}")).await;
+                progress.note(format!("waiting: {reason}")).await;
                 told = reason;
             }
             tokio::time::sleep(FORMING_PAUSE).await;
@@ -202,7 +204,7 @@ impl RequestRouter {
                 }
                 // The agent that forwarded the request looks for the next leader itself.
                 Leadership::Other(_) | Leadership::Nobody if origin != Origin::Operator => {
-                    return Err(Status::aborted("the agent that was asked does not lead any more"));
+                    return Err(Status::aborted("the agent is no longer the leader"));
                 }
                 Leadership::Own(_)
                 | Leadership::Other(_)
@@ -226,7 +228,7 @@ impl RequestRouter {
 
     async fn forward(&self, member: u64, call: Call) -> Result<ProgressStream, Status> {
         let state = self.cluster.control.state();
-        let unknown = || Status::unavailable("where the leading agent is reached is not known");
+        let unknown = || Status::unavailable("the address of the leader agent is unknown");
         let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
         let group = self.cluster.group.as_ref().ok_or_else(unknown)?;
         let mut agent =
@@ -263,9 +265,10 @@ impl RequestRouter {
             }
             Call::Adopt(request) if request.release => {
                 return Ok(match adopt::release(&self.cluster).await {
-                    Ok(()) => {
-                        ended(Outcome::Converged, "released; all its processes run on".to_owned())
-                    }
+                    Ok(()) => ended(
+                        Outcome::Converged,
+                        "released; the cluster's processes keep running".to_owned(),
+                    ),
                     Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
                 });
             }
@@ -281,16 +284,15 @@ impl RequestRouter {
                 (Goal::Start { nodes }, Some(loaded), None)
             }
             Call::Stop(_) if matches!(self.cluster.spec(), Ok(None)) => {
-                let text = "nothing runs: no cluster is applied".to_owned();
+                let text = "nothing to stop: no spec has been applied".to_owned();
                 return Ok(ended(Outcome::Converged, text));
             }
             Call::Stop(request) => (Goal::Stop { nodes: self.named(request.nodes)? }, None, None),
             Call::Destroy(DestroyRequest { cluster, .. }) => {
                 let name = &self.spec()?.name;
                 if cluster != *name {
-                    let text = format!(
-                        "this is the cluster {name:?}, and {cluster:?} was to be destroyed"
-                    );
+                    let text =
+                        format!("cannot destroy {cluster:?}: this cluster is named {name:?}");
                     return Ok(ended(Outcome::Refused, text));
                 }
                 (Goal::Destroy { cluster }, None, None)
@@ -310,7 +312,9 @@ impl RequestRouter {
         let (listener, lines) = mpsc::channel(PROGRESS_QUEUE_MAX);
         let request =
             GoalRequest { goal, spec, expect, for_restore, timeout, progress: sender(listener) };
-        let busy = || Status::unavailable("the agent is ending or busy with other requests");
+        let busy = || {
+            Status::unavailable("the agent is shutting down or busy with other requests; try again")
+        };
         self.requests.try_send(request).or(Err(busy()))?;
         Ok(Box::pin(ReceiverStream::new(lines).map(Ok)))
     }
@@ -358,7 +362,7 @@ impl RequestRouter {
 
     /// The wanted spec.
     pub(crate) fn spec(&self) -> Result<Arc<ClusterSpec>, Status> {
-        let none = "no spec was applied yet: etcd-manager apply cluster.toml";
+        let none = "no spec has been applied yet; run `etcd-manager apply cluster.toml`";
         self.cluster.spec().map_err(precondition)?.ok_or_else(|| Status::failed_precondition(none))
     }
 
@@ -378,7 +382,7 @@ impl RequestRouter {
         }
         if let Some(unknown) = names.iter().find(|name| !known.contains(*name)) {
             let known: Vec<String> = known.into_iter().collect();
-            let text = format!("there is no node {unknown:?}; there are {}", known.join(", "));
+            let text = format!("unknown node {unknown:?}; the nodes are {}", known.join(", "));
             return Err(Status::not_found(text));
         }
         Ok(names.into_iter().collect())

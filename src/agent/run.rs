@@ -81,7 +81,11 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let state_dir = options.state_dir.canonicalize().map_err(in_state_dir)?;
     let predecessor = if options.replaces { Predecessor::Ends } else { Predecessor::Stays };
     let _lock = state_dir::take(&*options.disk, &state_dir, predecessor).await?;
-    tracing::info!("agent {} on {}", control::BUILD, state_dir.display());
+    tracing::info!(
+        "starting agent {} with state directory {}",
+        control::BUILD,
+        state_dir.display()
+    );
     let records = record_dir(options.file.as_ref(), &state_dir);
     let (control, group) = open_control(&options, &state_dir, &records).await?;
     let settings = HostSettings {
@@ -102,7 +106,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let mut tasks = JoinSet::new();
     beside_the_loop(&mut tasks, &router);
     let in_control = |error: ControlError| {
-        tracing::error!("{}; this agent ends, the nodes run on", ErrorChain(&error));
+        tracing::error!("{}; the agent exits, and its nodes keep running", ErrorChain(&error));
         AgentError::from(error)
     };
     let journal = host::commit_events(cluster.host.clone(), events);
@@ -133,7 +137,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     if is_drained {
         init::drain(cluster).await;
     } else {
-        tracing::info!("agent ends; nodes run on");
+        tracing::info!("agent exiting; its nodes keep running");
     }
     reporting.abort();
     serving.abort();

@@ -90,7 +90,7 @@ pub(crate) async fn run(router: RequestRouter) {
         let _watcher = match watcher(&source, touched) {
             Ok(watcher) => Some(watcher),
             Err(error) => {
-                tracing::warn!("{} is not watched for edits: {error}", source.display());
+                tracing::warn!("cannot watch {} for changes: {error}", source.display());
                 None
             }
         };
@@ -189,13 +189,13 @@ fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded
         last_seen.forget_removal();
         let file = source.display();
         let complaint = if source.exists() {
-            tracing::warn!("the edit of {file} is refused, the cluster goes on:\n{errors}");
+            tracing::warn!("rejected the edit of {file}; the cluster is unchanged:\n{errors}");
             let errors = errors.to_string();
             let first = errors.lines().next().unwrap_or_default();
-            let check = format!("`etcd-manager check {file}` has the rest");
-            Some(format!("the edit of {file} is refused: {first}; {check}"))
+            let check = format!("run `etcd-manager check {file}` to see all errors");
+            Some(format!("rejected the edit of {file}: {first}; {check}"))
         } else {
-            tracing::info!("there is no {file} now: the cluster goes on as it is");
+            tracing::info!("{file} does not exist; the cluster is unchanged");
             None
         };
         complain(cluster, complaint);
@@ -218,7 +218,7 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
         return None;
     }
     if let Err(reason) = accepts(cluster, &loaded.spec) {
-        let complaint = format!("the edit of {} is refused: {reason}", source.display());
+        let complaint = format!("rejected the edit of {}: {reason}", source.display());
         tracing::warn!("{complaint}");
         complain(cluster, Some(complaint));
         last_seen.forget(cluster);
@@ -235,7 +235,10 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
         *group.watched_edit.lock() = Some(WatchedEdit { content, revision });
     }
     if !loaded.spec.agent.auto_apply {
-        tracing::info!("waits for `etcd-manager apply {}`: auto-apply is off", source.display());
+        tracing::info!(
+            "`auto-apply` is off; run `etcd-manager apply {}` to apply the edit",
+            source.display()
+        );
         return None;
     }
     if cluster.group.is_some() && !is_of_newest {
@@ -270,14 +273,14 @@ pub(crate) fn ancestry(cluster: &Cluster, text: &str) -> Ancestry {
         return found;
     }
     if watched.is_some() && !text.is_empty() {
-        return Ancestry::Outdated("its agent saw it at an earlier revision".to_owned());
+        return Ancestry::Outdated("it was edited from an earlier revision".to_owned());
     }
     // The earlier revisions may not be known.
     let current = cluster.spec().ok().flatten();
     let given = spec::parse(Path::new("/cluster.toml"), text).ok();
     let leaving = current.zip(given).and_then(|(current, given)| leaving(&current, &given.spec));
     leaving.map_or(Ancestry::Newest, |node| {
-        Ancestry::Outdated(format!("it does not name {node}, which would be taken out"))
+        Ancestry::Outdated(format!("it does not list {node}, which would be removed"))
     })
 }
 
@@ -293,7 +296,7 @@ fn removal(cluster: &Cluster, loaded: &Loaded, last_seen: &mut Seen) -> Option<S
     let leaving = leaving(&current, &loaded.spec)?;
     (!last_seen.has_rested(&loaded.digest)).then(|| {
         format!(
-            "takes {leaving} out of the cluster: it is applied if the file stays as it is for {} s",
+            "removes {leaving} from the cluster; it is applied once the file is unchanged for {} s",
             REMOVAL_PAUSE.as_secs()
         )
     })
@@ -354,12 +357,15 @@ fn outdated(source: &Path, before: Option<u64>, state: &ControlState) -> String 
     let file = source.display();
     let newest = state.spec_revision();
     let before = before.map_or_else(
-        || format!("the file was not at revision {newest}, which is in force"),
-        |before| format!("the file was at revision {before}, and {newest} is in force"),
+        || format!("the file is not based on the current revision {newest}"),
+        |before| {
+            format!("the file is based on revision {before}, but the current revision is {newest}")
+        },
     );
     format!(
-        "the edit of {file} is not applied, as it may undo newer changes: {before}; write the newest one there \
-        (`etcd-manager spec` prints it) and edit that, or see what `etcd-manager plan {file}` says and apply it"
+        "the edit of {file} is not applied because it may undo newer changes: {before}. Replace \
+         the file with the output of `etcd-manager spec` and edit it again, or review \
+         `etcd-manager plan {file}` and apply it"
     )
 }
 
@@ -405,5 +411,5 @@ async fn show(cluster: &Arc<Cluster>, loaded: &Loaded, source: &Path) {
     let history = host::history_for(&cluster.control.state(), loaded);
     let goal = Goal::Converge(ApplyOptions::default());
     let plan = plan::plan(&goal, &loaded.spec, &observation, &history);
-    tracing::info!("{} was edited; the plan:\n{}", source.display(), plan::render::text(&plan));
+    tracing::info!("{} was edited; plan:\n{}", source.display(), plan::render::text(&plan));
 }

@@ -73,7 +73,7 @@ pub(crate) async fn take(
         if let Some(agent) = running_agent(state_dir).await
             && told.as_ref() != Some(&agent)
         {
-            tracing::info!("the agent that runs (pid {}) is sent {signal}", agent.pid);
+            tracing::info!("sending {signal} to the running agent (pid {})", agent.pid);
             match agent.signal(signal) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
                 _ => told = Some(agent),
@@ -89,7 +89,7 @@ pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
     if !Control::is_in_use(disk, control_dir) {
         return;
     }
-    tracing::info!("waiting for the last agent to close the control log");
+    tracing::info!("waiting for the previous agent to close the control log");
     let deadline = Instant::now() + CLOSE_MAX;
     while Control::is_in_use(disk, control_dir) && Instant::now() < deadline {
         tokio::time::sleep(LOOK_PAUSE).await;

@@ -113,7 +113,7 @@ fn a_new_agent_waits_until_the_last_one_has_closed_the_control_log() -> Result<(
         let applied = scope.spawn(|| apply(&managed));
         wait::until_blocking(SOON, "the new agent waits", || {
             let log = std::fs::read_to_string(folder.join("agent.log"))?;
-            ensure!(log.contains("waiting for the last agent"), "{log}");
+            ensure!(log.contains("waiting for the previous agent"), "{log}");
             Ok::<_, anyhow::Error>(())
         })?;
         drop(held);
@@ -173,7 +173,7 @@ fn an_agent_that_is_set_up_without_its_certificates_ends_and_its_file_can_be_che
     let pki = managed.root().join("pki/hosts");
     std::fs::rename(pki.join("127.0.0.2"), pki.join("127.0.0.1"))?;
     let said = managed.ended(&check, 1)?;
-    ensure!(said.contains("is no certificate of the agent of 127.0.0.1"), "{said}");
+    ensure!(said.contains("not of the agent on 127.0.0.1"), "{said}");
     managed.ended(&["pki", "issue", "127.0.0.1", "--renew", "--dir", "pki"], 0)?;
     managed.ended(&check, 0)?;
     std::fs::write(managed.root().join("agent.toml"), text.replace("host =", "hots ="))?;

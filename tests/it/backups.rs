@@ -358,7 +358,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
         Ok::<_, anyhow::Error>(())
     })?;
     let said = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
-    ensure!(said.contains("`--no-backup` restores without one"), "{said}");
+    ensure!(said.contains("Use `--no-backup` to restore"), "{said}");
     // Nothing is begun that could not be done.
     managed.write_spec("[backup]\nto = \"cluster.toml/backups\"\n")?;
     for command in ["plan", "apply"] {
@@ -432,8 +432,7 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     fs::rename(&there, &away)?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains("not begun, for the backup before it failed")
-            && said.contains("has disappeared"),
+        said.contains("the pre-upgrade backup failed") && said.contains("has disappeared"),
         "{said}"
     );
     let version =

@@ -22,12 +22,12 @@ fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> 
     managed.ended(&["destroy", "--confirm", "other"], 5)?;
     managed.ended(&["pause"], 0)?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 5)?;
-    ensure!(said.contains("resume first"), "{said}");
+    ensure!(said.contains("`etcd-manager resume` first"), "{said}");
     managed.ended(&["resume"], 0)?;
     assert_eq!(pids(&managed.status()?)?, pids(&before)?);
 
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("destroyed; all data is in the archives"), "{said}");
+    ensure!(said.contains("destroyed; all data is archived"), "{said}");
     let status = managed.ended(&["status"], 0)?;
     ensure!(
         status.contains("cluster it (UUID ") && status.contains("was destroyed at"),

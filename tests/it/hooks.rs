@@ -60,7 +60,7 @@ fn hooks_surround_each_step_and_one_before_can_forbid_it() -> Result<()> {
     write_hook(&managed, "after", "echo 'no mail'; exit 1")?;
     managed.write_spec(&spec(6000, "20s"))?;
     let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains("hook after") && said.contains("no mail"), "{said}");
+    ensure!(said.contains("`after` hook failed") && said.contains("no mail"), "{said}");
     ensure!(pids(&managed.status()?)?.iter().all(|pid| !before.contains(pid)));
     let told = std::fs::read_to_string(managed.root().join("told"))?;
     for name in ["n1", "n2", "n3"] {
@@ -92,7 +92,7 @@ fn hooks_surround_changes_of_membership_and_can_forbid_each() -> Result<()> {
     // Nobody joins before the hook lets it.
     write_hook(&managed, "before", &forbids("add-learner"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("hook before it") && said.contains("not this week"), "{said}");
+    ensure!(said.contains("`before` hook failed") && said.contains("not this week"), "{said}");
     ensure!(listed(&managed)?.lines().count() == 1, "it was added all the same");
     // Nor does it get its vote.
     write_hook(&managed, "before", &forbids("promote"))?;

@@ -84,7 +84,7 @@ async fn a_learner_that_is_frozen_is_taken_out_at_its_limit_and_nobody_waits_for
     // Its time goes on, whoever asks again.
     let begun = Instant::now();
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("taken out again"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("It was removed"), "{said:?}");
     ensure!(begun.elapsed() < LIMIT, "it was given its time anew: {:?}", begun.elapsed());
     ensure!(listed(&managed)? == 2, "it is no member any more");
     ensure!(kill(frozen, None).is_err(), "its process is gone");

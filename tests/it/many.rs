@@ -184,7 +184,7 @@ fn without_a_quorum_of_agents_nodes_run_on_and_are_restarted_and_commands_say_so
     let said = hosts.run(&["apply", "cluster.toml", "--agent", agent])?;
     ensure!(said.code == 9 && said.err.contains("no quorum"), "{said:?}");
     // If this agent has led until now it cannot know, and says so.
-    let may_come = said.err.contains("may still be put on record");
+    let may_come = said.err.contains("may still be committed");
     let said = hosts.run(&["restart", "n15", "--agent", agent])?;
     ensure!(said.code == 9, "{said:?}");
     // A node that crashes is restarted all the same.

@@ -24,7 +24,7 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     ensure!(said.contains("moving racks") && said.contains("resume"), "{said}");
     managed.write_spec(CHANGED)?;
     let said = managed.ended(&["apply"], 6)?;
-    ensure!(said.contains("revision 2 is on record") && said.contains("moving racks"), "{said}");
+    ensure!(said.contains("revision 2 is recorded") && said.contains("moving racks"), "{said}");
     for command in [["stop", "n1"], ["restart", "n1"]] {
         let said = managed.ended(&command, 5)?;
         ensure!(said.contains("moving racks"), "{said}");

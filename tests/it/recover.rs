@@ -61,7 +61,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     put(&managed, "a")?;
     assert_eq!(dry_run(&managed, 0)?["verdict"], "serves");
     let said = managed.ended(&["recover", "cluster.toml"], 0)?;
-    ensure!(said.contains("none is needed"), "{said}");
+    ensure!(said.contains("No recovery is needed"), "{said}");
 
     strike(&managed, &["n2", "n3"])?;
     let shown = dry_run(&managed, 0)?;
@@ -141,17 +141,14 @@ fn a_machine_that_lost_all_data_dirs_goes_on_from_a_backup() -> Result<()> {
     put(&managed, "late")?;
     strike(&managed, &["n1", "n2", "n3"])?;
     let said = managed.ended(&ANY, 5)?;
-    ensure!(
-        said.contains("would unblock it: a backup") && said.contains("--from-snapshot"),
-        "{said}"
-    );
+    ensure!(said.contains("- restore a backup") && said.contains("--from-snapshot"), "{said}");
     let from = |file: &str, code: i32| {
         managed.ended(&[&ANY[..], &["--from-snapshot", file]].concat(), code)
     };
     from("nowhere.db", 2)?;
     let said = from("cluster.toml", 1)?;
     ensure!(
-        said.contains("gives no image: /") && said.contains("given up"),
+        said.contains("the recovered database: /") && said.contains("given up"),
         "it is no backup: {said}"
     );
     let said = from("backup.db", 0)?;

@@ -103,7 +103,10 @@ fn after_its_deadline_an_apply_begins_no_further_step() -> Result<()> {
     let before = pids(&managed.status()?)?;
     managed.write_spec(&flags(5000))?;
     let said = managed.ended(&["apply", "--deadline", "1ms"], 6)?;
-    ensure!(said.contains("its deadline has passed; not begun: ") && said.contains("n1"), "{said}");
+    ensure!(
+        said.contains("the deadline has passed; remaining steps: ") && said.contains("n1"),
+        "{said}"
+    );
     assert_eq!(pids(&managed.status()?)?, before);
     // The same by the spec, and an option overrides it.
     managed.write_spec(&format!("[apply]\ndeadline = \"1ms\"\n{}", flags(5000)))?;

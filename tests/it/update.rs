@@ -155,7 +155,7 @@ async fn a_node_that_is_well_stays_when_there_is_no_time_to_watch_it_to_the_end(
     let before = pids(&managed)?;
     managed.write_spec(&(good + "[defaults.flags]\nsnapshot-count = 5000\n"))?;
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "5s"])?;
-    ensure!(said.code == 1 && said.err.contains("not watched any more"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("monitoring stopped"), "{said:?}");
     ensure!(!said.err.contains("rolled back"), "{said:?}");
     let after = pids(&managed)?;
     ensure!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{after:?}");
@@ -254,11 +254,11 @@ async fn a_learner_that_never_answers_is_taken_out_again() -> Result<()> {
     text += &format!("binary = \"{}\"\n", mute.display());
     put(&managed, &text)?;
     let mut said = managed.run(&["apply", "cluster.toml"])?;
-    if !format!("{said:?}").contains("taken out again") {
+    if !format!("{said:?}").contains("It was removed") {
         ensure!(said.code != 0, "{said:?}");
         said = managed.run(&["apply", "cluster.toml"])?;
     }
-    ensure!(said.code != 0 && format!("{said:?}").contains("taken out again"), "{said:?}");
+    ensure!(said.code != 0 && format!("{said:?}").contains("It was removed"), "{said:?}");
     let first = managed.ports[0].0.url();
     let listed = ctl::ok(Version::V35, &first, &["member", "list"])?;
     ensure!(listed.lines().count() == 1, "{listed}");

@@ -45,7 +45,7 @@ pub(crate) async fn serve_others(
     let address = group.file.listen;
     let (secured, listener) = open(&cluster, &group).await?;
     let how = if secured.is_some() { "with mutual TLS" } else { "in plain text" };
-    tracing::info!("serves other agents on {address}, as the agent of {}, {how}", group.file.host);
+    tracing::info!("listening for other agents on {address} as host {}, {how}", group.file.host);
     let (admitted, connections) = mpsc::channel(WAITING_MAX);
     let stop = async move {
         drop(ending.wait_for(|ending| *ending).await);
@@ -90,7 +90,7 @@ async fn open(
             Err(error) => ErrorChain(&error).to_string(),
         };
         if group.unserved.lock().as_ref() != Some(&error) {
-            tracing::error!("no other agent reaches this one: {error}; its nodes are kept");
+            tracing::error!("other agents cannot reach this one: {error}; its nodes keep running");
             *group.unserved.lock() = Some(error);
             group.has_tried_port.notify_one();
         }
@@ -129,7 +129,7 @@ async fn accept(
         let (io, from) = match tls::accept(listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!("no connection could be taken: {error}");
+                tracing::warn!("cannot accept a connection: {error}");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }

@@ -36,7 +36,7 @@ use crate::{
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 /// The same for an image, which a recovery cannot do without.
 const IMAGE_CATCH_UP_MAX: Duration = Duration::from_secs(10);
-const BEHIND: &str = "it has not caught up with the other agents";
+const BEHIND: &str = "the agent has not caught up with the control log yet";
 
 /// Serves the calls.
 #[derive(Debug)]
@@ -155,7 +155,7 @@ impl Peers for PeerService {
         }
         let wanted = self.cluster.spec().map_err(precondition);
         let (spec, look) = if text.is_empty() {
-            let none = || Status::failed_precondition("it knows of no spec");
+            let none = || Status::failed_precondition("the agent has no spec yet");
             let spec = wanted?.ok_or_else(none)?;
             self.cluster.host.keep_nodes(Some(&spec)).await;
             (spec, Look::Wanted)

@@ -141,7 +141,8 @@ impl Agent for Service {
             *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() }
         };
         if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
-            text = "No node is touched. What is new in the spec is for the agents, which follow it from the next `etcd-manager apply` on.\n"
+            text = "No node changes. The spec only changes agent settings, which take effect with \
+                 the next `etcd-manager apply`.\n"
                 .to_owned();
         }
         let now = cluster.host.settings.clock.wall();
@@ -150,7 +151,7 @@ impl Agent for Service {
             text = format!("{text}{waits}\n");
         }
         if let Some(pause) = &cluster.control.state().paused {
-            text = format!("{pause}: nothing is carried out before etcd-manager resume\n{text}");
+            text = format!("{pause}: no step runs until `etcd-manager resume`\n{text}");
         }
         if cluster.control.leadership() == Leadership::Nobody {
             text = format!("{}\n{text}", current::NO_QUORUM);
@@ -300,8 +301,12 @@ impl Agent for Service {
         self.router.named(vec![request.node.clone()])?;
         let host = cluster.host.host_of(&request.node, Some(&spec));
         if host != cluster.host.name().unwrap_or_default() && origin == Origin::Operator {
-            let group = cluster.group.as_ref().ok_or_else(|| Status::internal("it is alone"))?;
-            let unknown = || Status::unavailable(format!("where {host} is reached is not known"));
+            let group = cluster
+                .group
+                .as_ref()
+                .ok_or_else(|| Status::internal("an embedded agent cannot reach other hosts"))?;
+            let unknown =
+                || Status::unavailable(format!("the address of the agent on {host} is unknown"));
             let address = cluster.host.address_of(&host, Some(&spec)).ok_or_else(unknown)?;
             let target = Target { host: &host, address: &address };
             let mut agent = group
@@ -310,7 +315,7 @@ impl Agent for Service {
                 .map_err(|error| Status::unavailable(error.to_string()))?;
             let chunks = agent.read_logs(forwarded(request)).await.map_err(|status| {
                 let reason = connection::reason(&status);
-                Status::unavailable(format!("the agent of {host} does not answer: {reason}"))
+                Status::unavailable(format!("the agent on {host} is unreachable: {reason}"))
             })?;
             return Ok(Response::new(Box::pin(chunks.into_inner())));
         }
@@ -372,7 +377,9 @@ impl Agent for Service {
     ) -> Result<Response<ListBackupsResponse>, Status> {
         let is_operator = Caller::of_request(&request).is_none_or(|it| it.may_change_things());
         if request.get_ref().directories.is_some() && !is_operator {
-            return Err(Status::permission_denied("naming a directory needs the role operator"));
+            return Err(Status::permission_denied(
+                "listing a given directory requires the operator role",
+            ));
         }
         backups::catalog::list(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }

@@ -12,10 +12,10 @@ pub(crate) enum TaskError {
     #[error(transparent)]
     Commit(#[from] ControlError),
     /// The control state dropped the task as soon as it was committed.
-    #[error("the order is void")]
+    #[error("the task was cancelled before it started")]
     Dropped,
     /// A new leader agent cancelled the task, and plans again.
-    #[error("the order is void: another agent leads")]
+    #[error("the task was cancelled because another agent became the leader")]
     LeaderChanged,
     /// The task failed on the host, or was withdrawn. The text comes from the control log.
     #[error("{0}")]
@@ -29,7 +29,7 @@ pub(crate) enum HookError {
     Local(Box<host::TaskError>),
     #[error(transparent)]
     Remote(#[from] TaskError),
-    #[error("an agent of an earlier build does not know of hooks")]
+    #[error("an agent is too old to run hooks; upgrade all agents")]
     Unsupported,
 }
 
@@ -37,42 +37,43 @@ pub(crate) enum HookError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StepError {
     // Refusals: the step was not started.
-    #[error("hook before it")]
+    #[error("the `before` hook failed")]
     Vetoed(#[source] HookError),
-    #[error("interrupted before it began")]
+    #[error("interrupted before the step started")]
     Interrupted,
     #[error("{0} is not in the spec")]
     NotInSpec(String),
     /// R2: a node starts only in a cluster that is on record.
-    #[error("no bootstrap was prepared, so nothing is started (R2)")]
+    #[error("cannot start a node before the cluster is bootstrapped; run `etcd-manager apply`")]
     NotBootstrapped,
-    #[error("no member of {0} is recorded")]
+    #[error("no member ID is recorded for {0}")]
     NoRecordedMember(String),
-    #[error("{member}: {reason}")]
+    #[error("invalid member ID {member}: {reason}")]
     BadMemberId { member: String, reason: String },
     #[error("member {0} has never started")]
     MemberNeverStarted(MemberId),
 
     // Undecided: nothing is known against the node, and the step can be repeated.
-    #[error("it was not looked at")]
+    #[error("no host reported the state of the node")]
     NotObserved,
     #[error("{0}")]
     StatusUnknown(String),
-    #[error("the target's id is not known")]
+    #[error("the member ID of the new leader is unknown")]
     TransfereeUnknown,
-    #[error("not waited for any more: {0}")]
+    #[error("stopped waiting for {0}")]
     WaitAbandoned(String),
-    #[error("how {node} is, which is on trial, is not known: {reason}")]
+    #[error("cannot confirm the restart of {node} because its state is unknown: {reason}")]
     RestartUnconfirmed { node: String, reason: String },
-    #[error("whether it is healthy is not known: {0}")]
+    #[error("cannot tell whether the node is healthy: {0}")]
     HealthUnknown(String),
-    #[error("it is healthy, and not watched any more, {0:?} before the end")]
+    #[error("the node is healthy, but monitoring stopped {0:?} early")]
     SoakAbandoned(Duration),
     #[error(
-        "not promoted: {reason}; {left:?} from now an apply takes it out again, unless it keeps up by then"
+        "not promoted: {reason}. Unless the learner catches up within {left:?}, the next apply \
+         after that removes it"
     )]
     NotPromotedYet { reason: String, left: Duration },
-    #[error("{}; the next apply goes on with it", ErrorChain(.0))]
+    #[error("{}; the next apply continues the move", ErrorChain(.0))]
     MoveIncomplete(TaskError),
 
     // Failures.
@@ -90,29 +91,33 @@ pub(crate) enum StepError {
     NodeDown { node: String, reason: String },
     #[error("not healthy after {:.1} s: {reasons}", waited.as_secs_f64())]
     Unhealthy { waited: Duration, reasons: String },
-    #[error("not healthy while it was watched: {0}")]
+    #[error("became unhealthy while being monitored: {0}")]
     UnhealthyInSoak(String),
-    #[error("it ended while it was watched")]
+    #[error("exited while being monitored")]
     ExitedInSoak,
-    #[error("{node} does not lead after {limit:?}")]
+    #[error("{node} did not become the leader within {limit:?}")]
     LeaderNotMoved { node: String, limit: Duration },
     #[error(
-        "it has not kept up within {limit:?} (`learner-limit`): {reason}; taken out again: mend it and apply again"
+        "the learner did not catch up within {limit:?} (`learner-limit`): {reason}. It was \
+         removed; fix the cause and apply again"
     )]
     LearnerRemoved { limit: Duration, reason: String },
-    #[error("it has not kept up within {limit:?} (`learner-limit`): {reason}; not taken out")]
+    #[error(
+        "the learner did not catch up within {limit:?} (`learner-limit`): {reason}. It could not \
+         be removed"
+    )]
     LearnerNotRemoved { limit: Duration, reason: String, source: Box<Self> },
     #[error("{failure}; {start_failure}")]
     MoveAndStartFailed { failure: String, start_failure: String },
 
     // Failures that call for a rollback. `failure` is text because the control log stores it.
-    #[error("{failure}; rolled back: {node} runs with what it had before")]
+    #[error("{failure}; rolled back: {node} runs with its previous configuration")]
     RolledBack { failure: String, node: String },
-    #[error("{failure}; rolled back: {node} runs where it was before")]
+    #[error("{failure}; rolled back: {node} runs from its previous directory")]
     MoveRolledBack { failure: String, node: String },
     #[error("{failure}; not rolled back yet: another node is not healthy")]
     RollbackDeferred { failure: String },
-    #[error("{failure}; not taken back: an agent of an earlier build cannot")]
+    #[error("{failure}; not rolled back: an agent is too old to support rollbacks")]
     RollbackUnsupported { failure: String },
     #[error("{failure}; not rolled back")]
     RollbackFailed { failure: String, source: Box<Self> },

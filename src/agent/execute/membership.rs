@@ -70,21 +70,23 @@ impl Step<'_> {
                 if asked.is_ok() || votes(&client, id).await {
                     self.commit(Entry::Promoted { node: node.to_owned() }).await?;
                     self.cluster.learners.forget(id);
-                    return Ok(format!("member {id} votes"));
+                    return Ok(format!("member {id} is now a voter"));
                 }
                 why = asked.err().map(|error| ErrorChain(&error).to_string());
                 // Another may lead by now; while nobody does, the last ones are asked again.
                 client = self.voters_without("").await.unwrap_or(client);
             }
             if now >= limit || now >= self.deadline || self.should_leave() {
-                let reason = why.unwrap_or_else(|| "it has not kept up for long enough".to_owned());
+                let reason = why.unwrap_or_else(|| {
+                    "the learner has not been in sync for long enough".to_owned()
+                });
                 if now < limit {
                     let left = Duration::from_secs((limit - now).as_secs());
                     return Err(StepError::NotPromotedYet { reason, left });
                 }
                 return Err(self.evict(node, id, reason).await);
             }
-            self.progress.waiting(why.unwrap_or_else(|| format!("{node} keeps up")));
+            self.progress.waiting(why.unwrap_or_else(|| format!("{node} is in sync")));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -117,7 +119,7 @@ impl Step<'_> {
             }
         }
         self.cluster.learners.forget(id);
-        Ok(format!("member {id} is out"))
+        Ok(format!("member {id} was removed"))
     }
 
     pub(crate) async fn update_member(
@@ -128,7 +130,7 @@ impl Step<'_> {
         let id = parse(member)?;
         let client = self.voters_without("").await?;
         self.insist(|| client.member_update(id, peer_urls)).await?;
-        Ok(format!("member {id} is at {}", peer_urls.join(",")))
+        Ok(format!("member {id} now has the peer URLs {}", peer_urls.join(",")))
     }
 
     /// R4, R10, R12: ends the process of a node that is no member, renames its dirs, and forgets what it was.
@@ -159,7 +161,7 @@ impl Step<'_> {
         let wal_dir = record.wal_dir.or_else(|| Some(text(spec?.wal_dir.as_deref()?)));
         let place = self.order(node, Task::Archive { data_dir, wal_dir, label }).await?;
         let archived = Some(place).filter(|place| !place.is_empty());
-        let told = archived.clone().unwrap_or_else(|| "there was no data".to_owned());
+        let told = archived.clone().unwrap_or_else(|| "no data to archive".to_owned());
         Ok((archived, told))
     }
 
@@ -178,8 +180,7 @@ impl Step<'_> {
             if !is_settling(&error) || Instant::now() >= deadline || self.should_leave() {
                 return Err(error.into());
             }
-            self.progress
-                .waiting("waiting until all members have been connected for a while".to_owned());
+            self.progress.waiting("waiting until etcd considers all members connected".to_owned());
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

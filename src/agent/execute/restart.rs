@@ -92,7 +92,7 @@ impl Step<'_> {
         let launch = launch_of(&seen);
         if launch.as_ref().is_some_and(|launch| launch.changes(&trial.before).is_empty()) {
             self.end_trial(node, TrialEnd::Void).await?;
-            return Ok("it was not tried yet".to_owned());
+            return Ok("the node still runs with its previous configuration".to_owned());
         }
         let end = match launch {
             Some(_) => self.prove(node, trial.soak_ms).await,
@@ -127,7 +127,9 @@ impl Step<'_> {
         if !self.cluster.control.state().group.understands(3) {
             return Err(StepError::RollbackUnsupported { failure });
         }
-        self.progress.note(format!("{node}: {failure}; it goes back to what ran before")).await;
+        self.progress
+            .note(format!("{node}: {failure}; rolling back to the previous configuration"))
+            .await;
         self.end_trial(node, TrialEnd::Failed { reason: failure.clone() }).await?;
         self.go_back(node, before, failure).await
     }
@@ -255,7 +257,7 @@ impl Step<'_> {
             if now >= self.deadline || self.should_leave() {
                 return Err(Failure::Cut(StepError::SoakAbandoned(left)));
             }
-            self.progress.waiting(format!("watching {node} for {left:?} more"));
+            self.progress.waiting(format!("monitoring {node} for another {left:?}"));
             tokio::time::sleep(WAIT_PAUSE.min(left.max(Duration::from_millis(1)))).await;
         }
     }
@@ -283,7 +285,7 @@ impl Step<'_> {
             Err(Failure::Node(failure)) if was_healthy => ErrorChain(&failure).to_string(),
             Err(Failure::Node(reason) | Failure::Cut(reason)) => return Err(reason),
         };
-        self.progress.note(format!("{node}: {failure}; its data goes back")).await;
+        self.progress.note(format!("{node}: {failure}; moving its data back")).await;
         let late = self.late();
         let back = async {
             late.carry(node, &relocation.reversed()).await?;

@@ -61,11 +61,7 @@ impl Clocks {
             return;
         };
         if ahead.abs() > APART_MAX_MS && !was_apart {
-            tracing::warn!(
-                host,
-                ahead_ms = ahead,
-                "the clocks of that host and of this one differ"
-            );
+            tracing::warn!(host, ahead_ms = ahead, "clock skew between this host and another");
         }
         seen.insert(host.to_owned(), (now, ahead));
     }
@@ -106,8 +102,8 @@ fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
             let by = humantime::format_duration(Duration::from_millis(by));
             let where_to = if ahead > 0 { "ahead of" } else { "behind" };
             format!(
-                "the clock of {host} is {by} {where_to} the others': certificates, maintenance windows and the \
-                 times of events go by it; set it (NTP)"
+                "the clock of {host} is {by} {where_to} the other hosts. This affects \
+                 certificates, maintenance windows and event times; synchronize it with NTP"
             )
         })
         .collect()
@@ -149,7 +145,7 @@ mod tests {
         assert!(judged(&[("b", 1000), ("c", -1000)]).is_empty(), "a second is not worth a word");
         let one = judged(&[("b", 5040), ("c", 10)]);
         assert_eq!(one.len(), 1);
-        assert!(one[0].contains("the clock of b is 5s ahead of the others'"), "{one:?}");
+        assert!(one[0].contains("the clock of b is 5s ahead of the other hosts"), "{one:?}");
         let own = judged(&[("b", 7000), ("c", 7100)]);
         assert_eq!(own.len(), 1);
         assert!(own[0].contains("the clock of a is 7s behind"), "{own:?}");

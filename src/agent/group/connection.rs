@@ -77,7 +77,8 @@ impl Open {
             let judged = (entry.judge)();
             if let Err(reason) = &judged {
                 tracing::warn!(
-                    "connection with {} closed, it is not trusted any more: {reason}",
+                    "closed the connection with {} because its certificate is no longer trusted: \
+                     {reason}",
                     entry.who
                 );
             }
@@ -115,7 +116,10 @@ impl HeldIo {
         }
         // A receiver that has given its word must not be asked again.
         *closed = oneshot::channel().1;
-        Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is not trusted any more"))
+        Err(io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "the certificate is no longer trusted",
+        ))
     }
 }
 
@@ -221,7 +225,7 @@ impl<'a> Target<'a> {
 
 /// An agent's address cannot be parsed.
 #[derive(Debug, thiserror::Error)]
-#[error("{address:?} is not HOST:PORT: {reason}")]
+#[error("invalid agent address {address:?}, expected HOST:PORT: {reason}")]
 pub struct AddressError {
     address: String,
     reason: String,
@@ -263,7 +267,7 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
     let io = timeout(HANDSHAKE_MAX, tls.connect(name, io)).await;
     let io = io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?.map_err(in_words)?;
     let leaf = io.peer_certificates().first().and_then(|der| Certificate::parse(der).ok());
-    let shown = leaf.ok_or_else(|| io::Error::other("it shows no certificate"))?;
+    let shown = leaf.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
     check_identity(shown, target.host).map_err(io::Error::other)?;
     let (tls, name, chain) = (tls.clone(), name.to_owned(), io.peer_certificates().to_vec());
     let judge = move || tls.still_trusts(&name, &chain).map_err(Into::into);
@@ -274,7 +278,10 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
 fn in_words(error: io::Error) -> io::Error {
     let text = error.to_string();
     if text.contains("corrupt message") || text.contains("InvalidContentType") {
-        return io::Error::new(error.kind(), "it answers in plain text, and TLS was asked for");
+        return io::Error::new(
+            error.kind(),
+            "the server uses plain text, but TLS is configured here",
+        );
     }
     error
 }
@@ -294,9 +301,9 @@ fn check_identity(shown: Certificate, host: &str) -> Result<(), IdentityError> {
 /// The server's certificate is trusted, but belongs to someone else.
 #[derive(Debug, thiserror::Error)]
 enum IdentityError {
-    #[error("its certificate ({subject}) is not an agent's")]
+    #[error("the server's certificate ({subject}) does not have the agent role")]
     NotAnAgent { subject: String },
-    #[error("it is the agent of {found} by its certificate ({subject}), not of {expected}")]
+    #[error("the server's certificate ({subject}) belongs to the agent on {found}, not {expected}")]
     OtherHost { subject: String, found: String, expected: String },
 }
 

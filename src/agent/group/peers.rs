@@ -38,13 +38,13 @@ const PATIENT_LOOK: u32 = 8;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     // The call was not made.
-    #[error("this agent is alone")]
+    #[error("an embedded agent cannot reach other hosts")]
     Embedded,
-    #[error("this agent is in no group")]
+    #[error("this agent is not in a control group")]
     NoGroup,
-    #[error("no agent leads")]
+    #[error("the agents have no leader")]
     NoLeader,
-    #[error("its address is not known")]
+    #[error("the agent's address is unknown")]
     NoAddress,
     #[error(transparent)]
     BadAddress(#[from] AddressError),
@@ -68,7 +68,7 @@ pub(crate) enum PeerError {
     /// Any other gRPC status, including a lost connection.
     #[error("{0}")]
     Failed(String),
-    #[error("its response is not understood: {0}")]
+    #[error("cannot parse the agent's response: {0}")]
     Decode(serde_json::Error),
 }
 

@@ -192,7 +192,7 @@ impl Findings {
             Err(error) => Err(ErrorChain(&error).to_string()),
         };
         found.unwrap_or_else(|error| {
-            tracing::error!("{FILE}: {error}");
+            tracing::error!("cannot read {FILE}: {error}");
             Self { must_choose: true, ..Self::default() }
         })
     }
@@ -309,33 +309,41 @@ impl Superseded {
     fn explain(&self, successor: Successor, told: &GreetResponse) -> String {
         let GreetResponse { host, group, cluster_id, .. } = told;
         let must_choose = self.must_choose();
-        let joins = format!("this host joins them by itself if the spec on {host} names it");
+        let joins = format!("This host joins automatically if the spec on {host} lists it");
         match successor {
             Successor::Ahead => {
                 format!(
-                    "{host} has a later lineage of this cluster: this agent has yet to read of it"
+                    "{host} has a later epoch of this cluster; this agent has not received it \
+                     through the control log yet"
                 )
             }
             Successor::Agents if must_choose => format!(
-                "the agents went on without this one, as group {group:x} on {host}, and this side was in use since. `etcd-manager \
-                 control recover` here has its agents join; what they decided counts no more"
+                "split control group: {host} belongs to a newer group ({group:x}), but this \
+                 host's group has also been in use. To join the newer group, run `etcd-manager \
+                 control recover` here. This discards the local group's decisions"
             ),
             Successor::Agents => {
                 format!(
-                    "the agents went on without this one, as group {group:x} on {host}: {joins}"
+                    "the control group was re-formed without this host (group {group:x} on \
+                     {host}). {joins}"
                 )
             }
             Successor::Lineage if !self.gives_way_to(told) => format!(
-                "{host} has another lineage of this cluster (cluster id {cluster_id:x}), which serves nobody now. When it does, the nodes \
-                 here stop: wipe {host}, or keep it off"
+                "{host} has a recovered copy of this cluster (cluster ID {cluster_id:x}) that is \
+                 not serving clients. If it starts serving, the nodes here will stop. To prevent \
+                 that, wipe {host} or keep it powered off"
             ),
             Successor::Lineage if must_choose => format!(
-                "the cluster went on without this host, with cluster id {cluster_id:x} on {host}, and both have served clients. The nodes here \
-                 are stopped. `etcd-manager control recover` here ends this side: it joins the other, if the spec on {host} names this host, and its \
-                 data goes into the archive. To keep this side, wipe the hosts of the other, or switch them off and restart the agents here"
+                "split cluster: the cluster was recovered without this host (cluster ID \
+                 {cluster_id:x} on {host}), and both sides have served clients. The nodes here \
+                 are stopped. To keep the other side, run `etcd-manager control recover` here: \
+                 this host's data is archived, and it joins if the spec on {host} lists it. To \
+                 keep this side, wipe or power off the other side's hosts and restart the agents \
+                 here"
             ),
             Successor::Lineage => format!(
-                "the cluster went on without this host, with cluster id {cluster_id:x} on {host}. The nodes here stay down, and {joins}"
+                "the cluster was recovered without this host (cluster ID {cluster_id:x} on \
+                 {host}), so the nodes here stay stopped. {joins}"
             ),
         }
     }
@@ -352,7 +360,7 @@ impl Superseded {
             .map_err(io::Error::other)
             .and_then(|bytes| disk::replace_checked(&*self.disk, &self.file, &bytes));
         if let Err(error) = written {
-            tracing::error!("{FILE} cannot be written: {error}");
+            tracing::error!("cannot write {FILE}: {error}");
         }
     }
 }

@@ -147,7 +147,10 @@ impl PeerSender {
             let sent = self.carry(std::mem::take(&mut batch)).await;
             self.note(sent.as_ref().err());
             if let Err(reason) = &sent {
-                tracing::debug!(to = format_args!("{:x}", self.to), "not sent: {reason}");
+                tracing::debug!(
+                    to = format_args!("{:x}", self.to),
+                    "cannot send Raft messages: {reason}"
+                );
                 self.control.report(self.to, None);
             }
             for _ in 0..snapshots {
@@ -166,7 +169,7 @@ impl PeerSender {
         if self.turned_away.swap(is_turned_away, Ordering::Relaxed) != is_turned_away
             && let Some(reason) = refused
         {
-            tracing::warn!("the other agents do not know this one: {reason}");
+            tracing::warn!("the other agents reject this one as a non-member: {reason}");
         }
     }
 

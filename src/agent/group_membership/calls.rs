@@ -126,7 +126,8 @@ impl Caller {
         let call = path.rsplit('/').next().unwrap_or_default().to_lowercase();
         let role = self.role.map_or_else(|| "no role".to_owned(), |role| format!("role {role}"));
         Err(Status::permission_denied(format!(
-            "the certificate of {} has {role}, and {call} needs {needed}: `etcd-manager pki issue` makes one (docs/pki.md)",
+            "the certificate of {} has {role}, but {call} requires role {needed}. Create a \
+             certificate with `etcd-manager pki issue`",
             self.name
         )))
     }
@@ -142,7 +143,7 @@ impl Caller {
     /// `PermissionDenied` if its certificate names none.
     pub(crate) fn host(&self) -> Result<&str, Status> {
         let host = self.host.as_deref().filter(|_| self.role == Some(Role::Agent));
-        let none = || format!("the certificate of {} names no host", self.name);
+        let none = || format!("the certificate of {} does not name a host", self.name);
         host.ok_or_else(|| Status::permission_denied(none()))
     }
 
@@ -194,7 +195,7 @@ where
         let judged = match caller {
             Some(Some(caller)) => caller.may(request.uri().path(), &*self.membership_of),
             Some(None) => Ok(()),
-            None => Err(Status::permission_denied("who calls is not known")),
+            None => Err(Status::permission_denied("cannot identify the caller")),
         };
         match judged {
             Ok(()) => Either::Left(self.inner.call(request)),
@@ -268,7 +269,7 @@ pub(crate) async fn judge(
     match members(cluster, group).iter().find(|contact| contact.member == member) {
         Some(known) if bare(&known.host) == host => Ok(()),
         Some(known) => Err(Status::permission_denied(format!(
-            "agent {member:x} is that of {}, and the certificate is that of {host}",
+            "agent {member:x} belongs to {}, but the caller's certificate is for {host}",
             known.host
         ))),
         // The host's agent may have lost its records, and be another member now.
@@ -284,11 +285,16 @@ fn refusal(host: &str, call: &str, membership: Membership) -> Status {
     let call = call.to_lowercase();
     match membership {
         Membership::NoGroup => GroupRefusal::NoGroup
-            .status(Code::PermissionDenied, |phrase| format!("{phrase}, so {call} is not for it")),
-        Membership::Member => Status::permission_denied(format!("{call} is not for agents")),
+            .status(Code::PermissionDenied, |phrase| format!("{call} request refused: {phrase}")),
+        Membership::Member => Status::permission_denied(format!(
+            "{call} request refused: not allowed with an agent certificate"
+        )),
         Membership::Awaited | Membership::Stranger => {
             GroupRefusal::NotAMember.status(Code::PermissionDenied, |phrase| {
-                format!("the agent of {host} {phrase} (any more, or yet), so {call} is not for it")
+                format!(
+                    "{call} request refused: the agent of {host} {phrase}; it was removed or has \
+                     not joined yet"
+                )
             })
         }
     }
@@ -307,7 +313,9 @@ pub(crate) fn speaks_for_itself<'a>(
     if named.any(|named| bare(named) == host) {
         return Ok(());
     }
-    Err(Status::permission_denied(format!("{host} speaks for itself only, and is not named here")))
+    Err(Status::permission_denied(format!(
+        "request refused: it comes from {host}, but lists only other hosts"
+    )))
 }
 
 #[cfg(test)]
@@ -354,7 +362,10 @@ mod tests {
         let reader = Caller { name: "CN=bob".to_owned(), role: Some(Role::Reader), host: None };
         let refused = reader.may("/agentpb.Agent/Apply", &|_| Membership::Member).unwrap_err();
         let text = refused.message();
-        assert!(text.contains("CN=bob has role reader, and apply needs operator"), "{text}");
+        assert!(
+            text.contains("CN=bob has role reader, but apply requires role operator"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -10,11 +10,11 @@ use crate::{cluster::Cluster, group::connection::Target};
 
 /// Longest wait for the entries that are missing here.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
-const LET_GO: &str = "this agent is not in the group any more, since the spec has no node on its host: \
-    ask another with --agent";
+const LET_GO: &str = "this agent was removed from the control group because the spec has no node on its host; use \
+     `--agent` to ask another one";
 /// What every answer says while the agents cannot decide anything.
-pub(crate) const NO_QUORUM: &str = "the agents have no quorum: nodes run on and are restarted when \
-    they crash, but nothing can be changed until a majority of the agents answers";
+pub(crate) const NO_QUORUM: &str = "the agents have no quorum: nodes keep running and are restarted if they crash, but nothing \
+     can be changed until a majority of the agents is reachable";
 
 /// Whether the log, as far as it came here, says so, or the others do.
 fn was_let_go(cluster: &Cluster) -> bool {
@@ -54,14 +54,15 @@ pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), StaleState> {
     };
     let state = cluster.control.state();
     let (Some(agent), Some(group)) = (state.group.agents.get(&leader), &cluster.group) else {
-        return Err(old("the agent that leads is not known here yet"));
+        return Err(old("it does not know the leader agent yet"));
     };
     let greeting = group.peers.greet(Target::of_record(agent)).await;
-    let greeting = greeting
-        .map_err(|reason| old(&format!("the agent of {}, which leads: {reason}", agent.host)))?;
+    let greeting = greeting.map_err(|reason| {
+        old(&format!("the leader agent on {} is unreachable: {reason}", agent.host))
+    })?;
     let caught_up = cluster.control.applied(greeting.applied);
     let waited = tokio::time::timeout(CATCH_UP_MAX, caught_up).await;
-    waited.map_err(|_elapsed| old("it has not caught up with the other agents"))
+    waited.map_err(|_elapsed| old("it has not caught up with the leader agent"))
 }
 
 fn old(reason: &str) -> StaleState {

@@ -17,14 +17,19 @@ use crate::{
 /// The control group could not be formed. Each attempt starts from scratch, so all can be retried.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormError {
-    #[error("this agent's host is {own:?}, and the spec has {hosts}")]
+    #[error(
+        "this agent's host {own:?} is not in the spec, which lists {hosts}. Correct `host` in \
+         agent.toml or in the spec"
+    )]
     HostNotInSpec { own: String, hosts: String },
     /// The existing group admits this agent, or tells it to begin.
     #[error(
-        "the agent of {host} ({address}) is in group {group:x} already; it must admit this one: apply there. If most agents have lost their state, run `etcd-manager control recover`"
+        "the agent on {host} ({address}) is already in control group {group:x}; run apply there \
+         to add this host. If most agents have lost their state, run `etcd-manager control \
+         recover`"
     )]
     GroupExists { host: String, address: String, group: u64 },
-    #[error("the first apply needs the agents of all hosts, and not all are there: {}", .0.join("; "))]
+    #[error("the first apply needs the agents on all hosts, but some are unavailable: {}", .0.join("; "))]
     AgentsMissing(Vec<String>),
     #[error(transparent)]
     Peer(#[from] PeerError),
@@ -136,7 +141,7 @@ pub(crate) async fn form_group(
         local.begin(record.clone()).map_err(JoinError::Refused)
     };
     group.change_local_agent(&cluster.control, by_all).await?;
-    tracing::info!("formed group {:x} of {} agents", record.group, record.members.len());
+    tracing::info!("formed control group {:x} with {} agents", record.group, record.members.len());
     begin_all(cluster, group).await;
     // All are there and nobody leads yet.
     cluster.control.campaign();
@@ -152,7 +157,7 @@ pub(crate) async fn begin_all(cluster: &Cluster, group: &AgentGroup) {
         async move {
             let begun = group.peers.begin(Target::of(member), proposal).await;
             if let Err(reason) = begun {
-                tracing::debug!("{} does not begin: {reason}", member.host);
+                tracing::debug!("cannot tell {} that the group is formed: {reason}", member.host);
             }
         }
     });
@@ -192,12 +197,13 @@ async fn greet_all(
             }
             Ok(greeting) if is_barred(&greeting) => {
                 missing.push(format!(
-                    "{host} ({address}) has lost its records (see `etcd-manager status` there)"
+                    "{host} ({address}) has lost its control state (run `etcd-manager status` \
+                     there)"
                 ));
             }
             Ok(greeting) => {
                 missing.push(format!(
-                    "{address} is the agent of {:?}, not of {host:?}",
+                    "the agent at {address} has the host name {:?}, expected {host:?}",
                     greeting.host
                 ));
             }

@@ -41,7 +41,10 @@ const LAG_MAX: u64 = 10;
 
 /// The removal of a lost host's agent was not committed in time. It can be retried.
 #[derive(Debug, thiserror::Error)]
-#[error("the agents do not agree that those of lost hosts leave")]
+#[error(
+    "timed out removing the lost hosts from the control group. Check that a majority of the \
+     agents is running, then try again"
+)]
 pub(crate) struct DismissTimeout;
 
 /// Runs for the agent's life.
@@ -97,19 +100,21 @@ fn of_returned(own: Option<&Lineage>, told: &GreetResponse, is_named: bool) -> S
     let is_same = own.is_some_and(|own| own.cluster_id().get() == told.cluster_id);
     let harm = if told.must_choose {
         format!(
-            "It may have what is only there: `etcd-manager status` on {host} tells how to choose"
+            "It may hold changes that exist nowhere else; run `etcd-manager status` on {host} \
+             for the options"
         )
     } else if is_named && (is_same || told.keeps_nodes_down) {
-        "It joins by itself".to_owned()
+        "It will rejoin automatically".to_owned()
     } else if is_same || told.keeps_nodes_down {
-        "It does no harm, and the spec does not name it: wipe it, or switch it off".to_owned()
+        "It is harmless, and the spec does not list it; wipe it or power it off".to_owned()
     } else {
         format!(
-            "What runs there may be a second cluster: `etcd-manager status` on {host} tells more"
+            "It may be running a second cluster; run `etcd-manager status` on {host} for details"
         )
     };
     format!(
-        "{host} answers, and was left behind when the agents or the cluster went on without it. {harm}"
+        "{host} is reachable again, but the cluster or the control group was recovered without \
+         it. {harm}"
     )
 }
 
@@ -139,7 +144,10 @@ async fn register(cluster: &Cluster, group: &AgentGroup) {
     let AgentRecord { host, address, build, entry_version } = own;
     let entry = Entry::Agent { member, host, address, build, entry_version };
     if let Err(error) = cluster.control.commit(entry).await {
-        tracing::debug!("not registered: {}", base::ErrorChain(&error));
+        tracing::debug!(
+            "cannot update this agent's record in the control log: {}",
+            base::ErrorChain(&error)
+        );
     }
 }
 
@@ -164,7 +172,10 @@ async fn keep_group(
             continue;
         };
         if greeting.host != *host {
-            tracing::warn!("{address} is the agent of {:?}, not of {host:?}", greeting.host);
+            tracing::warn!(
+                "the agent at {address} has the host name {:?}, expected {host:?}",
+                greeting.host
+            );
             continue;
         }
         if greeting.standing() == Standing::Seated && gives_way(&state, &greeting, number) {
@@ -187,7 +198,10 @@ async fn keep_group(
         match known {
             Some((member, _)) if member != greeting.member && answering.is_some() => {}
             Some((member, _)) if member != greeting.member => {
-                tracing::warn!("the agent of {host} lost its records: agent {member:x} leaves");
+                tracing::warn!(
+                    "the agent on {host} has lost its control state; removing its old identity \
+                     {member:x} from the control group"
+                );
                 return cluster.control.propose_change(removal(member));
             }
             Some((member, agent)) => {
@@ -225,7 +239,10 @@ async fn dismiss_unwanted(
         && holds_no_member(cluster, spec, &agent.host, &|_| true, silent).await
         && is_idle(cluster)
     {
-        tracing::info!("the agent of {} leaves: the spec has no node there", agent.host);
+        tracing::info!(
+            "removing the agent on {} from the control group: the spec has no node there",
+            agent.host
+        );
         return cluster.control.propose_change(removal(*member));
     }
     // Not by the name in its file: that counts once the spec has it.
@@ -265,10 +282,10 @@ fn gives_way(state: &ControlState, told: &GreetResponse, number: u64) -> bool {
 
 /// Tells an agent that is still in a group that was given up that this one is in its place.
 async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u64) {
-    let reason = format!("group {number:x} is in its place");
+    let reason = format!("replaced by group {number:x}");
     if let Err(refused) = group.peers.give_up(target, former, &reason, false).await {
         let host = target.host;
-        tracing::debug!("the agent of {host} stays in group {former:x}: {refused}");
+        tracing::debug!("the agent on {host} stays in group {former:x}: {refused}");
     }
 }
 
@@ -306,7 +323,10 @@ fn hand_over(cluster: &Cluster, state: &ControlState, wanted: &BTreeSet<&str>) {
             && is_caught_up(cluster, state, **member)
     });
     if let Some((member, agent)) = heir {
-        tracing::info!("the spec has no node here: the agent of {} leads from now on", agent.host);
+        tracing::info!(
+            "the spec has no node on this host; transferring leadership to the agent on {}",
+            agent.host
+        );
         cluster.control.hand_over(*member);
     }
 }
@@ -317,15 +337,26 @@ fn wanted_address(host: &str, group: &AgentGroup, spec: &ClusterSpec) -> Option<
 
 fn admit(cluster: &Cluster, greeting: &GreetResponse, address: String, number: u64) {
     if greeting.standing() == Standing::Seated && greeting.group != number {
-        tracing::warn!("the agent of {} is in group {:x}", greeting.host, greeting.group);
+        tracing::warn!(
+            "cannot add the agent on {}: it belongs to another control group ({:x})",
+            greeting.host,
+            greeting.group
+        );
         return;
     }
     if greeting.entry_version < cluster.control.state().entry_version {
         let (host, build) = (&greeting.host, &greeting.version);
-        tracing::warn!("the agent of {host} is build {build}, too old for this group: upgrade it");
+        tracing::warn!(
+            "cannot add the agent on {host}: version {build} is too old for this control group; \
+             upgrade it"
+        );
         return;
     }
-    tracing::info!("admits the agent of {} as {:x}", greeting.host, greeting.member);
+    tracing::info!(
+        "adding the agent on {} to the control group as {:x}",
+        greeting.host,
+        greeting.member
+    );
     let contact = Contact { member: greeting.member, host: greeting.host.clone(), address };
     cluster.control.propose_change(addition(&contact, false));
 }
@@ -333,10 +364,10 @@ fn admit(cluster: &Cluster, greeting: &GreetResponse, address: String, number: u
 /// It cannot say so itself: nobody answers it before they know where it is.
 async fn rename(cluster: &Cluster, greeting: GreetResponse, address: String) {
     let GreetResponse { member, host, version: build, entry_version, .. } = greeting;
-    tracing::info!("agent {member:x} is that of {host} from now on");
+    tracing::info!("renaming the host of agent {member:x} to {host}");
     let entry = Entry::Agent { member, host, address, build, entry_version };
     if let Err(error) = cluster.commit_as_leader(entry).await {
-        tracing::warn!("agent {member:x}: {}", base::ErrorChain(&error));
+        tracing::warn!("cannot rename the host of agent {member:x}: {}", base::ErrorChain(&error));
     }
 }
 
@@ -349,7 +380,7 @@ async fn enlist(
 ) {
     let contacts = contacts(&cluster.control.state());
     if let Err(reason) = group.peers.enlist(target, number, member, &contacts).await {
-        tracing::warn!("{} does not join the group: {reason}", target.address);
+        tracing::warn!("cannot add {} to the control group: {reason}", target.address);
     }
 }
 
@@ -395,11 +426,11 @@ async fn holds_no_member(
         return false;
     }
     for (name, record) in state.nodes.iter().filter(is_theirs) {
-        let dir = record.data_dir.as_deref().unwrap_or("its data dir");
-        let place = Some(format!("{dir} on {host}, which does not answer"));
+        let dir = record.data_dir.as_deref().unwrap_or("its data directory");
+        let place = Some(format!("{dir} on {host}, which is unreachable"));
         let entry = Entry::Left { node: name.clone(), archived: place };
         if let Err(error) = cluster.commit_as_leader(entry).await {
-            tracing::warn!("{name}: {}", base::ErrorChain(&error));
+            tracing::warn!("cannot record the removal of {name}: {}", base::ErrorChain(&error));
             return false;
         }
     }

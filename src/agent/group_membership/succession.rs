@@ -27,20 +27,21 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The control group was not re-formed, or this agent did not leave it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReformError {
-    #[error("one agent has all nodes of this cluster: there is no majority to lose")]
+    #[error("this cluster has a single embedded agent, so there is no control group to recover")]
     Embedded,
-    #[error("the agent of {0} answers, so it is not off")]
+    #[error("{0} is not lost: its agent is reachable")]
     AgentReachable(String),
-    #[error("{host} answers at {address}, so it is not off: start its agent")]
+    #[error("{host} is not lost: it responds at {address}. Start its agent")]
     HostReachable { host: String, address: String },
-    #[error("another agent has a newer log: ask that one")]
+    #[error("another agent has a newer control log; run the command there")]
     NewerLogElsewhere,
-    #[error("a majority of the agents answers")]
+    #[error("the control group still has a quorum")]
     HasQuorum,
     #[error("{}", .0.join("; "))]
     Blocked(Vec<String>),
     #[error(
-        "this side has something that the other lacks, so a person chooses: etcd-manager status"
+        "this side has changes that the other side lacks, so an operator must choose one; see \
+         `etcd-manager status`"
     )]
     OperatorMustChoose,
     #[error(transparent)]
@@ -83,8 +84,9 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
         let verdict = match answer {
             Ok(_) => Verdict::Join(why),
             Err(silent) => Verdict::Wait(vec![format!(
-                "the agent of {host}, where the cluster went on, does not answer ({silent}): start it. Or keep this side: see that {host} stays \
-                 off, and restart the agents here"
+                "the agent on {host}, which has the recovered cluster, is unreachable \
+                 ({silent}). Start it to join that side. To keep this side instead, keep {host} \
+                 powered off and restart the agents here"
             )]),
         };
         let (addresses, voters) = (BTreeMap::new(), BTreeMap::new());
@@ -101,7 +103,7 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
     if let Some(unknown) = asked.confirm_lost.iter().find(|host| !addresses.contains_key(*host)) {
         let hosts = Vec::from_iter(addresses.keys().map(String::as_str)).join(", ");
         return Err(Status::not_found(format!(
-            "no agent of this cluster is on host {unknown:?}; they are on: {hosts}"
+            "unknown host {unknown:?}; the agents are on: {hosts}"
         )));
     }
     let state = cluster.control.state();
@@ -152,7 +154,9 @@ async fn ask(
     };
     let is_it = known == Some(told.member);
     if !is_it && told.host != target.host {
-        return Voter::Silent { reason: format!("the agent there is that of {:?}", told.host) };
+        return Voter::Silent {
+            reason: format!("the agent at that address has the host name {:?}", told.host),
+        };
     }
     match told.standing() {
         _ if told.entry_version < RECOVERY_VERSION => Voter::Outdated { build: told.version },
@@ -237,16 +241,20 @@ impl Found {
         let agents = self.voters.values().map(|(host, voter)| {
             let (state, reason) = match voter {
                 Voter::Answers { last: (term, index) } => {
-                    ("answers", format!("its log ends at term {term}, index {index}"))
+                    ("answers", format!("control log ends at term {term}, index {index}"))
                 }
-                Voter::Replaced => ("replaced", "it has lost its records".to_owned()),
+                Voter::Replaced => ("replaced", "has lost its control state".to_owned()),
                 Voter::Readmitted => {
-                    ("elsewhere", "it is in this group as another member".to_owned())
+                    ("elsewhere", "has rejoined this group under a new identity".to_owned())
                 }
-                Voter::Outdated { build } => ("outdated", format!("it is of build {build}")),
-                Voter::InGroup { group, .. } => ("elsewhere", format!("it is in group {group:x}")),
+                Voter::Outdated { build } => {
+                    ("outdated", format!("runs version {build}, which is too old"))
+                }
+                Voter::InGroup { group, .. } => {
+                    ("elsewhere", format!("belongs to group {group:x}"))
+                }
                 Voter::Silent { reason } => ("silent", reason.clone()),
-                Voter::Lost => ("lost", "off for good, by a person's word".to_owned()),
+                Voter::Lost => ("lost", "confirmed as permanently lost".to_owned()),
             };
             AgentView { host: host.clone(), state, reason }
         });
@@ -298,15 +306,19 @@ impl View {
             .map(|AgentView { host, state, reason }| format!("{host:<30}{state}: {reason}\n"));
         let verdict = match &self.successor {
             Some(host) => format!(
-                "the agent of {host} begins the next group, and the others that answer join it"
+                "Plan: the agent on {host} starts a new control group from its log, and the \
+                 other reachable agents join it."
             ),
             None if matches!(verdict, Verdict::Majority) => {
-                "a majority of the agents answers: there is nothing to recover".to_owned()
+                "The control group has a quorum; there is nothing to recover.".to_owned()
             }
-            None => format!("not possible now; in the way:\n  {}", self.unblocked_by.join("\n  ")),
+            None => format!(
+                "The control group cannot be recovered yet:\n  {}",
+                self.unblocked_by.join("\n  ")
+            ),
         };
         let agents: String = agents.collect();
-        format!("group {} of the agents\n\n{agents}\n{verdict}\n", self.group)
+        format!("Control group {}\n\n{agents}\n{verdict}\n", self.group)
     }
 }
 
@@ -322,7 +334,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
         Verdict::Join(_) => {
-            let reason = "a person chose the cluster that went on without it".to_owned();
+            let reason = "an operator chose the side that was recovered without it".to_owned();
             let others = calls::members(cluster, group);
             let others = others.iter().filter(|other| other.member != found.own);
             // One that does not hear of it now is asked for a choice of its own; those that went on are in another group.
@@ -335,7 +347,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
             });
             for refused in join_all(told).await.into_iter().filter_map(Result::err) {
                 tracing::warn!(
-                    "another agent of this side does not join the others yet: {refused}"
+                    "cannot tell another agent of this group to join the recovered side: {refused}"
                 );
             }
             return decide(cluster, group, found.group, false, reason).map_err(Status::from);
@@ -348,8 +360,8 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
         Verdict::Wait(obstacles) => return Err(ReformError::Blocked(obstacles.clone()).into()),
     }
     let reason = match asked.confirm_lost.as_slice() {
-        [] => "most of its agents have lost their records".to_owned(),
-        hosts => format!("{} confirmed to be off for good", hosts.join(", ")),
+        [] => "most of its agents have lost their control state".to_owned(),
+        hosts => format!("{} confirmed as permanently lost", hosts.join(", ")),
     };
     decide(cluster, group, found.group, true, reason).map_err(Status::from)
 }

@@ -42,7 +42,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
             match own.note() {
                 Some(why) => tracing::error!("{why}"),
                 None if before > Some(Successor::Ahead) => {
-                    tracing::warn!("what went on without this agent is gone, or has taken it in");
+                    tracing::warn!(
+                        "this host is no longer superseded: the newer group is gone, or this \
+                         agent has joined it"
+                    );
                 }
                 None => {}
             }
@@ -97,7 +100,7 @@ async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
         && state.group.understands(RECOVERY_VERSION)
         && let Err(error) = cluster.control.commit(Entry::EpochUsed { epoch }).await
     {
-        tracing::debug!("epoch {epoch} is not on record yet: {}", ErrorChain(&error));
+        tracing::debug!("cannot record epoch {epoch} as used: {}", ErrorChain(&error));
     }
 }
 
@@ -106,7 +109,7 @@ async fn stop_nodes(cluster: &Arc<Cluster>) {
     cluster.host.supervise_nodes(cluster.spec().ok().flatten().as_deref()).await;
     let stops = cluster.host.nodes().into_iter().map(|(name, node)| async move {
         if let Err(reason) = node.supervisor.stop().await {
-            tracing::error!("{name}: not stopped: {reason}");
+            tracing::error!("cannot stop {name}: {reason}");
         }
     });
     join_all(stops).await;

@@ -72,11 +72,12 @@ pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<Certifi
 /// What else is wrong with the agent, though it runs.
 pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
     let unused = group.peers.fault();
-    let unused =
-        unused.map(|why| format!("its new certificates are not in use, the old ones stay: {why}"));
+    let unused = unused
+        .map(|why| format!("cannot use the new certificates, so the old ones stay in use: {why}"));
     let unserved = group.unserved.lock().clone();
-    let unserved = unserved.map(|why| format!("no other agent reaches it: {why}"));
-    let lost = group.file.fault().map(|why| format!("it would not start again: {why}"));
+    let unserved = unserved.map(|why| format!("other agents cannot reach this one: {why}"));
+    let lost =
+        group.file.fault().map(|why| format!("the agent would fail at its next start: {why}"));
     let refused = group.refused_edit.lock().clone();
     let returned = group.returned.lock().clone().into_values();
     let clones = group.clones.suspects.lock().clone().into_values();

@@ -15,7 +15,8 @@ const RIGHTS_SEEN: Duration = Duration::from_secs(3);
 /// A node has exited after every start for this request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it ended after each of {STARTS_MAX} starts: {last_exit} (etcd-manager status says what helps)"
+    "the node exited after each of {STARTS_MAX} starts: {last_exit}. See `etcd-manager status` \
+     for advice"
 )]
 pub(crate) struct KeepsExiting {
     last_exit: String,
@@ -83,7 +84,7 @@ impl Active {
         }
         let ended = match observation.node(node).map(|node| &node.process) {
             Some(Fact::Known(Process::Stopped { ended: Some(ended) })) => ended,
-            _ => "nobody saw how",
+            _ => "cause unknown",
         };
         Err(KeepsExiting { last_exit: ended.to_owned() })
     }

@@ -18,7 +18,7 @@ use crate::{
 
 /// What `destroy` ends with.
 pub(crate) const DESTROYED: &str =
-    "destroyed; all data is in the archives (etcd-manager archives list --all-hosts)";
+    "destroyed; all data is archived (see `etcd-manager archives list --all-hosts`)";
 
 /// Journals the intent, does it, journals the outcome.
 pub(crate) async fn carry_out(
@@ -49,7 +49,7 @@ pub(crate) async fn carry_out(
     let verb = if has_worked { "" } else { "failed: " };
     step.progress.step_done(format!("{said}: {verb}{text}")).await;
     if !is_forbidden && let Err(error) = step.after(action, said, reason, host, &result).await {
-        let text = format!("hook after {said}: {}", ErrorChain(&error));
+        let text = format!("the `after` hook failed for {said}: {}", ErrorChain(&error));
         step.progress.note(text.clone()).await;
         let (node, restarts, ended_run) = (String::new(), 0, None);
         cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
@@ -61,7 +61,7 @@ pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
     if plan.is_converged() {
         let reached = match goal {
             Goal::Converge(_) => "converged",
-            Goal::Stop { .. } => "stopped; membership and data are as they were",
+            Goal::Stop { .. } => "stopped; membership and data are unchanged",
             Goal::Start { .. } => "started",
             Goal::Restart { .. } => "restarted",
             Goal::Destroy { .. } => DESTROYED,
@@ -73,7 +73,7 @@ pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
     }
     let waiting = plan.notes_of(NoteKind::Wait);
     if late {
-        return Turn::Over(GoalOutcome::Failed, format!("out of time: {waiting}"));
+        return Turn::Over(GoalOutcome::Failed, format!("timed out: {waiting}"));
     }
     Turn::Wait(waiting)
 }
@@ -121,11 +121,12 @@ impl Reconciler {
         if let Err(why) = taken {
             if is_upgrade {
                 let reason = format!(
-                    "{action}: not begun, for the backup before it failed: {why}; mend that, or take [backup] out of the spec"
+                    "{action}: not started because the pre-upgrade backup failed: {why}. Fix the \
+                     cause, or remove `[backup]` from the spec"
                 );
                 return Some(Turn::Over(GoalOutcome::Failed, reason));
             }
-            active.progress.note(format!("no backup was taken first: {why}")).await;
+            active.progress.note(format!("no backup was taken before this step: {why}")).await;
         }
         // That takes its time.
         Some(Turn::Again)
@@ -151,13 +152,16 @@ impl Reconciler {
             return Ok(None);
         }
         if Instant::now() >= active.deadline {
-            let turn = Turn::Over(GoalOutcome::Failed, format!("out of time: {node} is on trial"));
+            let turn = Turn::Over(
+                GoalOutcome::Failed,
+                format!("timed out before the restart of {node} was confirmed"),
+            );
             return Ok(Some(self.defer(goal, turn).await));
         }
-        let said = format!("go on with the trial of {node}");
+        let said = format!("resume the restart of {node}");
         let reason = trial.failure.clone().map_or_else(
-            || "it runs with something new, and was not watched to the end".to_owned(),
-            |failure| format!("it goes back to what ran before: {failure}"),
+            || "its new configuration has not been confirmed yet".to_owned(),
+            |failure| format!("rolling back to the previous configuration: {failure}"),
         );
         active.progress.step(format!("{said}: {reason}")).await;
         let intent = Entry::Intent { step: said.clone(), reason, direct: false };

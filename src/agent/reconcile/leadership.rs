@@ -63,7 +63,7 @@ impl Reconciler {
         if !matches!(state.goal, Some(Goal::Stop { .. } | Goal::Destroy { .. })) {
             for (name, node) in self.cluster.host.nodes() {
                 if let Err(reason) = node.supervisor.retry_now().await {
-                    tracing::warn!("{name}: {reason}");
+                    tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
                 }
             }
         }
@@ -93,7 +93,7 @@ impl Reconciler {
             let spec = self.cluster.spec().ok().flatten();
             let deadline = Instant::now() + allowance(goal, spec.as_deref());
             self.active = Some(Active::new(ProgressSender::to_log(), deadline));
-            tracing::info!("goes on with what the last agent had begun");
+            tracing::info!("resuming the request of the previous leader agent");
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Reconciler {
     /// Whoever leads next goes on with the goal; who asked for it follows the committed state.
     pub(crate) fn step_down(&mut self) {
         if self.cluster.leader_term().is_some() {
-            tracing::info!("this agent does not lead any more");
+            tracing::info!("this agent is no longer the leader");
         }
         self.cluster.set_leader_term(None);
         self.active = None;

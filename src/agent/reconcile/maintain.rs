@@ -62,7 +62,8 @@ impl Reconciler {
             return Turn::Over(GoalOutcome::Failed, reason);
         }
         let silent = silent.join(", ");
-        let text = format!("{reason}; goes on by itself when the agent of {silent} answers");
+        let text =
+            format!("{reason}; this resumes automatically when the agent on {silent} is reachable");
         Turn::Over(GoalOutcome::Deferred, text)
     }
 
@@ -135,7 +136,7 @@ impl Reconciler {
         if plan.is_refused() || plan.steps.is_empty() && !plan.is_converged() {
             return Ok(Some(TICK_MANY));
         }
-        tracing::info!("goes on with what was put off");
+        tracing::info!("resuming the deferred request");
         let deadline = Instant::now() + allowance(&goal, Some(spec));
         self.cluster.commit_as_leader(Entry::Goal(goal)).await?;
         self.active = Some(Active::new(ProgressSender::to_log(), deadline));

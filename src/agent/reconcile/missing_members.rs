@@ -108,7 +108,7 @@ impl Reconciler {
         self.cluster.commit_as_leader(Entry::Goal(goal)).await?;
         self.active = Some(Active::new(ProgressSender::to_log(), deadline));
         for (why, node) in replaced {
-            tracing::warn!("replaces {node}: {why}");
+            tracing::warn!("replacing {node}: {why}");
             self.cluster.commit_as_leader(Entry::AutoReplaced { node, why }).await?;
         }
         Ok(())
@@ -164,8 +164,8 @@ fn why(state: &ControlState, observation: &Observation, node: &str) -> String {
     let dir = observation.node(node).and_then(|node| node.data_dir.known().copied());
     let what = match dir {
         Some(DataDir::Damaged) => "damaged",
-        Some(DataDir::Stale) => "older than what it has acknowledged",
+        Some(DataDir::Stale) => "older than the writes it acknowledged",
         _ => "lost",
     };
-    format!("its data is {what}, and a quorum serves without it")
+    format!("its data is {what}, and the other members have a quorum")
 }

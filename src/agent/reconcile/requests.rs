@@ -28,7 +28,7 @@ impl Reconciler {
     /// Makes a request the goal, by committed entries.
     pub(crate) async fn accept(&mut self, request: GoalRequest) -> Result<(), ControlError> {
         if self.cluster.leader_term().is_none() {
-            let text = "this agent does not lead any more: ask again".to_owned();
+            let text = "this agent is no longer the leader; try again".to_owned();
             request.progress.astray(text).await;
             return Ok(());
         }
@@ -83,15 +83,14 @@ impl Reconciler {
             && !is_record_of(request, &state, expected)
         {
             return Some(format!(
-                "the spec is at revision {}, not {expected}: somebody changed it; look at it and apply again",
+                "the spec is at revision {}, not {expected}, because of another apply. Review it \
+                 with `etcd-manager spec`, then apply again",
                 state.spec_revision()
             ));
         }
         match (&state.paused, &request.goal) {
             (Some(_), Goal::Converge(_)) | (None, _) => None,
-            (Some(pause), _) => {
-                Some(format!("{pause}, so nodes are left as they are: etcd-manager resume first"))
-            }
+            (Some(pause), _) => Some(format!("{pause}; run `etcd-manager resume` first")),
         }
     }
 
@@ -170,13 +169,14 @@ impl Reconciler {
             Goal::Converge(_) => {
                 let revision = state.spec_revision();
                 let reason = format!(
-                    "revision {revision} is on record and not carried out: {pause}; it goes on after etcd-manager resume"
+                    "revision {revision} is recorded but not applied: {pause}. It is applied \
+                     after `etcd-manager resume`"
                 );
                 Turn::Over(GoalOutcome::Postponed, reason)
             }
             _ => Turn::Over(
                 GoalOutcome::Interrupted,
-                format!("{pause}; ask again after etcd-manager resume"),
+                format!("{pause}; try again after `etcd-manager resume`"),
             ),
         })
     }
@@ -202,7 +202,7 @@ impl Reconciler {
         if self.is_past(options) {
             let left = prospect.plan.steps.iter().map(|step| step.action.to_string());
             let left = left.collect::<Vec<_>>().join("; ");
-            let reason = format!("its deadline has passed; not begun: {left}");
+            let reason = format!("the deadline has passed; remaining steps: {left}");
             return Some(Turn::Over(GoalOutcome::Interrupted, reason));
         }
         let now = self.cluster.host.settings.clock.wall();
@@ -243,7 +243,7 @@ impl Reconciler {
             (Turn::Wait(reason), Some(Goal::Converge(options))) if self.is_past(options) => {
                 Turn::Over(
                     GoalOutcome::Interrupted,
-                    format!("its deadline has passed; waited for: {reason}"),
+                    format!("the deadline has passed while waiting: {reason}"),
                 )
             }
             (Turn::Over(GoalOutcome::Postponed, reason), _) if !state.group.understands(3) => {
@@ -271,6 +271,6 @@ fn is_record_of(request: &GoalRequest, state: &ControlState, expected: u64) -> b
 fn superseded(by: &Goal, state: &ControlState) -> String {
     match by {
         Goal::Converge(_) => superseded_by(state.spec_revision()),
-        other => format!("another request took over: {}", other.word()),
+        other => format!("superseded by another request: {}", other.word()),
     }
 }

@@ -16,15 +16,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 enum Undecided {
     #[error("{0}")]
     Spec(host::InvalidSpec),
-    #[error("no spec is in force")]
+    #[error("no spec has been applied yet")]
     NoSpec,
     #[error(transparent)]
     CatchUp(#[from] ControlError),
-    #[error("the cluster has been formed meanwhile")]
+    #[error("the cluster was formed during the check")]
     JustFormed,
-    #[error("another host knows of a later recovery than this one")]
+    #[error("another host knows of a recovery that this host has missed")]
     LaterRecovery,
-    #[error("no quorum serves, and the agents of {0} do not answer")]
+    #[error("the cluster has no quorum, and the agents on {0} are unreachable")]
     Unreachable(String),
 }
 
@@ -33,7 +33,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     while cluster.host.held_back().is_some() {
         match ask(&cluster).await {
             Ok(()) => {
-                tracing::info!("no recovery was missed: the nodes of this host may start");
+                tracing::info!(
+                    "boot check passed: this host has missed no recovery, so its nodes may start"
+                );
                 cluster.host.boot_check.pass();
                 cluster.host.keep_nodes(cluster.spec().ok().flatten().as_deref()).await;
                 cluster.host.touch();
@@ -42,7 +44,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 let why = ErrorChain(&error).to_string();
                 let before = cluster.host.boot_check.note_obstacle(why.clone());
                 if before != why {
-                    tracing::warn!("the nodes of this host are not started yet: {why}");
+                    tracing::warn!("boot check: not starting this host's nodes yet: {why}");
                 }
                 tokio::time::sleep(PAUSE).await;
             }

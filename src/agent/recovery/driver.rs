@@ -98,7 +98,7 @@ impl RecoveryDriver {
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(Some(POLL_INTERVAL)) };
         self.follow(recovery);
         if let Some(progress) = waiting {
-            progress.waiting(format!("recovery {} is under way", recovery.id));
+            progress.waiting(format!("recovery {} is in progress", recovery.id));
         }
         let next = match recovery.phase {
             Phase::Gathering => self.gather(recovery, &spec).await?,
@@ -153,7 +153,7 @@ impl RecoveryDriver {
 
     async fn abort(&self, recovery: &Recovery, reason: String) -> Result<Next, ControlError> {
         let attempt = recovery.attempt;
-        tracing::warn!("recovery {} is given up: {reason}", recovery.id);
+        tracing::warn!("aborting recovery {}: {reason}", recovery.id);
         self.commit_recovery(RecoveryEntry::Abort { attempt, reason }).await?;
         Ok(Next::Again)
     }

@@ -13,49 +13,54 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoveryError {
     /// Not a failure: the client exits with success.
-    #[error("a quorum answers: there is nothing to recover")]
+    #[error("the cluster has a quorum; there is nothing to recover")]
     NotNeeded,
 
     // The request is wrong.
-    #[error("no spec was applied")]
+    #[error("no spec has been applied yet")]
     NoSpec,
     #[error("{0}")]
     Spec(host::InvalidSpec),
     #[error("{0}")]
     NoVoters(Box<host::RecoveryError>),
-    #[error("no node is on host {host:?}; they are on: {known}")]
+    #[error("unknown host {host:?}; the nodes are on: {known}")]
     UnknownHost { host: String, known: String },
-    #[error("no voter is on {0}: restore on the host of one, which has the backups too")]
+    #[error("{0} has no voter; run the restore on a voter's host")]
     RestoreHostHasNoVoter(String),
-    #[error("no voter is on {host}: copy {path} to a voter's host, and ask there")]
+    #[error("{host} has no voter; copy {path} to a voter's host and run the command there")]
     SnapshotHostHasNoVoter { host: String, path: String },
 
     // A recovery would be unsafe.
     /// R1: a host that was declared lost shows this sign of life.
-    #[error("{0}, so it is not off")]
+    #[error("{0}, so that host is not lost")]
     HostIsUp(String),
     /// R1: nothing is stopped to find out whether a quorum exists.
-    #[error("the intact logs are a quorum, or may be: start the nodes")]
+    #[error(
+        "enough voters may have intact data to form a quorum; start the nodes with `etcd-manager \
+         start`"
+    )]
     QuorumPossible,
     #[error("{0}")]
     Blocked(String),
     #[error(
-        "nothing was touched: what is there now has no backup: {0}; `--no-backup` restores without one"
+        "nothing was changed: cannot back up the current data before the restore: {0}. Use \
+         `--no-backup` to restore without that backup"
     )]
     NoSafetyBackup(Box<BackupError>),
 
     // The same request can succeed later.
-    #[error("recovery {0} has just begun: `etcd-manager recover` follows it")]
+    #[error("recovery {0} is already in progress; run `etcd-manager recover` to follow it")]
     InProgress(u64),
-    #[error("an agent of an earlier build does not know of this: upgrade all agents first")]
+    #[error("an agent is too old for this operation; upgrade all agents first")]
     OldAgents,
-    #[error("{0}: etcd-manager resume first")]
+    #[error("{0}; run `etcd-manager resume` first")]
     Paused(String),
     #[error(
-        "the cluster is not as its spec says yet: `etcd-manager status` says why, and `etcd-manager apply` ends it"
+        "the cluster does not match its spec yet. Check `etcd-manager status`, and run \
+         `etcd-manager apply` to finish the change"
     )]
     NotConverged,
-    #[error("interrupted before anything was stopped")]
+    #[error("interrupted before any node was stopped")]
     Interrupted,
     #[error(transparent)]
     Dismiss(#[from] DismissTimeout),

@@ -49,8 +49,9 @@ pub(crate) async fn wait(cluster: &Cluster, attempt: Attempt) -> Vec<String> {
     }
     let mut states = cluster.control.watch();
     drop(timeout(FLUSH_MAX, states.wait_for(|state| pending(state, attempt).is_empty())).await);
-    let warning =
-        |host| format!("the delta recorder of {host} did not report that its buffer is stored");
+    let warning = |host| {
+        format!("the delta recorder on {host} did not confirm that it stored its latest changes")
+    };
     pending(&cluster.control.state(), attempt).into_iter().map(warning).collect()
 }
 

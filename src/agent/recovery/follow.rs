@@ -26,7 +26,10 @@ pub(super) async fn follow(
         loop {
             let state = cluster.control.state();
             let Some(recovery) = state.recovery_of(id) else {
-                return (Outcome::Failed, "it is not on record any more".to_owned());
+                return (
+                    Outcome::Failed,
+                    "the recovery is no longer in the control log".to_owned(),
+                );
             };
             for line in recovery.timeline.iter().skip(told) {
                 progress.note(line.text.clone()).await;
@@ -85,7 +88,8 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     if !silent.is_empty() {
         let hosts = Vec::from_iter(silent).join(", ");
         return Served::Without(format!(
-            "lineage {} serves, and waits for {hosts}: what is there joins by itself when the agent answers; {report}",
+            "the recovered cluster (epoch {}) is serving and waits for {hosts}: those nodes join \
+             automatically when their agent is reachable. See `{report}`",
             attempt.epoch
         ));
     }
@@ -101,15 +105,15 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     if !absent.is_empty() {
         let absent = absent.join(", ");
         return Served::ByAll(format!(
-            "the cluster serves without {absent}: see etcd-manager status; {report}"
+            "the cluster is serving without {absent}. See `etcd-manager status` and `{report}`"
         ));
     }
     if lost.is_empty() {
-        return Served::ByAll(format!("every node is healthy; {report}"));
+        return Served::ByAll(format!("every node is healthy. See `{report}`"));
     }
     Served::ByAll(format!(
-        "every node that is left is healthy; {report}. For {}: `etcd-manager member move NODE --host HOST` begins it anew on another \
-         machine, `member remove` takes it out",
+        "every remaining node is healthy. See `{report}`. To replace {}, run `etcd-manager \
+         member move NODE --host HOST`; to remove it, run `etcd-manager member remove NODE`",
         lost.join(", ")
     ))
 }
@@ -121,24 +125,30 @@ pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
 
 fn given_up(recovery: &Recovery) -> String {
     let why = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
-    format!("{why}; the nodes may run again as they were, and `etcd-manager recover` tries anew")
+    format!(
+        "{why}. The nodes can restart with their existing data. Run `etcd-manager recover` to \
+         try again"
+    )
 }
 
 fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
     let state = cluster.control.state();
-    let Some(recovery) = state.recovery_of(id) else { return "out of time".to_owned() };
+    let Some(recovery) = state.recovery_of(id) else { return "timed out".to_owned() };
     let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
     let held = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
     let held: Vec<&str> = held.map(|(_, asked)| asked.node.as_str()).collect();
     match recovery.phase {
         Phase::Closed => format!(
-            "the new lineage serves, and after {timeout:?} not every node is healthy: etcd-manager status says why"
+            "the recovered cluster is serving, but not every node is healthy after {timeout:?}; \
+             see `etcd-manager status`"
         ),
         Phase::Opened => format!(
-            "recovery {id} is not over after {timeout:?}: it goes on, and the same command follows it"
+            "recovery {id} is still in progress after {timeout:?}; run the same command to \
+             follow it"
         ),
         _ => format!(
-            "recovery {id} is not over after {timeout:?}: {} stay stopped meanwhile; it goes on, and the same command follows it",
+            "recovery {id} is still in progress after {timeout:?}, and {} stay stopped until it \
+             finishes; run the same command to follow it",
             held.join(", ")
         ),
     }

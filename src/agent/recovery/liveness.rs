@@ -46,7 +46,7 @@ async fn sign_of_life(
     }
     // Its agent leaves the others, so it must be off even if no voter is there.
     if cluster.host.name() == Some(host) {
-        return Some(format!("{host} is the host of the agent that answers"));
+        return Some(format!("the agent that handles this request runs on {host}"));
     }
     let voters = preview.question.voters.iter().filter(|(_, asked)| asked.host == host);
     let voters: Vec<(MemberId, &Asked)> = voters.map(|(member, asked)| (*member, asked)).collect();
@@ -54,17 +54,17 @@ async fn sign_of_life(
         .iter()
         .any(|(member, _)| matches!(preview.words.get(member), Some(VoterReport::Attested(_))))
     {
-        return Some(format!("the agent of {host} answers"));
+        return Some(format!("the agent on {host} is reachable"));
     }
     let at_agent = async {
         let address = cluster.host.address_of(host, Some(spec))?;
-        is_up(&address).await.then(|| format!("{host} answers at {address}"))
+        is_up(&address).await.then(|| format!("{host} responds at {address}"))
     };
     let at_voters = join_all(voters.into_iter().map(|(member, asked)| async move {
         let (address, serves) =
             tokio::join!(answering(asked), serves(cluster, spec, &asked.node, member));
-        let serves = serves.then(|| format!("{} on {host} serves clients", asked.node));
-        address.map(|address| format!("{host} answers at {address}")).or(serves)
+        let serves = serves.then(|| format!("{} on {host} is serving clients", asked.node));
+        address.map(|address| format!("{host} responds at {address}")).or(serves)
     }));
     let (at_agent, at_voters) = tokio::join!(at_agent, at_voters);
     at_agent.or_else(|| at_voters.into_iter().flatten().next())

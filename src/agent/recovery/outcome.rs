@@ -66,13 +66,15 @@ impl Outcome {
             None => "time not recorded".to_owned(),
         };
         let known = self.known_lost.map_or_else(
-            || "no revision".to_owned(),
+            || "nothing".to_owned(),
             |Revisions { first, last }| format!("revisions {first} to {last}"),
         );
         let possibly = match self.possibly_lost_entries {
             Some(0) => "nothing".to_owned(),
-            Some(entries) => format!("at most {entries} log entries of which no trace survives"),
-            None => "an unknown number of log entries of which no trace survives".to_owned(),
+            Some(entries) => {
+                format!("at most {entries} more log entries, of which no copy survives")
+            }
+            None => "an unknown number of log entries, of which no copy survives".to_owned(),
         };
         [
             format!("recovered: up to revision {revision}, {when}"),

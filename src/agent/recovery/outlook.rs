@@ -86,16 +86,18 @@ impl Outlook {
 
     /// One line for each source.
     pub(crate) fn source_lines(&self) -> Vec<String> {
-        let unread = self.unread_sources.iter().map(|problem| format!("not read: {problem}"));
+        let unread = self.unread_sources.iter().map(|problem| format!("unavailable: {problem}"));
         self.sources.iter().map(ToString::to_string).chain(unread).collect()
     }
 
     /// The lines that follow the verdict.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> {
         let expected = self.expected_revision.map(|revision| {
-            format!("with backups and deltas, it is expected to reach revision {revision}")
+            format!(
+                "With backups and deltas, the recovery is expected to reach revision {revision}."
+            )
         });
-        let objections = self.objections.iter().map(|it| format!("needs a decision: {it}"));
+        let objections = self.objections.iter().map(|it| format!("Needs a decision: {it}"));
         expected.into_iter().chain(self.sources_unused.clone()).chain(objections)
     }
 }
@@ -105,7 +107,8 @@ pub(crate) fn unused(state: &ControlState) -> Option<String> {
     let earlier = state.group.lacking(SALVAGE_VERSION);
     (!earlier.is_empty()).then(|| {
         format!(
-            "backups and deltas are not used until all agents are upgraded; an earlier build runs on {}",
+            "backups and deltas are not used until all agents are upgraded; an older version \
+             runs on {}",
             earlier.join(", ")
         )
     })

@@ -40,7 +40,7 @@ impl Preview {
         for member in voters.map(|(member, _)| *member) {
             self.words.insert(
                 member,
-                VoterReport::Confirmed { by: "a look".to_owned(), attempt: self.attempt },
+                VoterReport::Confirmed { by: "a dry run".to_owned(), attempt: self.attempt },
             );
             self.question.confirmed.insert(member);
         }
@@ -128,10 +128,12 @@ pub(crate) async fn ask_all_hosts(
                         Err(reason) => VoterReport::Silent { reason: reason.clone() },
                     }
                 }
-                None => VoterReport::Silent { reason: "its agent does not know of it".to_owned() },
+                None => {
+                    VoterReport::Silent { reason: "its agent does not know this member".to_owned() }
+                }
             },
             Some(Err(reason)) => VoterReport::Silent {
-                reason: format!("the agent of {} does not answer: {reason}", asked.host),
+                reason: format!("the agent on {} is unreachable: {reason}", asked.host),
             },
             None => continue,
         };
@@ -163,7 +165,7 @@ pub(crate) fn obstacles(
     let found = question.voters.iter().filter_map(|(member, asked)| {
         let storage = observation.node(&asked.node)?.storage.as_ref()?;
         let away =
-            storage.hindrance.as_ref().map(|why| format!("its data cannot be put away: {why}"));
+            storage.hindrance.as_ref().map(|why| format!("its data cannot be archived: {why}"));
         let full = || {
             // All members of a host are built at once, most often on one disk.
             let beside = question.voters.values().filter(|it| it.host == asked.host).count();
@@ -171,7 +173,7 @@ pub(crate) fn obstacles(
             let needed = rebuild_bytes(bytes);
             let free = storage.free_bytes.filter(|free| *free < needed)?;
             let (free, needed) = (free / MIB, needed.div_ceil(MIB));
-            Some(format!("its disk has {free} MiB free, and up to {needed} are needed"))
+            Some(format!("its disk has {free} MiB free, but up to {needed} MiB are needed"))
         };
         Some((*member, away.or_else(|| storage.unfit.clone()).or_else(full)?))
     });

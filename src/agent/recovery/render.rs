@@ -2,103 +2,134 @@
 
 use std::fmt::Write as _;
 
-use control::recovery::{Built, Recovery};
-use lineage::Loss;
+use control::recovery::{Built, Phase, Recovery};
+use lineage::{Authority, Loss};
 
 use crate::recovery::{
     outcome::Outcome,
-    view::{Conclusion, View, name},
+    view::{Conclusion, ConfigurationView, View, VoterClass, name},
 };
 
 impl View {
-    /// For people.
+    /// The recovery plan: the evidence, then the conclusion.
     pub(crate) fn text(&self) -> String {
-        let mut text = format!("cluster {}, lineage {}\n\n", self.cluster, self.replaces);
-        for voter in &self.voters {
-            let runs = if voter.runs { "  (runs)" } else { "" };
-            let why = &voter.reason;
-            let why = if why.is_empty() { String::new() } else { format!(": {why}") };
-            line(
-                &mut text,
-                &format!(
-                    "{:<12} {:<16} {}{why}{runs}",
-                    voter.node,
-                    voter.host,
-                    voter.class.as_str()
-                ),
-            );
-        }
-        text.push('\n');
-        for one in &self.configurations {
-            let yes = |is: bool| if is { "yes" } else { "no" };
-            let (blocked, witnessed) = (yes(one.blocked), yes(one.witnessed));
-            let right = one.authority.unwrap_or("none");
-            let voters = one.voters.join(", ");
-            line(
-                &mut text,
-                &format!(
-                    "voters since entry {}: {voters}; blocked: {blocked}, witnessed: {witnessed}, right to decide: {right}",
-                    one.index
-                ),
-            );
-        }
-        let sources = self.outlook.source_lines();
-        if !sources.is_empty() {
-            line(&mut text, "\nbackups and deltas:");
-        }
-        for source in sources {
-            line(&mut text, &format!("  {source}"));
-        }
-        text + &self.verdict_text()
+        format!("{}\n{}", self.evidence_text(), self.conclusion_text())
     }
 
-    fn verdict_text(&self) -> String {
+    fn evidence_text(&self) -> String {
+        let mut text = format!("Cluster {}, epoch {}\n\n", self.cluster, self.replaces);
+        line(&mut text, &format!("{:<12} {:<16} {:<10} DETAILS", "VOTER", "HOST", "DATA"));
+        for voter in &self.voters {
+            let (node, host, reason) = (&voter.node, &voter.host, &voter.reason);
+            let class = class_text(voter.class);
+            let running = if voter.runs { " (running)" } else { "" };
+            line(&mut text, &format!("{node:<12} {host:<16} {class:<10} {reason}{running}"));
+        }
+        // The checks concern a recovery, and would only alarm the operator of a healthy cluster.
+        for one in self.configurations.iter().filter(|_| self.verdict != Conclusion::Serves) {
+            let (voters, index) = (one.voters.join(", "), one.index);
+            line(
+                &mut text,
+                &format!("\nSafety checks for {voters} (the voters as of log entry {index}):"),
+            );
+            for check in safety_checks(one) {
+                line(&mut text, &format!("  {check}"));
+            }
+        }
+        list(&mut text, "Backups and deltas:", &self.outlook.source_lines());
+        text
+    }
+
+    fn conclusion_text(&self) -> String {
         let mut text = String::new();
-        let seed = self.seed.as_deref().unwrap_or("nobody");
+        let seed = self.seed.as_deref().unwrap_or("an unknown member");
         let end = self.seed_end.unwrap_or(0);
-        let loss = match self.loss {
-            Some(loss) => loss.to_string(),
-            None if self.snapshot.is_some() => "what came after it".to_owned(),
-            None => "not known".to_owned(),
-        };
-        let then = match self.verdict {
-            Conclusion::Serves => "none is needed: a quorum answers".to_owned(),
-            Conclusion::Restart => {
-                "no recovery: the intact logs are a quorum, or may be; start the nodes (etcd-manager start)".to_owned()
+        let plan = match (self.verdict, &self.snapshot) {
+            (Conclusion::Serves, _) => {
+                "No recovery is needed: the cluster has a quorum.".to_owned()
             }
-            Conclusion::Wait => "no recovery now".to_owned(),
-            Conclusion::Adopt => {
-                format!(
-                    "go on with the choice of {seed} that was accepted before; may be lost: {loss}"
-                )
+            (Conclusion::Restart, _) => {
+                "No recovery is planned: enough voters may have intact data to form a quorum. \
+                 Start the nodes with `etcd-manager start`."
+                    .to_owned()
             }
-            _ if self.snapshot.is_some() => {
-                let snapshot = self.snapshot.as_deref().unwrap_or_default();
-                format!("a new lineage from the snapshot {snapshot}; may be lost: {loss}")
+            (Conclusion::Wait, _) => "A recovery is not possible yet.".to_owned(),
+            (Conclusion::Adopt, _) => {
+                format!("Plan: finish an earlier recovery, which chose the data of {seed}.")
             }
-            Conclusion::Choose => format!(
-                "a new lineage from the log of {seed}, which ends at entry {end}; may be lost: {loss}"
+            (Conclusion::Choose, Some(snapshot)) => {
+                format!("Plan: rebuild the cluster from the snapshot {snapshot}")
+            }
+            (Conclusion::Choose, None) => format!(
+                "Plan: rebuild the cluster from the log of {seed}, which ends at entry {end}."
             ),
         };
-        line(&mut text, &format!("\nverdict: {then}"));
+        line(&mut text, &plan);
+        if matches!(self.verdict, Conclusion::Choose | Conclusion::Adopt) {
+            let loss = self.loss.map_or_else(
+                || "all writes after the snapshot".to_owned(),
+                |loss| loss.to_string(),
+            );
+            line(&mut text, &format!("Possible data loss: {loss}"));
+        }
         for remark in self.outlook.remarks() {
-            line(&mut text, &format!("  {remark}"));
+            line(&mut text, &remark);
         }
-        for missing in &self.missing {
-            line(&mut text, &format!("  in the way: {missing}"));
-        }
-        for node in &self.left_out {
-            line(&mut text, &format!("  joins later, as a new member: {node}"));
-        }
-        for step in &self.unblocked_by {
-            line(&mut text, &format!("  would unblock it: {step}"));
-        }
+        list(&mut text, "Blocked because:", &self.missing);
+        list(&mut text, "These nodes are left out, and join later as new members:", &self.left_out);
+        list(&mut text, "To proceed, do one of the following:", &self.unblocked_by);
         text
     }
 }
 
+const fn class_text(class: VoterClass) -> &'static str {
+    match class {
+        VoterClass::Live => "intact",
+        VoterClass::Lost => "lost",
+        VoterClass::Fenced => "host lost",
+        VoterClass::Amnesiac => "no record",
+        VoterClass::Unknown => "unknown",
+    }
+}
+
+/// The conditions for replacing a voter set. The second is only a note, because `lineage::decide`
+/// also accepts the manager's own record of the membership.
+fn safety_checks(voters: &ConfigurationView) -> [&'static str; 3] {
+    [
+        if voters.blocked {
+            "ok      the old cluster cannot form a quorum once the reachable nodes are stopped"
+        } else {
+            "failed  the voters that cannot be stopped could still form a quorum"
+        },
+        if voters.witnessed {
+            "ok      no later membership change can have been missed"
+        } else {
+            "note    the reachable voters alone cannot rule out a later membership change"
+        },
+        match voters.authority {
+            Some(Authority::Majority) => {
+                "ok      the agents of a majority of the voters can take part"
+            }
+            Some(Authority::NobodyElse) => {
+                "ok      the agents of all remaining voters can take part"
+            }
+            None => "failed  too few of the voters' agents can take part",
+        },
+    ]
+}
+
+/// Appends a titled list, unless it is empty.
+fn list(text: &mut String, title: &str, items: &[String]) {
+    if !items.is_empty() {
+        line(text, &format!("\n{title}"));
+    }
+    for item in items {
+        line(text, &format!("  - {item}"));
+    }
+}
+
 fn line(text: &mut String, line: &str) {
-    // A String takes everything.
+    // Writing to a `String` cannot fail.
     writeln!(text, "{line}").unwrap_or_default();
 }
 
@@ -112,11 +143,11 @@ fn content(recovery: &Recovery) -> Vec<String> {
     } else if outcome.is_some() {
         let is_adopted = recovery.chosen.as_ref().is_some_and(|chosen| chosen.is_adopted);
         let why = if is_adopted {
-            "the choice of an earlier attempt was adopted"
+            "it finished an earlier attempt"
         } else {
-            "an agent was of an earlier build"
+            "an agent ran an older version"
         };
-        lines.push(format!("content: backups and deltas were not considered, because {why}"));
+        lines.push(format!("content: backups and deltas were not used because {why}"));
     }
     lines.extend(outcome.iter().flat_map(Outcome::lines));
     lines
@@ -129,15 +160,17 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         humantime::format_rfc3339_millis(at).to_string()
     };
     let Recovery { id, attempt, question, .. } = recovery;
-    let mut text = format!(
-        "recovery {id}: {}, epoch {}, in the place of lineage {}\n",
-        recovery.phase.word(),
-        attempt.epoch,
-        question.replaces
-    );
-    let who =
-        if question.by_hand { "a person asked for it" } else { "the cluster began it by itself" };
-    line(&mut text, &format!("{who}: {}", question.why));
+    let state = match recovery.phase {
+        Phase::Gathering => "in progress (stopping the nodes and inspecting their data)",
+        Phase::Chosen => "in progress (building the new data directories)",
+        Phase::Opened => "in progress (starting the recovered cluster)",
+        Phase::Closed => "completed",
+        Phase::Aborted => "aborted",
+    };
+    let mut text = format!("recovery {id}: {state}\n");
+    let how = if question.by_hand { "by an operator" } else { "automatically" };
+    line(&mut text, &format!("started {how}: {}", question.why));
+    line(&mut text, &format!("epoch: {} to {}", question.replaces, attempt.epoch));
     if let Some(chosen) = &recovery.chosen {
         let seed = name(question, chosen.choice.seed);
         let epoch = chosen.choice.lineage.epoch;
@@ -148,10 +181,10 @@ pub(crate) fn report(recovery: &Recovery) -> String {
                 format!("the log of {seed}, which ends at entry {end}")
             }
         };
-        line(&mut text, &format!("decision: lineage {epoch} from {from}"));
+        line(&mut text, &format!("decision: build epoch {epoch} from {from}"));
         let unit = match chosen.loss {
-            Loss::None => "; nothing that was acknowledged",
-            Loss::AtMost { .. } => "; a bound, not a count",
+            Loss::None => " (no acknowledged write)",
+            Loss::AtMost { .. } => " (an upper bound, not a count)",
             Loss::Unknown => "",
         };
         line(&mut text, &format!("loss: {}{unit}", question.loss_words(chosen.loss)));
@@ -163,14 +196,14 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         line(
             &mut text,
             &format!(
-                "image: {} bytes, revision {}, sha256 {}",
+                "recovered database: {} bytes, revision {}, sha256 {}",
                 image.bytes, image.revision, image.sha256
             ),
         );
     }
     for (node, built) in &recovery.built {
         if let Built::Installed(place) = built {
-            line(&mut text, &format!("archived: {node}: {place}"));
+            line(&mut text, &format!("old data of {node}: {place}"));
         }
     }
     line(&mut text, "\ntimeline:");

@@ -31,8 +31,8 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
         return None;
     }
     if view.verdict == Conclusion::Adopt {
-        let text = "an earlier recovery has chosen what the cluster goes on with, and may have begun it: `etcd-manager recover` ends that, \
-                    and then a backup can be restored";
+        let text = "an earlier recovery is unfinished. Run `etcd-manager recover` to complete it, then \
+             restore the backup";
         return Some(text.to_owned());
     }
     let foreign = view.voters.iter().filter(|voter| voter.class == VoterClass::Amnesiac);
@@ -45,7 +45,9 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     }
     let reasons: BTreeSet<&str> = view.missing.iter().map(String::as_str).collect();
     if reasons.is_empty() {
-        return Some("too few hosts answer to keep the old data from running again".to_owned());
+        return Some(
+            "too few hosts are reachable to ensure that the old cluster stays stopped".to_owned(),
+        );
     }
     Some(Vec::from_iter(reasons).join("; "))
 }
@@ -105,7 +107,10 @@ mod tests {
         };
         assert_eq!(refusal(&view(Conclusion::Choose, VoterClass::Live, &[])), None);
         for (view, word) in [
-            (view(Conclusion::Adopt, VoterClass::Live, &[]), "`etcd-manager recover` ends that"),
+            (
+                view(Conclusion::Adopt, VoterClass::Live, &[]),
+                "`etcd-manager recover` to complete it",
+            ),
             (
                 view(Conclusion::Wait, VoterClass::Amnesiac, &["n1: why"]),
                 "the manual procedure in docs/backups.md",

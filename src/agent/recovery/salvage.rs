@@ -47,13 +47,13 @@ impl Salvager for FromBackups {
 
 #[derive(Debug, thiserror::Error)]
 enum SalvageError {
-    #[error("that recovery is no longer under way")]
+    #[error("that recovery is no longer in progress")]
     Over,
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("cannot record the content of the image")]
+    #[error("cannot record the content of the recovered database")]
     Commit(#[from] control::ControlError),
 }
 

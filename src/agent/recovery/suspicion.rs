@@ -17,25 +17,26 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Pause after an attempt of the cluster's own that came to nothing; it doubles with each.
 const ABORTED_PAUSE: Duration = Duration::from_secs(30);
 
-const BY_HAND: &str = "`etcd-manager recover` does it by hand";
+const BY_HAND: &str = "run `etcd-manager recover` to recover manually";
 
 /// The spec, or one of its rate limits (R16), forbids an automatic repair.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyRefusal {
-    #[error("`[recovery] mode` is {0}: {BY_HAND}")]
+    #[error("`[recovery] mode` is \"{0}\"; {BY_HAND}")]
     Mode(&'static str),
-    #[error("it has recovered itself {0} times within a day: {BY_HAND}")]
+    #[error("the daily limit of automatic recoveries is reached ({0}); {BY_HAND}")]
     DailyRecoveries(usize),
     #[error(
-        "{node} is without its data again, or still: it was replaced by itself {count} times within a day, so a person decides: `etcd-manager apply` replaces it once more"
+        "{node} has lost its data, but was already replaced automatically {count} times within a \
+         day. Check its disk, then run `etcd-manager apply` to replace it again"
     )]
     DailyReplacements { node: String, count: usize },
-    #[error("recovery {id} is not long ago; not before {}: {BY_HAND}", humantime::format_rfc3339_seconds(*until))]
+    #[error("after recovery {id}, no automatic recovery starts before {}; {BY_HAND}", humantime::format_rfc3339_seconds(*until))]
     CoolDown { id: u64, until: SystemTime },
     #[error("recovery {id} needs a decision: {reason}")]
     NeedsDecision { id: u64, reason: String },
     /// The only case that is retried without an operator before the cool-down ends.
-    #[error("recovery {id} came to nothing ({reason}); it tries again")]
+    #[error("recovery {id} failed ({reason}); another attempt follows")]
     BackingOff { id: u64, reason: String },
 }
 
@@ -133,12 +134,12 @@ impl std::fmt::Display for Grounds {
             let silent = self.silent.join(", ");
             return write!(
                 f,
-                ", and no quorum can come back without the hosts of {silent}, which do not answer"
+                ", and a quorum is impossible without the hosts of {silent}, which are unreachable"
             );
         }
-        write!(f, ", so no quorum can come back unless a disk is only not mounted")?;
+        write!(f, ", so a quorum is impossible unless a disk is merely unmounted")?;
         if !self.silent.is_empty() {
-            write!(f, "; no answer from the hosts of {}", self.silent.join(", "))?;
+            write!(f, "; the hosts of {} are unreachable", self.silent.join(", "))?;
         }
         Ok(())
     }

@@ -173,7 +173,7 @@ fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
     }
     let closed = |id, at| past(id, Phase::Closed, at, false);
     let cooling = may_begin(&auto, &[closed(1, HOUR)], HOUR + HOUR / 2).unwrap_err().to_string();
-    assert!(cooling.contains("not before 1970-01-01T02:00:00Z"), "{cooling}");
+    assert!(cooling.contains("starts before 1970-01-01T02:00:00Z"), "{cooling}");
     assert_eq!(may_begin(&auto, &[closed(1, HOUR)], 2 * HOUR), Ok(()));
     let both = [closed(1, HOUR), closed(2, 3 * HOUR)];
     assert_eq!(may_begin(&auto, &both, 5 * HOUR), Err(PolicyRefusal::DailyRecoveries(2)));
@@ -255,7 +255,7 @@ fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
         [
             "recovered: up to revision 70, written by 1970-01-01T01:00:00Z",
             "known lost: revisions 71 to 90",
-            "possibly lost: at most 60 log entries of which no trace survives",
+            "possibly lost: at most 60 more log entries, of which no copy survives",
         ]
     );
     recovery.phase = Phase::Aborted;

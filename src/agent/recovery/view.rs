@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, fmt};
 use base::MemberId;
 use control::recovery::{Recovery, RecoveryRequest, evidence};
 use lineage::{
-    Candidates, Class, Evidence, Loss, Step, Verdict, VoterReport, authority, decide, is_blocked,
-    is_witnessed, unblocked_by,
+    Authority, Candidates, Class, Evidence, Loss, Step, Verdict, VoterReport, authority, decide,
+    is_blocked, is_witnessed, unblocked_by,
 };
 use plan::Observation;
 use serde::{Deserialize, Serialize};
@@ -101,16 +101,6 @@ impl VoterClass {
             Class::Unknown(_) => Self::Unknown,
         }
     }
-
-    pub(super) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Live => "LIVE",
-            Self::Lost => "LOST",
-            Self::Fenced => "FENCED",
-            Self::Amnesiac => "AMNESIAC",
-            Self::Unknown => "UNKNOWN",
-        }
-    }
 }
 
 /// One voter.
@@ -166,9 +156,9 @@ impl From<Loss> for LossView {
 impl fmt::Display for LossView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.entries {
-            Some(0) => write!(f, "nothing"),
+            Some(0) => write!(f, "none"),
             Some(entries) => write!(f, "at most {entries} log entries"),
-            None => write!(f, "nobody knows how much"),
+            None => write!(f, "unknown"),
         }
     }
 }
@@ -185,7 +175,7 @@ pub(crate) struct ConfigurationView {
     /// Whether no newer configuration can have come unseen.
     pub(crate) witnessed: bool,
     /// By what right it may be decided: `majority`, `nobody-else`, or by none.
-    pub(crate) authority: Option<&'static str>,
+    pub(crate) authority: Option<Authority>,
 }
 
 impl View {
@@ -232,10 +222,7 @@ impl View {
             voters: names(&one.voters),
             blocked: is_blocked(one, evidence),
             witnessed: is_witnessed(one, evidence),
-            authority: authority(one, evidence, &agents).map(|authority| match authority {
-                lineage::Authority::Majority => "majority",
-                lineage::Authority::NobodyElse => "nobody-else",
-            }),
+            authority: authority(one, evidence, &agents),
         };
         let mut view = Self {
             schema: SCHEMA,
@@ -294,11 +281,13 @@ impl View {
                 if question.snapshot.is_some() && !open.is_empty() {
                     let open = open.into_iter().map(name).collect::<Vec<_>>().join(", ");
                     self.missing.push(format!(
-                        "the log of {open} may be whole, so no backup takes its place yet (--confirm-lost HOST)"
+                        "the log of {open} may be intact, so a backup cannot be used yet; if its \
+                         host is permanently lost, pass `--confirm-lost HOST`"
                     ));
                 }
                 if lineage::lacks_only_a_log(evidence) {
-                    let backup = "a backup takes the place of the logs (etcd-manager restore, or --from-snapshot FILE)";
+                    let backup = "restore a backup with `etcd-manager restore`, or pass `--from-snapshot \
+                         FILE`";
                     self.unblocked_by.push(backup.to_owned());
                 }
             }
@@ -353,15 +342,15 @@ fn steps(question: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
     let step = |step: &Step| match step {
         Step::Answer(member) => {
             format!(
-                "the agent of {} answers, with the log of {}",
+                "start the agent on {}, if the log of {} is intact",
                 place(*member),
                 name(question, *member)
             )
         }
-        Step::AnswerLost(member) => format!("the agent of {} answers", place(*member)),
+        Step::AnswerLost(member) => format!("start the agent on {}", place(*member)),
         Step::Confirm(member) => {
             format!(
-                "it is confirmed that {} is off for good (--confirm-lost {})",
+                "if {} is permanently lost, power it off and pass `--confirm-lost {}`",
                 place(*member),
                 place(*member)
             )

@@ -24,21 +24,25 @@ use crate::{
 /// A cluster was not adopted or released. Nothing has been recorded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdoptError {
-    #[error("this manager has formed a cluster of its own (lineage {0}): it adopts no other")]
+    #[error("cannot adopt: this manager has already created its own cluster ({0})")]
     HasOwnCluster(Uuid),
-    #[error("it is adopted already, by another spec: `etcd-manager apply` changes that")]
+    #[error(
+        "the cluster is already adopted with a different spec; use `etcd-manager apply` to \
+         change it"
+    )]
     AdoptedWithOtherSpec,
-    #[error("nothing is changed while it is paused: `etcd-manager resume` first")]
+    #[error("cluster changes are paused; run `etcd-manager resume` first")]
     Paused,
-    #[error("this manager keeps no cluster")]
+    #[error("this manager has no cluster to release")]
     NothingToRelease,
     #[error("{0}")]
     Spec(host::InvalidSpec),
     #[error("{}", .0.join("; "))]
     DataDirs(Vec<String>),
-    #[error("the data dirs are of different clusters: {}", .0.join(", "))]
+    #[error("the data directories belong to different clusters: {}", .0.join(", "))]
     MixedClusters(Vec<String>),
-    #[error("no member of the cluster runs on {host}, whose agent leads: start it first; {}", problems.join("; "))]
+    #[error("no member of the cluster is running on {host}, the leader agent's host; start it first. \
+         {}", problems.join("; "))]
     NoLocalMember { host: String, problems: Vec<String> },
     #[error("{0}")]
     MemberList(String),
@@ -132,7 +136,7 @@ pub(crate) async fn release(cluster: &Cluster) -> Result<(), AdoptError> {
     let last = state.destroyed.as_ref().filter(|last| last.is_released && state.lineage.is_none());
     let entry = if let Some(last) = last {
         // Each host tries again with what it could not put back.
-        Entry::happened(format!("what started {} before is to start it again", last.cluster))
+        Entry::happened(format!("restoring the previous startup configuration of {}", last.cluster))
     } else {
         let spec = cluster.spec().map_err(AdoptError::Spec)?.ok_or(AdoptError::NothingToRelease)?;
         Entry::Released { cluster: spec.name.clone() }
@@ -179,7 +183,11 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptErro
             }
             Some(Fact::Unknown(reason)) => trouble.push(format!("{}: {reason}", node.name)),
             _ => {
-                trouble.push(format!("{}: {} holds no member", node.name, node.data_dir.display()));
+                trouble.push(format!(
+                    "{}: {} contains no etcd member",
+                    node.name,
+                    node.data_dir.display()
+                ));
             }
         }
     }
@@ -216,16 +224,15 @@ fn compare(held: &Held, members: &[Member]) -> Result<(), AdoptError> {
     let unnamed = members.iter().filter(|member| held.nodes.get(&member.name) != Some(&member.id));
     let unnamed = unnamed.map(|member| {
         let name = if member.name.is_empty() { "never started" } else { &member.name };
-        format!(
-            "member {} ({name}, {}) is no node of the spec",
-            member.id,
-            member.peer_urls.join(",")
-        )
+        format!("member {} ({name}, {}) is not in the spec", member.id, member.peer_urls.join(","))
     });
     let is_listed = |id: &MemberId| members.iter().any(|member| member.id == *id);
     let gone = held.nodes.iter().filter(|(_, id)| !is_listed(id));
-    let gone =
-        gone.map(|(name, id)| format!("{name} holds member {id}, which the cluster does not list"));
+    let gone = gone.map(|(name, id)| {
+        format!(
+            "the data directory of {name} belongs to member {id}, which the cluster does not list"
+        )
+    });
     let trouble: Vec<String> = unnamed.chain(gone).collect();
     if trouble.is_empty() { Ok(()) } else { Err(AdoptError::MembersDiffer(trouble)) }
 }
@@ -254,11 +261,14 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            more.contains("member 3 (never started, http://10.0.0.3:2380) is no node"),
+            more.contains("member 3 (never started, http://10.0.0.3:2380) is not in the spec"),
             "{more}"
         );
         let fewer = compare(&held, &[member(1, "n1")]).unwrap_err().to_string();
-        assert!(fewer.contains("n2 holds member 2, which the cluster does not list"), "{fewer}");
+        assert!(
+            fewer.contains("n2 belongs to member 2, which the cluster does not list"),
+            "{fewer}"
+        );
         assert!(compare(&held, &[member(2, "n1"), member(1, "n2")]).is_err(), "names are crossed");
     }
 }

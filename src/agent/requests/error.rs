@@ -20,13 +20,14 @@ pub(crate) enum SpecRefusal {
     #[error("{0}")]
     Certificates(Box<host::CertificateError>),
     #[error(
-        "this agent runs nodes of its own machine, and {} {} another",
+        "an embedded agent runs nodes only on its own machine, but {} {} remote",
         .0.join(", "),
         if .0.len() == 1 { "is" } else { "are" }
     )]
     RemoteHosts(Vec<String>),
     #[error(
-        "this agent keeps cluster {current:?}; give cluster {requested:?} a state-dir of its own"
+        "this agent already manages cluster {current:?}; give cluster {requested:?} its own \
+         `state-dir`"
     )]
     OtherCluster { current: String, requested: String },
     #[error("{0}")]

@@ -22,7 +22,8 @@ const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
 /// Before another agent is asked: agents that hold an election both say that the other leads.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
 /// What is told when nothing can be said of a request.
-const LOST_BEFORE: &str = "the leading agent was lost before the request was on record: look at the status, then ask again";
+const LOST_BEFORE: &str = "lost contact with the leader agent before the request was recorded; check `etcd-manager \
+     status`, then try again";
 
 /// A request that is forwarded.
 #[derive(Debug)]
@@ -126,7 +127,7 @@ async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
             router.interrupt(goal).await.err().map(|error| error.to_string()).unwrap_or_default();
         if failed != told {
             tracing::info!(
-                "request {goal} was interrupted, but the leading agent could not be told: {failed}"
+                "cannot tell the leader agent that request {goal} was interrupted: {failed}"
             );
             told = failed;
         }
@@ -147,7 +148,8 @@ async fn conclude(
     if listener.is_closed() {
         return (Outcome::Held, String::new());
     }
-    let note = "the leading agent was lost; the next one goes on".to_owned();
+    let note =
+        "lost contact with the leader agent; the next leader continues the request".to_owned();
     drop(listener.send(line(Kind::Note, note)).await);
     let mut states = control.watch();
     let is_over =
@@ -155,10 +157,10 @@ async fn conclude(
     tokio::select! {
         state = states.wait_for(is_over) => match state {
             Ok(state) => verdict(&state, goal),
-            Err(_gone) => (Outcome::Failed, "this agent ends; the others go on".to_owned()),
+            Err(_gone) => (Outcome::Failed, "this agent is shutting down; the other agents continue the request".to_owned()),
         },
         () = tokio::time::sleep_until(deadline) => {
-            (Outcome::Failed, "out of time; the agents go on with it".to_owned())
+            (Outcome::Failed, "timed out; the agents continue the request in the background".to_owned())
         }
         () = listener.closed() => (Outcome::Held, String::new()),
     }
@@ -169,7 +171,7 @@ fn verdict(state: &ControlState, goal: u64) -> (Outcome, String) {
         Some(settled) => (outcome_of(settled.outcome), settled.reason.clone()),
         None => match &state.goal {
             Some(Goal::Converge(options)) => (Outcome::Held, superseded_by(options.revision)),
-            _ => (Outcome::Held, "another request took over".to_owned()),
+            _ => (Outcome::Held, "superseded by another request".to_owned()),
         },
     }
 }

@@ -25,15 +25,22 @@ const MOVES_SINCE: u32 = 5;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MoveError {
     #[error(
-        "{host} is the machine that {node} is on already, by another name: `etcd-manager member move {node} --host {host} --keep-data` tells the cluster so, and its data and member stay"
+        "{host} is another name for the machine that already runs {node}. To rename the host and \
+         keep the member and its data, run `etcd-manager member move {node} --host {host} \
+         --keep-data`"
     )]
     SameMachine { node: String, host: String },
     #[error(
-        "node {node} is on {before}, and {host} is another machine: its data does not come along. `etcd-manager member move {node} --host {host}` begins a new member there (it counts `incarnation` up)"
+        "node {node} is on {before}, and its data cannot move to another machine. To create a \
+         new member on {host}, run `etcd-manager member move {node} --host {host}`, which \
+         increments `incarnation`"
     )]
     OtherMachine { node: String, before: String, host: String },
     #[error(
-        "node {node} is on {before}, and {host} does not answer as the same machine: {cause}. If it is, write `host = \"{host}\"` in its agent.toml and restart its agent; if it is another, `etcd-manager member move {node} --host {host}` begins a new member there"
+        "node {node} is on {before}, and {host} cannot be identified as the same machine: \
+         {cause}. If it is the same, set `host = \"{host}\"` in its agent.toml and restart its \
+         agent. Otherwise run `etcd-manager member move {node} --host {host}` to create a new \
+         member there"
     )]
     Unidentified { node: String, before: String, host: String, cause: Box<IdentifyError> },
 }
@@ -43,7 +50,7 @@ pub(crate) enum MoveError {
 pub(crate) enum IdentifyError {
     #[error(transparent)]
     Peer(#[from] PeerError),
-    #[error("the agent there is that of {0:?}")]
+    #[error("the agent there has the host name {0:?}")]
     OtherHost(String),
     #[error(transparent)]
     Clone(CloneError),

@@ -42,12 +42,12 @@ async fn carry_out(
 ) -> Result<(Outcome, String), ControlError> {
     let state = cluster.control.state();
     let entry = match (&state.paused, request.resume) {
-        (None, true) => return Ok((Outcome::Converged, "it was not paused".to_owned())),
+        (None, true) => return Ok((Outcome::Converged, "the cluster was not paused".to_owned())),
         (Some(_), true) => Entry::Resumed,
         (_, false) => Entry::Paused { reason: request.reason },
     };
     if !state.group.understands(entry.version()) {
-        let text = "an agent of an earlier build does not know of pauses: upgrade all agents first";
+        let text = "an agent is too old to support pausing; upgrade all agents first";
         return Ok((Outcome::Refused, text.to_owned()));
     }
     let paused = match commit_soon(cluster, entry).await {
@@ -58,7 +58,7 @@ async fn carry_out(
     cluster.host.touch();
     let Some(pause) = paused else {
         let text = match &state.deferred {
-            Some(_) => "resumed; what was put on record meanwhile is carried out now",
+            Some(_) => "resumed; applying the pending changes",
             None => "resumed",
         };
         return Ok((Outcome::Converged, text.to_owned()));
@@ -67,15 +67,19 @@ async fn carry_out(
     if let Some(step) = cluster.control.state().intent.as_ref()
         && !is_quiet(&cluster.control.state())
     {
-        progress.note(format!("waits for the step under way: {step}")).await;
+        progress.note(format!("waiting for the current step: {step}")).await;
     }
     let mut states = cluster.control.watch();
     let quiet = tokio::time::timeout(timeout, states.wait_for(is_quiet)).await.is_ok();
     Ok(if quiet {
-        let text = "nothing is changed before etcd-manager resume; nodes are supervised on";
+        let text =
+            "no changes are made until `etcd-manager resume`; crashed nodes are still restarted";
         (Outcome::Converged, format!("{pause}: {text}"))
     } else {
-        (Outcome::Failed, format!("{pause}; but the step under way is not over after {timeout:?}"))
+        (
+            Outcome::Failed,
+            format!("{pause}, but the current step is still running after {timeout:?}"),
+        )
     })
 }
 

@@ -22,11 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Another host is not known to have the same spec file.
 #[derive(Debug, thiserror::Error)]
 enum Mismatch {
-    #[error("the agent of {0} has no spec file that can be read")]
+    #[error("the agent on {0} has no readable spec file")]
     NoFile(String),
-    #[error("the spec file of {0} says something else")]
+    #[error("the spec file on {0} differs")]
     Differs(String),
-    #[error("the agent of {0}: {1}")]
+    #[error("the agent on {0} is unreachable: {1}")]
     Unreachable(String, PeerError),
 }
 
@@ -44,14 +44,17 @@ pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>
         if let Err(mismatch) = all_have_it(&group, &loaded).await {
             let reason = mismatch.to_string();
             if reason != told {
-                tracing::info!("{} is not applied by itself: {reason}", path.display());
+                tracing::info!("not applying {} automatically: {reason}", path.display());
                 told = reason;
             }
             continue;
         }
         let ended = apply(&router, loaded).await;
         if ended != told {
-            tracing::info!("all hosts have the same {}: the first apply: {ended}", path.display());
+            tracing::info!(
+                "all hosts have the same {}; result of the first apply: {ended}",
+                path.display()
+            );
             told = ended;
         }
     }

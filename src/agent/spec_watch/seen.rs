@@ -86,7 +86,7 @@ impl Seen {
     pub(crate) fn note_open(&mut self, cluster: &Cluster) -> Option<String> {
         let file = self.file.display();
         let Some(since) = self.open_since else {
-            tracing::info!("{file} is open for writing: it is looked at when it is closed");
+            tracing::info!("{file} is open for writing; waiting until it is closed");
             self.open_since = Some(Instant::now());
             return None;
         };
@@ -94,7 +94,8 @@ impl Seen {
             return None;
         }
         let complaint = format!(
-            "{file} has been open for writing for {} s, and is looked at when it is closed: `fuser -v {file}` says who has it open",
+            "{file} has been open for writing for {} s and is not read until it is closed; \
+             `fuser -v {file}` shows the process",
             since.elapsed().as_secs()
         );
         // What is said of an edit in it is said again then.
@@ -186,7 +187,7 @@ impl Seen {
             disk::replace_checked(&*cluster.host.settings.disk, &path(cluster), &bytes)
         };
         if let Err(error) = kept.and_then(write) {
-            tracing::warn!("{}: {error}", path(cluster).display());
+            tracing::warn!("cannot write {}: {error}", path(cluster).display());
         }
     }
 }

@@ -237,7 +237,7 @@ impl Hosts {
     /// # Errors
     /// If it cannot be started.
     pub(crate) fn start_agent(&mut self, number: u8) -> Result<()> {
-        let serves = |text: String| text.matches("serves other agents").count();
+        let serves = |text: String| text.matches("other agents on ").count();
         let before = serves(self.log_of(number));
         self.begin_agent(number)?;
         let up = wait::until_blocking(Duration::from_secs(20), "the agent serves", || {

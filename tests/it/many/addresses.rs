@@ -118,7 +118,7 @@ fn a_machine_with_another_address_keeps_its_member() -> Result<()> {
     hosts.network.give(16, Some("10.0.34.16/24"), "10.0.34.26/24")?;
     let ask = ["member", "move", "n16", "--host", "10.0.34.26", "--keep-data", "--timeout", "90s"];
     let said = hosts.run(&ask)?;
-    ensure!(said.code == 5 && said.err.contains("write `host = \"10.0.34.26\"`"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("set `host = \"10.0.34.26\"`"), "{said:?}");
     hosts.names.insert(16, "10.0.34.26".to_owned());
     hosts.start_agent(16)?;
     let said = hosts.run(&ask)?;
@@ -150,7 +150,7 @@ fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     hosts.start_agent(16)?;
     let ask = ["member", "move", "n16", "--host", "10.0.34.26", "--timeout", "90s"];
     let said = hosts.run(&ask)?;
-    ensure!(said.code == 5 && said.err.contains("by another name"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("is another name for"), "{said:?}");
     let said = hosts.run(&[&ask[..], &["--keep-data"]].concat())?;
     ensure!(said.code == 0, "{said:?}");
     let status = hosts.await_converged(15)?;
@@ -173,7 +173,7 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     let load = hosts.load();
     hosts.power_off(17)?;
     let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.19", "--timeout", "60s"])?;
-    ensure!(said.code == 5 && said.err.contains("10.0.34.19 does not answer"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("10.0.34.19 is unreachable"), "{said:?}");
     let said =
         hosts.run(&["member", "move", "n17", "--host", "10.0.34.18", "--timeout", "120s"])?;
     ensure!(said.code == 0, "{said:?}");
@@ -219,7 +219,7 @@ fn agents_may_listen_on_all_addresses() -> Result<()> {
     wait::until_blocking(SOON, "it says what to write", || {
         let said = hosts.log_of(16);
         ensure!(said.contains("no interface of this host has 192.0.2.7"), "{said}");
-        ensure!(said.contains("write `listen = \"0.0.0.0:2378\"`"), "{said}");
+        ensure!(said.contains("set `listen = \"0.0.0.0:2378\"`"), "{said}");
         Ok::<_, anyhow::Error>(())
     })?;
     ensure!(hosts.node_pid(16)? > 0, "R14: its node runs");
@@ -271,7 +271,7 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
             hosts.start_agent(17)?;
             wait::until_blocking(SOON, "its agent hears that it is out", || {
                 let notes = hosts.status_of(17)?["notes"].to_string();
-                ensure!(notes.contains("not in the group any more"), "{notes}");
+                ensure!(notes.contains("was removed from the control group"), "{notes}");
                 ensure!(!notes.contains("member remove"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;

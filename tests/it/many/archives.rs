@@ -55,7 +55,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     hosts.shows = Some(hosts.person("bob"));
     ensure!(list(&hosts)?.len() == 3, "a reader looks");
     let said = hosts.run(&purge)?;
-    ensure!(said.code == 5 && said.err.contains("needs operator"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("requires role operator"), "{said:?}");
     hosts.shows = Some(hosts.person("ann"));
     for folder in ["/etc", "/etc/archive/../../etc"] {
         let said = hosts.run(&[&["archives", "list", "--folder", folder][..], &AGENT].concat())?;

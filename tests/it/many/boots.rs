@@ -25,7 +25,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
         let status = hosts.status_of(15)?;
         for at in [0, 1] {
             let reason = status["members"][at]["reason"].to_string();
-            ensure!(reason.contains("the agents of 10.0.34.17 do not answer"), "{status:#}");
+            ensure!(reason.contains("the agents on 10.0.34.17 are unreachable"), "{status:#}");
             ensure!(status["members"][at]["pid"].is_null(), "{status:#}");
         }
         Ok::<_, anyhow::Error>(())

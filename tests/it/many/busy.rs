@@ -38,7 +38,7 @@ fn the_leading_agent_goes_on_leading_and_ends_every_apply_while_all_cores_are_bu
     assert_eq!(hosts.leader()?, leader);
     for host in &hosts.numbers {
         let log = hosts.log_of(*host);
-        ensure!(!log.contains("does not lead any more"), "{host}: {log}");
+        ensure!(!log.contains("no longer the leader"), "{host}: {log}");
     }
     Ok(())
 }

@@ -97,10 +97,10 @@ fn an_agents_certificate_speaks_for_its_own_host_in_every_call() -> Result<()> {
     denied(
         "post",
         &answers[0].1,
-        "is that of 10.0.34.16, and the certificate is that of 10.0.34.17",
+        "belongs to 10.0.34.16, but the caller's certificate is for 10.0.34.17",
     )?;
     for (call, answer) in &answers[1..] {
-        denied(call, answer, "10.0.34.17 speaks for itself only")?;
+        denied(call, answer, "from 10.0.34.17, but lists only other hosts")?;
     }
     let (made_up, honest, looked) = hosts.call(own(), 15, move |to| async move {
         let made_up = post(to.clone(), group, 4711).await;
@@ -111,7 +111,7 @@ fn an_agents_certificate_speaks_for_its_own_host_in_every_call() -> Result<()> {
     // A person's certificate is none of these.
     let person = (hosts.person("ann"), "client");
     let answer = hosts.call(person, 15, move |to| async move { Ok(look(to, group).await) })?;
-    denied("look", &answer, "needs agent")?;
+    denied("look", &answer, "requires role agent")?;
     hosts.await_converged(16)?;
     Ok(())
 }

@@ -21,7 +21,10 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
         let status = wait::until_blocking(SOON, "it is seen from everywhere", || {
             let status = hosts.status_of(asked)?;
             let notes = status["notes"].to_string();
-            ensure!(notes.contains("the clock of 10.0.34.16 is 2h behind the others'"), "{notes}");
+            ensure!(
+                notes.contains("the clock of 10.0.34.16 is 2h behind the other hosts"),
+                "{notes}"
+            );
             Ok::<_, anyhow::Error>(status)
         })?;
         assert_eq!(status["notes"].to_string().matches("the clock of").count(), 1, "{status:#}");

@@ -26,7 +26,7 @@ fn a_silent_host_keeps_a_cluster_alive_and_killed_leaders_do_not() -> Result<()>
     })?;
     hosts.kill_agent(17);
     let said = hosts.run(&destroy("8s"))?;
-    ensure!(said.code == 1 && format!("{said:?}").contains("out of time"), "{said:?}");
+    ensure!(said.code == 1 && format!("{said:?}").contains("timed out"), "{said:?}");
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before), "nothing was touched");
 

@@ -172,7 +172,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     ensure!(after > before + 1_000_000_000, "{after}");
     let text = hosts.run(&["report", "--agent", &agent(17)])?;
     note(&text.out);
-    for word in ["closed", "decision", "loss: at most", "archived", "timeline", "LOST"] {
+    for word in ["completed", "decision", "loss: at most", "old data of", "timeline", "  lost  "] {
         ensure!(text.out.contains(word), "{word}: {text:?}");
     }
     Ok(())
@@ -253,10 +253,10 @@ fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
     let said = wait::until_blocking(SOON, "it says what would help", || {
         let said = hosts.run(&dry)?;
         ensure!(said.code == 9, "{said:?}");
-        ensure!(said.out.contains("LIVE") && said.out.contains("UNKNOWN"), "{said:?}");
+        ensure!(said.out.contains("  intact  ") && said.out.contains("  unknown  "), "{said:?}");
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.out.contains("would unblock it: the agent of 10.0.34.16 answers"), "{said:?}");
+    ensure!(said.out.contains("- start the agent on 10.0.34.16"), "{said:?}");
     let json = hosts.run(&[&dry[..], &["--output", "json"]].concat())?;
     let json: Value = serde_json::from_str(&json.out)?;
     assert_eq!((&json["verdict"], &json["voters"][0]["class"]), (&"wait".into(), &"LIVE".into()));
@@ -269,7 +269,7 @@ fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
     hosts.await_converged(16)?;
     let healthy = pids(&hosts.status_of(16)?);
     let said = hosts.run(&["recover", "--yes"])?;
-    ensure!(said.code == 0 && said.out.contains("a quorum answers"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains("the cluster has a quorum"), "{said:?}");
     assert_eq!(pids(&hosts.status_of(16)?), healthy, "no node was stopped for it");
     assert_eq!(read(&hosts, 17)?.0.len(), 50);
     Ok(())
@@ -303,8 +303,8 @@ fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Res
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "the program has failed, and that is told", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("no quorum can come back without the hosts of n17"), "{said:?}");
-        ensure!(said.out.contains("10.0.34.17 is not known to be off"), "{said:?}");
+        ensure!(said.out.contains("a quorum is impossible without the hosts of n17"), "{said:?}");
+        ensure!(said.out.contains("cannot confirm that 10.0.34.17 is powered off"), "{said:?}");
         ensure!(said.out.contains("it said: no switch"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -336,18 +336,18 @@ fn under_the_policy_ask_a_person_is_told_and_recovers_it() -> Result<()> {
     strike(&hosts, &[16, 17], wipe)?;
     wait::until_blocking(SOON, "somebody is told", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("no quorum can come back"), "{said:?}");
-        ensure!(said.out.contains("`etcd-manager recover` does it by hand"), "{said:?}");
+        ensure!(said.out.contains("a quorum is impossible"), "{said:?}");
+        ensure!(said.out.contains("`etcd-manager recover` to recover manually"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&["recover", "--dry-run", "--agent", &agent(16)])?;
     ensure!(said.code == 0 && said.out.contains("from the log of n15"), "{said:?}");
     let lost = ["recover", "--confirm-lost", "10.0.34.16", "--yes"];
     let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains("so it is not off"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
     let unknown = ["recover", "--confirm-lost", "10.0.34.99", "--yes"];
     let said = hosts.run(&unknown)?;
-    ensure!(said.code == 2 && said.err.contains("they are on: 10.0.34.15, "), "{said:?}");
+    ensure!(said.code == 2 && said.err.contains("the nodes are on: 10.0.34.15, "), "{said:?}");
     let said = hosts.run(&["recover"])?;
     ensure!(said.code == 5 && said.err.contains("without a terminal"), "no terminal: {said:?}");
     let said = hosts.run(&["recover", "--yes"])?;
@@ -372,10 +372,10 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     // Nothing of the product runs there, but the machine does.
     let lost = ["recover", "--confirm-lost", "10.0.34.17", "--dry-run", "--agent", &agent(15)];
     let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains("so it is not off"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
     hosts.network.cut(17)?;
     let said = hosts.run(&lost)?;
-    ensure!(said.code == 0 && said.out.contains("10.0.34.17       FENCED"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains("10.0.34.17       host lost"), "{said:?}");
     hosts.network.heal(17)?;
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &agent(15)];
     let said = wait::until_blocking(SOON, "the agents of 15 and 16 recover it", || {
@@ -422,7 +422,7 @@ fn a_member_that_lost_its_data_is_replaced_without_anybody_once_a_day() -> Resul
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "a person is asked for", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("`etcd-manager apply` replaces it once more"), "{said:?}");
+        ensure!(said.out.contains("`etcd-manager apply` to replace it again"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.apply()?;

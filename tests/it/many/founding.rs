@@ -28,11 +28,7 @@ fn equal_spec_files_on_all_hosts_bootstrap_by_themselves_and_unequal_ones_do_not
     }
     wait::until_blocking(SOON, "the difference is told", || {
         let log = hosts.log_of(15);
-        if log.contains("the spec file of 10.0.34.17 says something else") {
-            Ok(())
-        } else {
-            Err(log)
-        }
+        if log.contains("the spec file on 10.0.34.17 differs") { Ok(()) } else { Err(log) }
     })?;
     assert_eq!(hosts.status_of(15)?["spec_revision"], 0, "nothing was begun");
     hosts.write_own_spec(17, &flags(5000))?;
@@ -123,7 +119,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
     File::create(hosts.own_spec(15))?.write_all(&text.as_bytes()[..half])?;
     wait::until_blocking(SOON, "it is told that a member would leave", || {
         let status = hosts.status_of(16)?;
-        let told = "takes n17 out of the cluster: it is applied if";
+        let told = "removes n17 from the cluster; it is applied once";
         ensure!(status["notes"].to_string().contains(told), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;

@@ -96,11 +96,11 @@ fn of_two_clusters_that_meet_the_older_one_stops_and_a_person_chooses() -> Resul
     }
     stopped(&hosts)?;
     let said = hosts.run(&["start", "--agent", &agent(16)])?;
-    ensure!(said.code == 5 && said.err.contains("went on without this host"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains("was recovered without this host"), "{said:?}");
     wait::until_blocking(SOON, "the other one knows", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
-        ensure!(notes.contains("It may have what is only there"), "{status:#}");
+        ensure!(notes.contains("It may hold changes that exist nowhere else"), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     for number in [16, 17] {
@@ -125,7 +125,7 @@ fn stopped(hosts: &Hosts) -> Result<()> {
         let status = hosts.status_of(16)?;
         ensure!(status["quorum"]["healthy"] == 0, "{status:#}");
         let notes = status["notes"].to_string();
-        ensure!(notes.contains("both have served clients"), "{status:#}");
+        ensure!(notes.contains("both sides have served clients"), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })
 }

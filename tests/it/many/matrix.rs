@@ -140,7 +140,7 @@ fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     let from = agent(hosts.numbers[0]);
     wait::until_blocking(SOON, "it says what would help", || {
         let said = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
-        ensure!(said.out.contains("would unblock it: a backup"), "{said:?}");
+        ensure!(said.out.contains("- restore a backup"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.status_of(hosts.numbers[0])?;

@@ -354,14 +354,11 @@ fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -
         ensure!(evidence.code == 0 && evidence.out.contains("from the log of n15"), "{evidence:?}");
         Ok(evidence.out)
     })?;
-    ensure!(evidence.contains("an earlier build runs on 10.0.34.17"), "{evidence}");
+    ensure!(evidence.contains("an older version runs on 10.0.34.17"), "{evidence}");
     let output = hosts.run(&["recover", "--yes", "--accept-loss", "10000", "--agent", &from])?;
     ensure!(output.code == 0, "{output:?}");
     let report = hosts.run(&["report", "--agent", &from])?.out;
-    ensure!(
-        report.contains("not considered, because an agent was of an earlier build"),
-        "{report}"
-    );
+    ensure!(report.contains("not used because an agent ran an older version"), "{report}");
     let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
     ensure!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
     Ok(())

@@ -32,7 +32,7 @@ fn each_role_may_do_its_own_and_strangers_nothing() -> Result<()> {
             said.code == 5 && said.err.contains("role reader"),
             "and changes nothing: {said:?}"
         );
-        ensure!(said.err.contains("needs operator"), "{said:?}");
+        ensure!(said.err.contains("requires role operator"), "{said:?}");
     }
     hosts.shows = None;
     let said = hosts.run(&STATUS)?;
@@ -71,7 +71,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     let pid = hosts.node_pid(17)?;
     wait::until_blocking(SOON, "the file is named", || {
         let log = hosts.log_of(17);
-        ensure!(log.contains("no other agent reaches this one") && log.contains("agent.pem"));
+        ensure!(log.contains("other agents cannot reach this one") && log.contains("agent.pem"));
         Ok::<_, anyhow::Error>(())
     })?;
     fs::rename(&aside, &lost)?;
@@ -176,7 +176,7 @@ fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
             hosts.certify(&["rotate", "drop", "--carried"])?;
             wait::until_blocking(SOON, "connections of the old authority are closed", || {
                 let log = hosts.log_of(17);
-                ensure!(log.contains("it is not trusted any more"), "{log}");
+                ensure!(log.contains("is no longer trusted"), "{log}");
                 Ok::<_, anyhow::Error>(())
             })
         };

@@ -82,7 +82,7 @@ fn one_host_of_three_that_is_left_goes_on_by_a_persons_word() -> Result<()> {
     let one = ["control", "recover", "--yes", "--agent", &own, "--confirm-lost", "10.0.34.16"];
     let both = [&one[..], &["--confirm-lost", "10.0.34.17"]].concat();
     let said = hosts.run(&both)?;
-    ensure!(said.code == 5 && said.err.contains("so it is not off"), "machines run: {said:?}");
+    ensure!(said.code == 5 && said.err.contains("is not lost"), "machines run: {said:?}");
     hosts.network.cut(16)?;
     hosts.network.cut(17)?;
     let said = hosts.run(&one)?;
@@ -132,7 +132,7 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     wait::until_blocking(SOON, "somebody is told of the other", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
-        let told = "It does no harm, and the spec does not name it";
+        let told = "It is harmless, and the spec does not list it";
         ensure!(notes.contains(told), "{notes}");
         Ok::<_, anyhow::Error>(())
     })

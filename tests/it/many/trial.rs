@@ -92,7 +92,7 @@ impl OnTrial {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next one goes on", || {
             let said = self.hosts.run(&["events"])?;
-            let goes_on = format!("go on with the trial of n{}", self.canary);
+            let goes_on = format!("resume the restart of n{}", self.canary);
             ensure!(said.out.contains(&goes_on), "{said:?}");
             Ok::<_, anyhow::Error>(())
         })

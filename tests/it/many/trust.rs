@@ -31,7 +31,7 @@ fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
         fs::copy(own.join(file), own.join(format!("kept-{file}")))?;
         fs::copy(other.join(file), own.join(file))?;
     }
-    let told = "agent on 10.0.34.17: its new certificates are not in use";
+    let told = "agent on 10.0.34.17: cannot use the new certificates";
     let says = |wanted: bool| {
         wait::until_blocking(SOON, "the status tells of the certificates as they are", || {
             let status = hosts.status_of(15)?;
@@ -93,7 +93,7 @@ fn tls_at_an_agent_without_it_is_told_by_name() -> Result<()> {
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
     hosts.shows = Some(hosts.person("ann"));
     let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains("answers in plain text"), "{said:?}");
+    ensure!(said.code == 4 && said.err.contains("the server uses plain text"), "{said:?}");
     hosts.shows = None;
     hosts.apply()?;
     Ok(())

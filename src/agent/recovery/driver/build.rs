@@ -46,11 +46,11 @@ impl RecoveryDriver {
             if self.lasted() < ACCEPTING_MAX {
                 return Ok(Next::Wait);
             }
-            let reason = "too few hosts have accepted the choice".to_owned();
+            let reason = "too few hosts accepted the recovery source".to_owned();
             return self.abort(&recovery, reason).await;
         }
         if self.lasted() > BUILDING_MAX {
-            return self.abort(&recovery, "it takes too long".to_owned()).await;
+            return self.abort(&recovery, "rebuilding the cluster timed out".to_owned()).await;
         }
         let seed = recovery.choice().map(|choice| choice.seed);
         let seed = here.iter().find(|(member, _)| Some(*member) == seed).map(|(_, node)| *node);
@@ -74,11 +74,17 @@ impl RecoveryDriver {
             .collect();
         if image.is_unverified && seed.is_none_or(|seed| !members.contains_key(seed)) {
             return self
-                .abort(&recovery, "the seed's host could not verify the image".to_owned())
+                .abort(
+                    &recovery,
+                    "the host with the recovery source could not verify the recovered database"
+                        .to_owned(),
+                )
                 .await;
         }
         if members.is_empty() {
-            return self.abort(&recovery, "no host could build its dir".to_owned()).await;
+            return self
+                .abort(&recovery, "no host could build a new data directory".to_owned())
+                .await;
         }
         let staged = Built::Staged(members.keys().cloned().collect());
         if members.keys().all(|node| recovery.built.get(node) == Some(&staged)) {
@@ -101,7 +107,8 @@ impl RecoveryDriver {
         });
         for (node, done) in join_all(orders).await {
             if let Err(error) = done {
-                let text = format!("{node} does not accept: {}", ErrorChain(&error));
+                let text =
+                    format!("{node} did not accept the recovery source: {}", ErrorChain(&error));
                 self.tell(recovery, text).await?;
             }
         }
@@ -118,7 +125,7 @@ impl RecoveryDriver {
             return Ok(Next::Again);
         };
         let Some(asked) = recovery.question.voters.get(&choice.seed) else {
-            let reason = "the seed is no voter by the manager's record".to_owned();
+            let reason = "the recovery source is not a recorded voter".to_owned();
             return self.abort(recovery, reason).await;
         };
         let task = Task::Image { attempt, choice: choice.clone() };
@@ -143,7 +150,8 @@ impl RecoveryDriver {
                 Ok(Next::Again)
             }
             Err(reason) => {
-                let reason = format!("{} gives no image: {reason}", asked.node);
+                let reason =
+                    format!("{} cannot create the recovered database: {reason}", asked.node);
                 if self.failed("image") >= TRIES_MAX {
                     return self.abort(recovery, reason).await;
                 }
@@ -188,7 +196,10 @@ impl RecoveryDriver {
                 }
                 Err(error) => {
                     self.failed(&stage(&node));
-                    let text = format!("{node} is not built: {}", ErrorChain(&error));
+                    let text = format!(
+                        "cannot build the new data directory of {node}: {}",
+                        ErrorChain(&error)
+                    );
                     self.tell(recovery, text).await?;
                     next = Next::Wait;
                 }

@@ -52,12 +52,12 @@ impl RecoveryDriver {
                 Ok(Next::Wait)
             }
             Verdict::Restart | Verdict::Choose { .. } if recovery.question.restores() => {
-                let reason = "too few hosts have promised that their nodes stay stopped";
+                let reason = "too few hosts confirmed that their nodes will stay stopped";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
             Verdict::Restart => {
-                let reason =
-                    "the intact logs are a quorum, or may be: it is an outage, not a disaster";
+                let reason = "enough voters may have intact data to form a quorum, so restart the nodes \
+                     instead";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
             Verdict::Choose { seed, log, loss } => {
@@ -72,7 +72,7 @@ impl RecoveryDriver {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 let mut reason = missing.join("; ");
                 if let Some(step) = View::of(&recovery).unblocked_by.first() {
-                    reason = format!("{reason}; it would help that {step}");
+                    reason = format!("{reason}. To proceed, {step}");
                 }
                 self.abort(&recovery, reason).await
             }
@@ -101,9 +101,9 @@ impl RecoveryDriver {
             let away = match answering.get(&asked.host) {
                 Some(Ok(())) => continue,
                 Some(Err(reason)) => reason.clone(),
-                None => "nobody knows its host".to_owned(),
+                None => "the host is unknown".to_owned(),
             };
-            silent.push((*member, format!("the agent of {}: {away}", asked.host)));
+            silent.push((*member, format!("the agent on {} is unreachable: {away}", asked.host)));
         }
         for (member, reason) in silent.into_iter().filter(|(member, _)| is_open(*member)) {
             let is_told = matches!(recovery.words.get(&member), Some(VoterReport::Silent { reason: told }) if *told == reason);

@@ -193,7 +193,7 @@ impl RecoveryDriver {
         if let (Some(seed), Conclusion::Wait) = (&view.seed, view.verdict) {
             let reasons = view.missing.join("; ");
             return self
-                .complain(format!("{grounds}; {seed} cannot be begun with: {reasons}"))
+                .complain(format!("{grounds}; cannot recover from {seed}: {reasons}"))
                 .await;
         }
         let question = RecoveryRequest {
@@ -207,7 +207,7 @@ impl RecoveryDriver {
         if let Err(reason) = keep_group::dismiss(&self.cluster, &lost).await {
             return self.complain(reason.to_string()).await;
         }
-        tracing::warn!("begins a recovery: {grounds}");
+        tracing::warn!("starting an automatic recovery: {grounds}");
         match begin(&self.cluster, question, &preview).await {
             Ok(()) | Err(ControlError::Rejected(_)) => Ok(()),
             Err(error @ ControlError::NotYet { .. }) => self.complain(error.to_string()).await,

@@ -59,7 +59,10 @@ impl RecoveryDriver {
                     self.commit_recovery(RecoveryEntry::Installed { attempt, node, text }).await?;
                 }
                 Err(error) => {
-                    let text = format!("{node} is not in place: {}", ErrorChain(&error));
+                    let text = format!(
+                        "cannot install the new data directory of {node}: {}",
+                        ErrorChain(&error)
+                    );
                     self.tell(recovery, text).await?;
                 }
             }
@@ -106,7 +109,7 @@ impl RecoveryDriver {
             .map(async |(node, task)| (node.to_owned(), self.order(spec, node, task).await));
         for (node, done) in join_all(orders).await {
             if let Err(error) = done {
-                let text = format!("{node} is not started: {}", ErrorChain(&error));
+                let text = format!("cannot start {node}: {}", ErrorChain(&error));
                 self.tell(recovery, text).await?;
             }
         }
@@ -125,7 +128,9 @@ impl RecoveryDriver {
             return Ok(Next::Beside);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
-        let serves = format!("lineage {epoch} serves, with {healthy} of {members} members");
+        let serves = format!(
+            "the recovered cluster (epoch {epoch}) is serving, with {healthy} of {members} members"
+        );
         let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
         let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");
         self.commit_recovery(RecoveryEntry::Closed { attempt, text }).await?;

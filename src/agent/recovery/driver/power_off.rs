@@ -31,17 +31,17 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// again at its next check.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PowerOffError {
-    #[error("{0} answers again")]
+    #[error("{0} is reachable again")]
     HostReturned(String),
-    #[error("something has changed meanwhile: it is looked at again")]
+    #[error("the cluster's state changed during the check; checking again")]
     StateChanged,
-    #[error("`[recovery] fence` names no program that switches a host off: {}", by_hand(hosts))]
+    #[error("`[recovery] fence` sets no program to power hosts off. {}", by_hand(hosts))]
     NoProgram { hosts: String },
-    #[error("it would not help to switch {hosts} off: {}", obstacles.join("; "))]
+    #[error("powering off {hosts} would not allow a recovery: {}", obstacles.join("; "))]
     Useless { hosts: String, obstacles: Vec<String> },
-    #[error("may be lost: {loss}, and `max-loss` allows {allowed}: {}", by_hand(hosts))]
+    #[error("the possible data loss ({loss}) exceeds `max-loss` ({allowed}). {}", by_hand(hosts))]
     LossTooLarge { hosts: String, loss: LossView, allowed: u64 },
-    #[error("{cause}; {}", by_hand(hosts))]
+    #[error("{cause}. {}", by_hand(hosts))]
     Program { hosts: String, cause: FenceError },
     #[error(transparent)]
     Unconfirmed(#[from] RecoveryError),
@@ -52,7 +52,7 @@ pub(crate) enum PowerOffError {
 pub(crate) enum FenceError {
     #[error("{0}")]
     NotAllowed(String),
-    #[error("{host} is not known to be off: {reason}")]
+    #[error("cannot confirm that {host} is powered off: {reason}")]
     Failed { host: String, reason: Box<hook::HookError> },
     /// It failed less than [`PAUSE`] ago, with this text.
     #[error("{0}")]
@@ -63,7 +63,8 @@ pub(crate) enum FenceError {
 
 fn by_hand(hosts: &str) -> String {
     format!(
-        "`etcd-manager recover --confirm-lost HOST` takes your word that {hosts} is off for good"
+        "If {hosts} is permanently lost, power it off and run `etcd-manager recover \
+         --confirm-lost HOST`"
     )
 }
 
@@ -141,7 +142,7 @@ impl RecoveryDriver {
         }
         let (node, restarts, ended_run) = (String::new(), 0, None);
         let named = Vec::from_iter(on.iter().map(String::as_str)).join(", ");
-        let text = format!("{} says that {named} is switched off", fence.program.display());
+        let text = format!("{} reports that {named} is powered off", fence.program.display());
         let entry = Entry::Happened { node, text, restarts, ended_run };
         self.monitor.off.extend(on);
         let told = self.cluster.commit_as_leader(entry).await;
@@ -165,7 +166,7 @@ impl RecoveryDriver {
         // Its rounds wait for the program.
         self.cluster.watchdog.expect_round(*timeout);
         let runs = hosts.iter().map(|host| async move {
-            tracing::warn!("has {host} switched off: {}", program.display());
+            tracing::warn!("powering off {host} with {}", program.display());
             let variables = [
                 ("PATH", HOOK_PATH),
                 ("ETCD_MANAGER_STEP", "fence"),

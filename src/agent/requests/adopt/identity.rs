@@ -19,7 +19,8 @@ pub(crate) enum IdentityError {
     )]
     EpochUsed { found: Epoch, used: Epoch },
     #[error(
-        "{0}: `binary` in the spec is not the kind of etcd that a manager ran on its data directory. Correct it, or start the member by hand and adopt without `--stopped`"
+        "{0}: `binary` in the spec is not the kind of etcd that last ran on this data directory. \
+         Correct it, or start the member manually and adopt without `--stopped`"
     )]
     OtherProgram(String),
 }
