@@ -23,6 +23,11 @@ use wire::agentpb::{
 pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` loads a backup. To start empty \
      instead, run `etcd-manager destroy` and apply again";
 
+/// The error for a request that needs a spec. An agent that has lost its state has none either.
+pub(crate) const NO_SPEC: &str = "no spec has been applied yet. For a new cluster, run \
+    `etcd-manager apply cluster.toml`. If members already exist, `etcd-manager status` shows how to \
+    take them back with `adopt`";
+
 /// Lines waiting for a slow reader; more `WAITING` lines are dropped.
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
 /// Marks a request that another agent has forwarded: it goes no further.

@@ -23,7 +23,7 @@ use crate::{
     execute::{RESUMED_MAX, Step, error::StepError},
     group_membership::current,
     hosts,
-    progress::{ProgressSender, outcome_of},
+    progress::{NO_SPEC, ProgressSender, outcome_of},
     reconcile::{
         active::Active,
         carry::{carry_out, without_steps},
@@ -343,11 +343,7 @@ impl Reconciler {
             (Ok(None), Goal::Destroy { .. }) => {
                 Err(Turn::Over(GoalOutcome::Reached, carry::DESTROYED.to_owned()))
             }
-            (Ok(None), _) => {
-                let reason = "no spec has been applied yet; run `etcd-manager apply cluster.toml`"
-                    .to_owned();
-                Err(Turn::Over(GoalOutcome::Failed, reason))
-            }
+            (Ok(None), _) => Err(Turn::Over(GoalOutcome::Failed, NO_SPEC.to_owned())),
             (Err(error), _) => Err(Turn::Over(GoalOutcome::Failed, error.to_string())),
         }
     }

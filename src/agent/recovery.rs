@@ -98,9 +98,14 @@ pub(crate) async fn evidence(
             .or_else(|| restore::refusal(&view))
             .unwrap_or_default();
     }
-    let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
     let leadership = cluster.control.leadership();
     let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));
+    let is_stock = !request.restores && view.explain_stock_etcd(&spec, &observation);
+    // Without a quorum of agents the client has its own message and exit status.
+    if is_stock && has_majority {
+        view::STOCK_ETCD.clone_into(&mut refused);
+    }
+    let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
     let verdict = view.verdict.as_str().to_owned();
     let auth = match request.restores {
         true => backups::auth_state(cluster, &observation).await,
@@ -246,11 +251,12 @@ async fn look(
     };
     let preview = preview.with_snapshot(snapshot)?;
     let observation = hosts::observe(cluster, spec).await;
-    let view = View::of_look(&preview, &observation);
+    let mut view = View::of_look(&preview, &observation);
     if request.restores {
         restore::await_settled(cluster, &observation).await?;
         return restore::refusal(&view).map_or(Ok(preview), |why| Err(RecoveryError::Blocked(why)));
     }
+    view.explain_stock_etcd(spec, &observation);
     // R1: nothing is stopped to find out whether a quorum may exist.
     match view.verdict {
         Conclusion::Serves => Err(RecoveryError::NotNeeded),

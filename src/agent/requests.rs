@@ -35,7 +35,7 @@ use crate::{
     hosts,
     maintenance::space,
     progress::{
-        PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded, precondition,
+        NO_SPEC, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded, precondition,
     },
     reconcile::GoalRequest,
     recovery,
@@ -362,8 +362,10 @@ impl RequestRouter {
 
     /// The wanted spec.
     pub(crate) fn spec(&self) -> Result<Arc<ClusterSpec>, Status> {
-        let none = "no spec has been applied yet; run `etcd-manager apply cluster.toml`";
-        self.cluster.spec().map_err(precondition)?.ok_or_else(|| Status::failed_precondition(none))
+        self.cluster
+            .spec()
+            .map_err(precondition)?
+            .ok_or_else(|| Status::failed_precondition(NO_SPEC))
     }
 
     /// The nodes of these names; all of them if none is named.

@@ -92,10 +92,13 @@ impl Outlook {
 
     /// The lines that follow the verdict.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> {
+        let highest = self.sources.iter().filter_map(|source| source.highest).max();
         let expected = self.expected_revision.map(|revision| {
-            format!(
-                "With backups and deltas, the recovery is expected to reach revision {revision}."
-            )
+            let lost = match highest.filter(|highest| *highest > revision) {
+                Some(last) => format!("Recorded revisions {} to {last} would be lost", revision + 1),
+                None => "No recorded write would be lost".to_owned(),
+            };
+            format!("With backups and deltas, the recovery is expected to reach revision {revision}. {lost}.")
         });
         let objections = self.objections.iter().map(|it| format!("Needs a decision: {it}"));
         expected.into_iter().chain(self.sources_unused.clone()).chain(objections)

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use control::recovery::{Built, Phase, Recovery};
-use lineage::{Authority, Loss};
+use lineage::Authority;
 
 use crate::recovery::{
     outcome::Outcome,
-    view::{Conclusion, ConfigurationView, View, VoterClass, name},
+    view::{Conclusion, ConfigurationView, LossView, View, VoterClass, name},
 };
 
 impl View {
@@ -57,6 +57,10 @@ impl View {
             (Conclusion::Adopt, _) => {
                 format!("Plan: finish an earlier recovery, which chose the data of {seed}.")
             }
+            // A restore has no loss bound, and its file is a temporary copy.
+            (Conclusion::Choose, Some(_)) if self.loss.is_none() => {
+                "Plan: rebuild the cluster from the selected backup.".to_owned()
+            }
             (Conclusion::Choose, Some(snapshot)) => {
                 format!("Plan: rebuild the cluster from the snapshot {snapshot}")
             }
@@ -66,10 +70,13 @@ impl View {
         };
         line(&mut text, &plan);
         if matches!(self.verdict, Conclusion::Choose | Conclusion::Adopt) {
-            let loss = self.loss.map_or_else(
-                || "all writes after the snapshot".to_owned(),
-                |loss| loss.to_string(),
-            );
+            let loss = match self.loss {
+                Some(loss) if loss.entries.is_some_and(|entries| entries > 0) => format!(
+                    "{loss}. This is only an upper bound: it covers writes of which no trace may survive."
+                ),
+                Some(loss) => loss.to_string(),
+                None => "all writes after the restored revision".to_owned(),
+            };
             line(&mut text, &format!("Possible data loss: {loss}"));
         }
         for remark in self.outlook.remarks() {
@@ -133,6 +140,34 @@ fn line(text: &mut String, line: &str) {
     writeln!(text, "{line}").unwrap_or_default();
 }
 
+/// The lines of a report that name the source of the data and, unless [`Outcome`] itemizes it, the loss.
+fn decision(recovery: &Recovery) -> Vec<String> {
+    let (question, Some(chosen)) = (&recovery.question, &recovery.chosen) else {
+        return Vec::new();
+    };
+    let (from, loss) = match &question.snapshot {
+        // The file of a restore is a temporary copy, with any deltas already applied.
+        Some(_) if chosen.choice.is_of_snapshot() && question.restores() => {
+            let revision = recovery.image.as_ref().map_or_else(
+                || "the selected revision".to_owned(),
+                |image| format!("revision {}", image.revision),
+            );
+            (format!("the backed-up state at {revision}"), format!("all writes after {revision}"))
+        }
+        Some(file) if chosen.choice.is_of_snapshot() => {
+            (format!("the snapshot {file}"), "all writes after the snapshot".to_owned())
+        }
+        _ => {
+            let (seed, end) = (name(question, chosen.choice.seed), chosen.choice.image_end.index);
+            let from = format!("the log of {seed}, which ends at entry {end}");
+            (from, LossView::from(chosen.loss).to_string())
+        }
+    };
+    let decision = format!("decision: build epoch {} from {from}", chosen.choice.lineage.epoch);
+    let loss = Outcome::of(recovery).is_none().then(|| format!("possible loss: {loss}"));
+    [decision].into_iter().chain(loss).collect()
+}
+
 /// The lines of a report that describe the content of the image.
 fn content(recovery: &Recovery) -> Vec<String> {
     let outcome = Outcome::of(recovery);
@@ -171,23 +206,8 @@ pub(crate) fn report(recovery: &Recovery) -> String {
     let how = if question.by_hand { "by an operator" } else { "automatically" };
     line(&mut text, &format!("started {how}: {}", question.why));
     line(&mut text, &format!("epoch: {} to {}", question.replaces, attempt.epoch));
-    if let Some(chosen) = &recovery.chosen {
-        let seed = name(question, chosen.choice.seed);
-        let epoch = chosen.choice.lineage.epoch;
-        let from = match &question.snapshot {
-            Some(file) if chosen.choice.is_of_snapshot() => format!("the snapshot {file}"),
-            _ => {
-                let end = chosen.choice.image_end.index;
-                format!("the log of {seed}, which ends at entry {end}")
-            }
-        };
-        line(&mut text, &format!("decision: build epoch {epoch} from {from}"));
-        let unit = match chosen.loss {
-            Loss::None => " (no acknowledged write)",
-            Loss::AtMost { .. } => " (an upper bound, not a count)",
-            Loss::Unknown => "",
-        };
-        line(&mut text, &format!("loss: {}{unit}", question.loss_words(chosen.loss)));
+    for part in decision(recovery) {
+        line(&mut text, &part);
     }
     for part in content(recovery) {
         line(&mut text, &part);
@@ -210,6 +230,9 @@ pub(crate) fn report(recovery: &Recovery) -> String {
     for told in &recovery.timeline {
         line(&mut text, &format!("  {}  {}", at(told.at_ms), told.text));
     }
-    line(&mut text, &format!("\nevidence:\n{}", View::of(recovery).text()));
+    // Once a source is chosen, the lines above supersede the plan and its bound for the log alone.
+    let view = View::of(recovery);
+    let evidence = if recovery.chosen.is_some() { view.evidence_text() } else { view.text() };
+    line(&mut text, &format!("\nevidence:\n{evidence}"));
     text
 }

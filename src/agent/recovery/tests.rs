@@ -5,20 +5,23 @@ use std::time::Duration;
 use base::{Epoch, MemberId};
 use control::{
     Replacement,
-    recovery::{Asked, Chosen, Image, Phase, Recovery, RecoveryRequest, Told},
+    recovery::{Asked, Chosen, Image, Phase, Recovery, RecoveryRequest, SnapshotFile, Told},
     salvage::{Dated, Salvage, SourceReach},
 };
 use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
 use plan::{DataDir, Fact, Storage};
-use spec::{RecoveryMode, RecoverySpec};
+use spec::{Binary, RecoveryMode, RecoverySpec};
 use uuid::Uuid;
 
 use crate::{
     fixture::Scene,
     recovery::{
         follow::is_healthy_voter,
-        outcome, preview,
+        outcome,
+        outlook::Outlook,
+        preview, render,
         suspicion::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
+        view::{Conclusion, STOCK_ETCD, View, VoterClass, VoterView},
     },
 };
 
@@ -260,6 +263,74 @@ fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
     );
     recovery.phase = Phase::Aborted;
     assert_eq!(outcome::Outcome::of(&recovery), None);
+}
+
+fn image_at(revision: i64) -> Image {
+    Image { host: String::new(), sha256: String::new(), bytes: 1, revision, is_unverified: false }
+}
+
+#[test]
+fn a_report_states_the_loss_once() {
+    let mut recovery = bounded(true, None);
+    recovery.image = Some(image_at(70));
+    recovery.salvage = Some(salvaged(70, vec![]));
+    let report = render::report(&recovery);
+    assert!(report.contains("possibly lost: at most 80 "), "{report}");
+    assert_eq!(report.matches("at most").count(), 1, "{report}");
+}
+
+#[test]
+fn the_report_of_a_restore_names_the_revision_and_not_the_temporary_file() {
+    let mut recovery = bounded(true, None);
+    let (host, path) = ("h1".to_owned(), "/scratch/upload.db".to_owned());
+    recovery.question.snapshot = Some(SnapshotFile { host, path, restores: true });
+    recovery.chosen.as_mut().unwrap().choice.image_end = EntryId::default();
+    recovery.image = Some(image_at(70));
+    let report = render::report(&recovery);
+    assert!(report.contains("all writes after revision 70"), "{report}");
+    assert!(!report.contains("upload.db"), "{report}");
+}
+
+#[test]
+fn the_plan_says_which_recorded_revisions_would_be_lost() {
+    let remarks = |revision| {
+        let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
+        let outlook = Outlook { sources, expected_revision: Some(revision), ..Outlook::default() };
+        outlook.remarks().collect::<String>()
+    };
+    assert!(remarks(70).contains("revisions 71 to 90 would be lost"));
+    assert!(remarks(90).contains("No recorded write would be lost"));
+}
+
+#[test]
+fn a_cluster_of_stock_etcd_gets_no_advice_that_cannot_work() {
+    let blocked = |class| {
+        let (node, host, member, reason) = Default::default();
+        View {
+            voters: vec![VoterView {
+                node,
+                host,
+                member,
+                class,
+                reason,
+                runs: false,
+                reserved: None,
+            }],
+            verdict: Conclusion::Wait,
+            unblocked_by: vec!["confirm a host as lost".to_owned()],
+            ..View::of(&bounded(true, None))
+        }
+    };
+    let mut scene = without_quorum(1);
+    scene.observation.nodes[0].is_program_ours = false;
+    scene.spec.nodes[0].binary = Binary::InTree;
+    assert!(!blocked(VoterClass::Amnesiac).explain_stock_etcd(&scene.spec, &scene.observation));
+    scene.spec.nodes[0].binary = Binary::Path("/usr/bin/etcd".into());
+    assert!(!blocked(VoterClass::Lost).explain_stock_etcd(&scene.spec, &scene.observation));
+    let mut view = blocked(VoterClass::Amnesiac);
+    assert!(view.explain_stock_etcd(&scene.spec, &scene.observation));
+    assert_eq!(view.missing, [STOCK_ETCD]);
+    assert!(view.unblocked_by.is_empty());
 }
 
 /// Before a node is stopped, and with the node whose disk it is.

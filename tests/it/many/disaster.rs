@@ -172,7 +172,9 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     ensure!(after > before + 1_000_000_000, "{after}");
     let text = hosts.run(&["report", "--agent", &agent(17)])?;
     note(&text.out);
-    for word in ["completed", "decision", "loss: at most", "old data of", "timeline", "  lost  "] {
+    for word in
+        ["completed", "decision", "possibly lost: at most", "old data of", "timeline", "  lost  "]
+    {
         ensure!(text.out.contains(word), "{word}: {text:?}");
     }
     Ok(())
