@@ -1,5 +1,4 @@
-//! What all parts of an agent share: this machine's nodes, the group of agents, the term in which it decides, and how long the leader has
-//! waited for each learner.
+//! The state that all tasks of an agent share.
 
 use std::{
     collections::BTreeMap,
@@ -26,37 +25,31 @@ use crate::{
     group::{AgentGroup, clocks::Clocks},
 };
 
-/// By how much the reconcile loop may miss the time it gave itself.
+/// How long the reconcile loop may overrun its own deadline before it counts as stuck.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// The shared part. One owner task (`reconcile`) changes things; the others read.
+/// The shared state of an agent. Tasks hold it in an `Arc`.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// This machine's nodes.
+    /// The nodes of this machine.
     pub(crate) host: Arc<Host>,
     pub(crate) control: Control,
-    /// None for an embedded agent, which keeps all nodes of its spec.
+    /// `None` for an embedded agent, which runs all nodes of its spec.
     pub(crate) group: Option<Arc<AgentGroup>>,
-    /// By when the reconcile loop comes round.
     pub(crate) watchdog: Watchdog,
-    /// The raft term in which this agent decides; 0 while it does not.
+    /// The Raft term in which this agent acts as leader, or 0.
     leader_term: AtomicU64,
-    /// Number of the goal that was interrupted last.
+    /// The number of the most recently interrupted goal.
     interrupted: AtomicU64,
-    /// Since when this agent has counted on learners to keep up.
     pub(crate) learners: Learners,
-    /// How the clocks of the other hosts go.
     pub(crate) clocks: Clocks,
-    /// What this host does with backups.
     pub(crate) backups: Backups,
-    /// What is done about the room that databases take.
     pub(crate) space: Space,
-    /// The comparison of the members' data.
     pub(crate) comparison: Comparisons,
 }
 
 impl Cluster {
-    /// The wall time in milliseconds since 1970.
+    /// The wall-clock time in milliseconds since the Unix epoch.
     pub(crate) fn now_ms(&self) -> u64 {
         base::unix_ms(self.host.settings.clock.wall())
     }
@@ -84,15 +77,15 @@ impl Cluster {
         })
     }
 
-    /// The wanted spec; none before the first apply.
+    /// The committed spec, or `None` before the first apply.
     ///
     /// # Errors
-    /// If this build does not accept the spec that an earlier one did.
+    /// This version rejects a spec that another version committed.
     pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         self.host.spec()
     }
 
-    /// All hosts with nodes, or that are to have some, each once, in the order of the spec.
+    /// The hosts that have a node or are to get one, without duplicates, in spec order.
     pub(crate) fn hosts(&self, spec: &ClusterSpec) -> Vec<String> {
         let state = self.control.state();
         let names = spec.nodes.iter().map(|node| &node.name).chain(state.nodes.keys());
@@ -100,7 +93,7 @@ impl Cluster {
         let coming = spec.nodes.iter().filter(|_| self.group.is_some());
         let coming = coming.map(|node| node.host.clone());
         for host in names.map(|name| self.host.host_of(name, Some(spec))).chain(coming) {
-            // What has left is nobody's.
+            // A removed node has no host.
             let is_gone = host.is_empty() && self.group.is_some();
             if !is_gone && !hosts.contains(&host) {
                 hosts.push(host);
@@ -109,17 +102,17 @@ impl Cluster {
         hosts
     }
 
-    /// The term in which this agent decides.
+    /// The Raft term in which this agent acts as leader.
     pub(crate) fn leader_term(&self) -> Option<u64> {
         Some(self.leader_term.load(Ordering::Acquire)).filter(|term| *term > 0)
     }
 
-    /// Only the reconcile loop sets it; none: this agent does not decide.
+    /// Called only by the reconcile loop. `None` means that this agent is not the leader.
     pub(crate) fn set_leader_term(&self, term: Option<u64>) {
         self.leader_term.store(term.unwrap_or(0), Ordering::Release);
     }
 
-    /// Commits a decision; it has no effect if another agent decides by then.
+    /// Commits an entry that takes effect only if this agent's term is still current.
     ///
     /// # Errors
     /// As [`Control::commit`], and `NotLeading`.
@@ -131,13 +124,14 @@ impl Cluster {
         self.control.commit_in_term(Some(term), entry).await
     }
 
-    /// Whose clock differs from what most say.
+    /// One warning for each host whose clock differs from the median.
     pub(crate) fn clock_complaints(&self) -> Vec<String> {
         let own = self.host.name().unwrap_or_default();
         self.clocks.complaints(own, self.host.settings.clock.now())
     }
 
-    /// Why this agent decides nothing any more: its cluster went on without it.
+    /// The reason why this agent must not make decisions: it is a clone, or the cluster was
+    /// recovered without it.
     pub(crate) fn superseded(&self) -> Option<String> {
         self.clone_refusal().or_else(|| self.group.as_ref()?.superseded.is_over())
     }
@@ -147,52 +141,52 @@ impl Cluster {
         self.group.as_ref()?.clones.refusal()
     }
 
-    /// Who asked for this goal wants it held.
+    /// Records that the client has interrupted a goal, and wakes the reconcile loop.
     pub(crate) fn interrupt(&self, goal: u64) {
         self.interrupted.store(goal, Ordering::Release);
         self.host.touch();
     }
 
-    /// Whether that is the goal that is pursued now.
+    /// Whether the current goal was interrupted.
     pub(crate) fn is_interrupted(&self) -> bool {
         let interrupted = self.interrupted.load(Ordering::Acquire);
         interrupted != 0 && interrupted == self.control.state().goal_number
     }
 }
 
-/// Since when each learner has been waited for, by the leader's monotonic clock (R15): its limit goes on from one apply to the next; the
-/// next leader counts anew.
+/// When the leader started to wait for each learner, by its monotonic clock (R15). The
+/// `learner-limit` spans several applies, but restarts with a new leader.
 #[derive(Debug, Default)]
 pub(crate) struct Learners {
     since: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl Learners {
-    /// Since when it has been waited for: from now on, if nobody has asked before.
+    /// When the wait for a learner started. The first call starts it.
     pub(crate) fn since(&self, member: MemberId, now: Instant) -> Instant {
         *self.since.lock().entry(member.get()).or_insert(now)
     }
 
-    /// It votes, or is out.
+    /// Called when the learner is promoted or removed.
     pub(crate) fn forget(&self, member: MemberId) {
         self.since.lock().remove(&member.get());
     }
 }
 
-/// What a host does with backups.
+/// The shared state of this host's backup tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
-    /// One is taken, verified or fetched at a time.
+    /// Held while a backup is taken, verified or fetched.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// Why this host takes none, or has no copy of the last one.
+    /// Why this host cannot take a backup, or has no copy of the latest one.
     pub(crate) trouble: Mutex<Option<String>>,
-    /// What is under way in each folder.
+    /// Limits concurrent operations on each backup directory.
     pub(crate) folders: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
-    /// What is written between two of them.
+    /// The state of the delta recorder.
     pub(crate) deltas: Mutex<DeltaState>,
-    /// Asks for the next delta now.
+    /// Wakes the recorder to store a delta now.
     pub(crate) next_delta: Notify,
-    /// What this agent knows of each object store.
+    /// The upload state of each object store.
     pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
     /// The files in each object store, while this agent uploads to it.
     pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::Source>>,
@@ -202,18 +196,18 @@ pub(crate) struct Backups {
     pub(crate) repair_now: Notify,
     /// Why files could not be checked or refilled.
     pub(crate) repair_warnings: Mutex<Vec<String>>,
-    /// What its environment says of them.
+    /// Object store settings from the agent's environment.
     pub(crate) variables: bucket::Variables,
 }
 
-/// What is done about the room that databases take.
+/// The shared state of disk space maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Space {
-    /// One works on it at a time.
+    /// Held during a round of maintenance.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// The member that is being defragmented: no other is stopped meanwhile.
+    /// The member being defragmented. No other member is stopped meanwhile.
     pub(crate) defragmenting: Mutex<Option<String>>,
-    /// What is in the way.
+    /// Why maintenance is blocked.
     pub(crate) trouble: Mutex<Option<String>>,
     /// Why a disk of this host has no ballast.
     pub(crate) unballasted: Mutex<Option<String>>,
@@ -230,23 +224,24 @@ pub(crate) struct Comparisons {
     pub(crate) examination_failure: Mutex<Option<String>>,
 }
 
-/// When the reconcile loop is to begin its next round at the latest: one that hangs is told from one that waits.
+/// The deadline for the next round of the reconcile loop. It distinguishes a stuck loop from one
+/// that is waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Watchdog(Mutex<Option<Instant>>);
 
 impl Watchdog {
-    /// The loop runs, and begins another round within this time.
+    /// Announces that the next round starts within this time.
     pub(crate) fn expect_round(&self, within: Duration) {
         *self.0.lock() = Some(Instant::now() + within + GRACE);
     }
 
-    /// This round may take so much longer.
+    /// Moves the deadline to at least `within` from now.
     pub(crate) fn extend(&self, within: Duration) {
         let mut due = self.0.lock();
         *due = (*due).max(Some(Instant::now() + within + GRACE));
     }
 
-    /// Whether the next round is not overdue. Nothing is overdue before the first.
+    /// Whether the deadline has not passed. Always true before the first round.
     pub(crate) fn is_in_time(&self, now: Instant) -> bool {
         self.0.lock().is_none_or(|due| now <= due)
     }
@@ -270,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_that_misses_its_own_time_is_noticed() {
+    fn the_watchdog_detects_an_overdue_round() {
         let watchdog = Watchdog::default();
         assert!(watchdog.is_in_time(Instant::now()), "no round was begun yet");
         let later = Instant::now() + Duration::from_secs(10) + GRACE;

@@ -1,5 +1,6 @@
-//! Carries out one action: by committed orders to the agents of the nodes' hosts, who perform them, with the operator's hooks before and
-//! after it. A flat match: what to do was decided by the plan.
+//! Executes one action of a plan. The leader commits a task for the agent on the node's host and
+//! waits for the committed result. Membership changes go directly to etcd. All decisions were made
+//! by the planner.
 
 pub(crate) mod error;
 mod membership;
@@ -24,37 +25,34 @@ use crate::{
 
 /// Time limit for work that has no deadline from a client, such as a goal resumed by a new leader.
 pub(crate) const RESUMED_MAX: Duration = Duration::from_secs(300);
-/// How often it is asked whether to go on waiting, though nothing has changed.
+/// Poll interval while waiting for a node.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
-/// Longest wait for a start to be on record, besides the margin.
+/// Time limit for starting a node, excluding [`ORDER_MARGIN`].
 const START_MAX: Duration = Duration::from_secs(30);
-/// Longest building of a dir from an image, or of the image.
+/// Time limit for creating a recovery image, or a data directory from it.
 const BUILD_MAX: Duration = Duration::from_secs(60 * 60);
-/// Longest inspection of a stopped dir.
+/// Time limit for inspecting the data directory of a stopped node.
 const INSPECTION_MAX: Duration = Duration::from_secs(10 * 60);
-/// What an order may take besides what it does: commits, an election, an agent that comes back.
+/// Added to each task's time limit, to cover commits, an election or an agent's restart.
 const ORDER_MARGIN: Duration = Duration::from_secs(20);
-/// An agent that is silent for so long has ended, or its host has: it does not take as long as the order may.
+/// A task is cancelled early once its agent has been unreachable for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 const SILENCE_PAUSE: Duration = Duration::from_secs(5);
-/// Longest copy of a node's data to another file system.
+/// Time limit for copying a node's data to another file system.
 const MOVE_DATA_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// What a step works with.
+/// The context in which one action runs.
 pub(crate) struct Step<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) progress: &'a ProgressSender,
-    /// When the whole request must be over.
+    /// The deadline of the whole request.
     pub(crate) deadline: Instant,
-    /// Whether another request waits for this one to make room.
+    /// Whether a newer request is waiting to replace this one.
     pub(crate) is_superseded: &'a (dyn Fn() -> bool + Send + Sync),
 }
 
-/// Carries it out; returns what came of it in a few words.
-///
-/// # Errors
-/// Why it has not had its effect.
+/// Executes an action and returns a short description of the result.
 pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, StepError> {
     match action {
         Action::StartAgent => Ok("already running".to_owned()),
@@ -74,7 +72,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::MoveData { node, relocation, soak_ms, .. } => {
             step.move_data(node, relocation, *soak_ms).await
         }
-        // R10: the process only. Neither membership nor data.
+        // R10: stops only the process. Membership and data stay.
         Action::StopNode { node } => Ok(step.order(node, Task::Stop { for_good: true }).await?),
         Action::AddLearner { node, peer_urls } => step.add_learner(node, peer_urls).await,
         Action::Promote { node } => step.promote(node).await,
@@ -92,7 +90,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
 }
 
 impl Step<'_> {
-    /// Whether who asked for the goal has interrupted it.
+    /// Whether the client has interrupted the goal.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.progress.has_hung_up() || self.cluster.is_interrupted()
     }
@@ -101,7 +99,7 @@ impl Step<'_> {
         self.cluster.commit_as_leader(entry).await
     }
 
-    /// Commits an order to the agent of a node's host, and waits for what it commits about it.
+    /// Commits a task for the agent on a node's host, and waits for the result that it commits.
     pub(crate) async fn order(&self, name: &str, task: Task) -> Result<String, TaskError> {
         let margin = match &task {
             Task::Start { .. } | Task::StartUnchecked => START_MAX,
@@ -115,7 +113,7 @@ impl Step<'_> {
         };
         let limit = margin + ORDER_MARGIN;
         let host = match &task {
-            // Of a node that left nobody knows where it was.
+            // The host of a removed node is no longer on record, so the call carries it.
             Task::Hook(call) if !call.host.is_empty() => call.host.clone(),
             _ => self.cluster.host.host_of(name, Some(self.spec)),
         };
@@ -125,7 +123,7 @@ impl Step<'_> {
         let is_over =
             |state: &Arc<ControlState>| state.orders.get(name).is_none_or(|order| order.id != id);
         let mut states = self.cluster.control.watch();
-        // This round waits for it.
+        // The reconcile loop is blocked until the task ends.
         self.cluster.watchdog.extend(limit);
         let given_up = tokio::select! {
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
@@ -134,7 +132,7 @@ impl Step<'_> {
             () = self.silence_of(&host) => Some(format!("has been unreachable for {SILENCE_MAX:?}")),
         };
         if let Some(why) = given_up {
-            // It must not be carried out when nobody counts on it any more.
+            // Cancel the task, so that it cannot run after the leader has stopped waiting.
             let text = format!("cancelled: the agent on {host} {why}");
             let node = name.to_owned();
             self.commit(Entry::OrderDone { node, id, done: false, text, untouched: false }).await?;
@@ -148,7 +146,7 @@ impl Step<'_> {
         }
     }
 
-    /// Ends once the agent of a host has not answered for so long that nobody does what it was ordered.
+    /// Returns once the agent on `host` has been unreachable for [`SILENCE_MAX`].
     async fn silence_of(&self, host: &str) {
         let mut heard = Instant::now();
         while heard.elapsed() < SILENCE_MAX {
@@ -160,10 +158,12 @@ impl Step<'_> {
         }
     }
 
-    /// R2: PREPARED is durable before anything starts, STARTED before the first node does.
+    /// Creates a cluster. R2: `LineagePrepared` and `LineageStarted` are durable before any node
+    /// starts.
     async fn bootstrap(&self, nodes: &[String]) -> Result<String, StepError> {
         let state = self.cluster.control.state();
-        // A prepared lineage that never formed a cluster is given up: higher epoch, other token.
+        // An attempt that never formed a cluster is replaced by one with a higher epoch and a new
+        // token.
         let lineage = match (state.lineage(), &state.destroyed) {
             (Some(aborted), _) => aborted.after_abort(self.spec),
             (None, Some(destroyed)) => {
@@ -185,7 +185,7 @@ impl Step<'_> {
         Ok(format!("started {} nodes of cluster {uuid}", nodes.len()))
     }
 
-    /// With what the spec wants, or with what ran before; where the spec wants its data, or in another place.
+    /// Starts a node. `place` and `launch` override the spec's directories and configuration.
     async fn start(
         &self,
         name: &str,
@@ -196,7 +196,7 @@ impl Step<'_> {
         let state = self.cluster.control.state();
         let lineage = state.lineage().ok_or(StepError::NotBootstrapped)?;
         let DataPlace { data_dir, wal_dir } = place.cloned().unwrap_or_else(|| DataPlace::of(node));
-        // One that has failed its trial does not run with the same again.
+        // After a failed restart, the node keeps its previous configuration until the spec changes.
         let trial = state.node(name).and_then(|record| record.trial.as_ref());
         let failed =
             trial.filter(|it| it.failure.is_some() && it.revision == state.spec_revision());
@@ -214,7 +214,7 @@ impl Step<'_> {
         (self.is_superseded)() || self.cluster.leader_term().is_none()
     }
 
-    /// Waits for a bounded time, and no longer than `leave` allows.
+    /// Waits until the nodes are healthy, the time is up, or `leave` returns true.
     async fn await_healthy(
         &self,
         nodes: &[String],
@@ -230,8 +230,8 @@ impl Step<'_> {
             let observation =
                 hosts::merge_answers(&answers, &self.cluster.host.settings.manager, self.spec);
             let reports: Vec<&MemberReport> = reports_of(&answers, nodes);
-            if let Some(hopeless) = reports.iter().find_map(|report| hopeless(report)) {
-                return Err(hopeless);
+            if let Some(fatal_state) = reports.iter().find_map(|report| fatal_state(report)) {
+                return Err(fatal_state);
             }
             let mut waiting = Vec::new();
             for name in nodes {
@@ -251,7 +251,7 @@ impl Step<'_> {
                 return Err(StepError::WaitAbandoned(waiting));
             }
             self.progress.waiting(format!("waiting for {waiting}"));
-            // Fails when it is time to look again, which is no failure.
+            // A timeout only means that it is time to poll again.
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
                 let reasons = waiting + &ends_so_far(&reports);
@@ -260,7 +260,8 @@ impl Step<'_> {
         }
     }
 
-    /// R11: tried before the leader is stopped, for a bounded time.
+    /// Transfers etcd's leadership. R11: this is tried, for a bounded time, before the leader is
+    /// stopped.
     async fn move_leader(&self, from: &str, to: &str) -> Result<String, StepError> {
         let target = |observation: &Observation| {
             observation.node(to).and_then(|node| Some(node.status.known()?.member))
@@ -289,10 +290,10 @@ impl Step<'_> {
         }
     }
 
-    /// The hook before a step.
+    /// Runs the `before` hook.
     ///
     /// # Errors
-    /// Why the step must not be done.
+    /// [`StepError::Vetoed`]: the step must not run.
     pub(crate) async fn before(
         &self,
         action: &Action,
@@ -304,16 +305,13 @@ impl Step<'_> {
         self.call(action, call).await.map_err(StepError::Vetoed)
     }
 
-    /// The host of a step's node; it may be forgotten once the step is done.
+    /// The host of the action's node. Read it before the step, which may remove the node's record.
     pub(crate) fn hook_host(&self, action: &Action) -> String {
         let node = action.subject().map(|(_, node)| node);
         node.map(|node| self.cluster.host.host_of(node, Some(self.spec))).unwrap_or_default()
     }
 
-    /// The hook after a step; it changes nothing any more.
-    ///
-    /// # Errors
-    /// What went wrong with it.
+    /// Runs the `after` hook. Its failure does not affect the step's result.
     pub(crate) async fn after(
         &self,
         action: &Action,
@@ -334,7 +332,8 @@ impl Step<'_> {
         self.call(action, call).await
     }
 
-    /// On the host where the step is done, by an order; for a change of membership here, where the agent leads.
+    /// Runs a hook as a task on the node's host. For a membership change, the hook runs on the
+    /// leader agent's host.
     async fn call(&self, action: &Action, call: HookCall) -> Result<(), HookError> {
         let Some((step, node)) = action.subject() else { return Ok(()) };
         if hook_of(self.spec, &call).is_none() {
@@ -360,7 +359,7 @@ fn reports_of<'a>(answers: &'a [HostAnswer], nodes: &[String]) -> Vec<&'a Member
     reports.filter(|report| nodes.contains(&report.name)).collect()
 }
 
-/// How those of the nodes ended last that were started again since.
+/// Describes the last exit of each node that has been restarted.
 fn ends_so_far(reports: &[&MemberReport]) -> String {
     let ended = reports.iter().filter(|report| report.restarts > 0).filter_map(|report| {
         let end = report.last_exit.as_ref()?;
@@ -369,8 +368,8 @@ fn ends_so_far(reports: &[&MemberReport]) -> String {
     ended.collect()
 }
 
-/// Why waiting for this node is of no use.
-fn hopeless(report: &MemberReport) -> Option<StepError> {
+/// The error for a node that will not become healthy without intervention.
+fn fatal_state(report: &MemberReport) -> Option<StepError> {
     let end = || {
         let end = report.last_exit.as_ref();
         end.map_or_else(
@@ -387,7 +386,7 @@ fn hopeless(report: &MemberReport) -> Option<StepError> {
     Some(StepError::NodeDown { node: report.name.clone(), reason })
 }
 
-/// What a hook may take.
+/// The time limit of a hook, including the time to kill it.
 fn hook_limit(spec: &ClusterSpec, call: &HookCall) -> Duration {
     hook_of(spec, call).map_or(Duration::ZERO, |hook| hook.timeout + hook::GRACE * 2)
 }

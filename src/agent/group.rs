@@ -1,4 +1,5 @@
-//! What an agent among others has besides: its `agent.toml`, its place in the group, and the ways to the others.
+//! The state of an agent that works with other agents: its `agent.toml`, its membership record and
+//! its connections. An embedded agent has none of it.
 
 pub(crate) mod clocks;
 pub(crate) mod clone_state;
@@ -28,16 +29,17 @@ use crate::group::{
     transport::{RaftTransport, TransportThread},
 };
 
-/// How long one agent's word about another counts. Shorter for a refusal: the others may not have applied it yet either.
+/// How long a positive answer about an unknown agent is cached. A negative one expires sooner,
+/// because the others may not have applied its admission yet.
 const VOUCHED: Duration = Duration::from_secs(30);
 const REFUSED: Duration = Duration::from_secs(1);
-/// Words kept; more of them are a flood of numbers that somebody made up.
-const WORDS_MAX: usize = 64;
+/// Capacity of the cache. More unknown agents than this indicate forged member IDs.
+const CACHE_MAX: usize = 64;
 
-/// A host, and the control member as which its agent speaks, if it does.
+/// A host, and the control member ID that its agent claims, if any.
 pub(crate) type VouchedAgent = (String, Option<u64>);
 
-/// What was said of agents that the log does not name here.
+/// Caches whether other agents vouch for an agent that the local control log does not list.
 #[derive(Debug, Default)]
 pub(crate) struct Vouchers(parking_lot::Mutex<BTreeMap<VouchedAgent, (Instant, bool)>>);
 
@@ -47,8 +49,8 @@ impl Vouchers {
         words.retain(|_, (said, word)| {
             now.duration_since(*said) < if *word { VOUCHED } else { REFUSED }
         });
-        // So many at once are made up: nobody is asked about more of them.
-        let flood = (words.len() >= WORDS_MAX).then_some(false);
+        // While the cache is full, further agents are refused without asking.
+        let flood = (words.len() >= CACHE_MAX).then_some(false);
         words.get(subject).map(|(_, word)| *word).or(flood)
     }
 
@@ -70,31 +72,31 @@ pub(crate) enum JoinError {
     Control(#[from] ControlError),
 }
 
-/// The part of the agent that knows of others.
+/// This agent's part in a control group of several agents.
 #[derive(Debug)]
 pub(crate) struct AgentGroup {
     pub(crate) file: Arc<AgentFile>,
     pub(crate) transport: TransportThread,
     pub(crate) peers: Arc<Peers>,
     raft_transport: Arc<RaftTransport>,
-    /// One change at a time: each is durable before it is answered.
+    /// The membership record. Changes are serialized, and durable before they are acknowledged.
     local_agent: Mutex<LocalAgent>,
-    /// Whom the record named with which it joined.
+    /// The members at the time when this agent joined.
     contacts: parking_lot::Mutex<Vec<Contact>>,
     pub(crate) vouchers: Vouchers,
     pub(crate) superseded: Superseded,
     pub(crate) clones: Clones,
-    /// What is to be said of hosts whose agents are in a group that was given up.
+    /// A warning for each host whose agent is still in an abandoned group.
     pub(crate) returned: parking_lot::Mutex<BTreeMap<String, String>>,
-    /// Told when this agent has to start again, by what was written down for it.
+    /// Notified when this agent has abandoned its group and must restart.
     pub(crate) begins_anew: Notify,
-    /// Told when its port is served, or is waited for.
+    /// Notified after an attempt to bind the agent port, successful or not.
     pub(crate) has_tried_port: Notify,
-    /// Why its port is not served.
+    /// Why the agent port is not served.
     pub(crate) unserved: parking_lot::Mutex<Option<String>>,
     /// Why an edit of this host's spec file was not applied.
     pub(crate) refused_edit: parking_lot::Mutex<Option<String>>,
-    /// The last one that was seen.
+    /// The latest edit of that file.
     pub(crate) watched_edit: parking_lot::Mutex<Option<WatchedEdit>>,
 }
 
@@ -102,7 +104,7 @@ pub(crate) struct AgentGroup {
 #[derive(Debug, Clone)]
 pub(crate) struct WatchedEdit {
     pub(crate) content: String,
-    /// What the file was before; none if it never was what was in force.
+    /// The spec revision on which the edit is based, or `None` if the file never matched one.
     pub(crate) revision: Option<u64>,
 }
 
@@ -137,12 +139,12 @@ impl AgentGroup {
         }
     }
 
-    /// Whom the record named with which it joined.
+    /// The members at the time when this agent joined.
     pub(crate) fn first_contacts(&self) -> Vec<Contact> {
         self.contacts.lock().clone()
     }
 
-    /// Whether the others answer that this agent is none of theirs.
+    /// Whether the other agents reject this one as a non-member.
     pub(crate) fn is_turned_away(&self) -> bool {
         self.raft_transport.is_turned_away()
     }
@@ -152,20 +154,17 @@ impl AgentGroup {
         self.raft_transport.mute();
     }
 
-    /// Where other agents reach this one: by its host, whatever it listens on.
+    /// The address at which other agents reach this one: its host name, not its listen address.
     pub(crate) fn address(&self) -> String {
         format!("{}:{}", self.file.host, self.file.listen.port())
     }
 
-    /// This agent in the group, now.
+    /// A copy of the membership record.
     pub(crate) async fn local_agent(&self) -> LocalAgent {
         self.local_agent.lock().await.clone()
     }
 
-    /// Changes this agent's record, durably, and takes part in the group if it is in one now.
-    ///
-    /// # Errors
-    /// Why it was not changed, for the one who asked.
+    /// Changes the membership record durably, and joins the group if the record now names one.
     pub(crate) async fn change_local_agent(
         &self,
         control: &Control,
@@ -184,7 +183,7 @@ impl AgentGroup {
         Ok(())
     }
 
-    /// Follows the state for the addresses of agents.
+    /// Keeps the Raft transport's addresses in line with the control log.
     pub(crate) async fn follow_addresses(self: Arc<Self>, control: Control) {
         let mut states = control.watch();
         loop {
@@ -229,7 +228,7 @@ impl OtherHosts for AgentGroup {
     }
 }
 
-/// The agents of a group as the log says.
+/// The agents that the control log lists.
 pub(crate) fn contacts(state: &ControlState) -> Vec<Contact> {
     let agents = state.group.agents.iter();
     agents
@@ -246,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_counts_for_a_while_and_a_refusal_for_less() {
+    fn a_cached_refusal_expires_sooner_than_a_confirmation() {
         let vouchers = Vouchers::default();
         let (now, subject) = (Instant::now(), ("h4".to_owned(), Some(4)));
         assert_eq!(vouchers.word(&subject, now), None);
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_numbers_do_not_fill_the_memory() {
+    fn forged_member_ids_do_not_grow_the_cache() {
         let vouchers = Vouchers::default();
         let now = Instant::now();
         let of = |member| ("h4".to_owned(), Some(member));
@@ -271,7 +270,7 @@ mod tests {
                 vouchers.keep(of(member), now, false);
             }
         }
-        assert_eq!(asked, WORDS_MAX);
+        assert_eq!(asked, CACHE_MAX);
         assert_eq!(vouchers.word(&of(5000), now + REFUSED), None, "and later they are again");
     }
 }

@@ -1,5 +1,5 @@
-//! What the agents of all hosts see, and what it adds up to. A host that does not answer is unknown,
-//! never "down".
+//! Collects the facts of all hosts and merges them into one observation for the planner. The nodes
+//! of an unreachable host are unknown, never "down".
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -24,21 +24,21 @@ use crate::{
     maintenance::upkeep,
 };
 
-/// Applied entries behind the furthest member at which a member still counts as caught up.
+/// A member is unhealthy when it is more than this many entries behind the most advanced one.
 const LAG_MAX: u64 = 1000;
 const ON_RECORD: &str = "that host still has the record of an earlier member of this node; move it aside \
      (docs/operations/addresses.md)";
 
-/// One host's answer.
+/// The result of polling one host.
 #[derive(Debug, Clone)]
 pub(crate) struct HostAnswer {
-    /// Its name in the spec; empty for an embedded agent.
+    /// The host's name in the spec; empty for an embedded agent.
     pub(crate) host: String,
-    /// What its agent sees, or why it is not known.
+    /// The facts that its agent reported, or the reason why there are none.
     pub(crate) facts: Result<HostFacts, String>,
-    /// Nodes that another host's agent keeps, those included that are to come here.
+    /// The nodes that currently belong to other hosts, including those that are moving to this one.
     pub(crate) elsewhere: BTreeSet<String>,
-    /// Whether its agent leads the others, and so changes the members.
+    /// Whether its agent is the leader, which makes membership changes.
     pub(crate) leads: bool,
 }
 
@@ -48,7 +48,7 @@ impl HostAnswer {
         self.facts.iter().flat_map(|facts| &facts.without_key_space).any(|name| name == node)
     }
 
-    /// For the status page, of the nodes that are here.
+    /// The status reports of the nodes on this host.
     pub(crate) fn reports(&self) -> impl Iterator<Item = &MemberReport> {
         let reports = self.facts.iter().flat_map(|facts| &facts.reports);
         reports.filter(|report| !self.elsewhere.contains(&report.name))
@@ -63,13 +63,13 @@ pub(crate) struct Draft<'a> {
     pub(crate) asks_programs: bool,
 }
 
-/// One look at the whole cluster.
+/// Observes the whole cluster.
 pub(crate) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
     let answers = ask_all_hosts(cluster, spec, None).await;
     merge_answers(&answers, &cluster.host.settings.manager, spec)
 }
 
-/// The same with a spec that is not committed.
+/// Observes the whole cluster against a spec that is not committed.
 pub(crate) async fn observe_draft(
     cluster: &Cluster,
     draft: &Loaded,
@@ -80,7 +80,7 @@ pub(crate) async fn observe_draft(
     merge_answers(&answers, &cluster.host.settings.manager, &draft.spec)
 }
 
-/// One look at everything this agent keeps, and at the agent.
+/// Collects the facts of this host's nodes and of the agent itself.
 pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Look) -> HostFacts {
     let mut facts = observe_host(&cluster.host, spec, look).await;
     if let Some(group) = &cluster.group {
@@ -100,8 +100,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts
 }
 
-/// Asks the agents of all hosts at once; each answer is bounded.
-/// `draft`: the text of a spec that is not committed, and whether programs that it names may be asked for their version.
+/// Polls the agents on all hosts concurrently, each with a timeout.
 pub(crate) async fn ask_all_hosts(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -117,7 +116,7 @@ pub(crate) async fn ask_all_hosts(
         };
         let recorded = cluster.control.state().nodes.keys().cloned().collect::<Vec<_>>();
         let nodes = spec.nodes.iter().map(|node| node.name.clone()).chain(recorded);
-        // One that has left is nobody's, and is told of where it still runs.
+        // A removed node has no host. It is reported by the host where it still runs.
         let is_elsewhere = |node: &String| {
             let kept_by = cluster.host.host_of(node, Some(spec));
             !kept_by.is_empty() && kept_by != host
@@ -132,7 +131,7 @@ pub(crate) async fn ask_all_hosts(
     join_all(cluster.hosts(spec).into_iter().map(look)).await
 }
 
-/// What is left behind on this host, where no agent runs and all nodes are its own.
+/// Observes a single-machine cluster whose agent is not running.
 pub async fn observe_left_behind(
     settings: &HostSettings,
     spec: &ClusterSpec,
@@ -145,7 +144,7 @@ pub async fn observe_left_behind(
     Observation { agent: Fact::Known(AgentState::Absent), ..merged }
 }
 
-/// The facts of all hosts as one observation.
+/// Merges the facts of all hosts into one observation.
 pub(crate) fn merge_answers(
     answers: &[HostAnswer],
     manager: &Path,
@@ -185,7 +184,8 @@ pub(crate) fn merge_answers(
     Observation { agent, manager: manager.to_owned(), nodes, members, missing_rights }
 }
 
-/// What the agent lacks that changes the members: by the members beside it if any is healthy, else by all others.
+/// The etcd permissions that the leader agent lacks. It is judged by the healthy voters on its own
+/// host, or by all healthy voters if it has none.
 fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
     let votes = |node: &NodeObservation| {
         node.is_healthy() && node.status.known().is_none_or(|it| it.role != Role::Learner)
@@ -203,7 +203,7 @@ fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
     let is_missing = asked.iter().all(|(_, node)| node.missing_rights.is_some());
     let (host, node) = asked.first().filter(|_| is_missing)?;
     match node.missing_rights.clone()? {
-        // A password lies in a file of each host.
+        // Each host has its own password file, so name the host.
         Fact::Known(why) if node.bad_password.is_some() && !host.is_empty() => {
             Some(Fact::Known(format!("on {host}: {why}")))
         }
@@ -211,7 +211,8 @@ fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
     }
 }
 
-/// What the host of a node's next member allows, beside what is so where it is now.
+/// Adds the preconditions on a node's future host (`next`) to the observation from its current
+/// host.
 fn begins_at(node: &mut NodeObservation, next: NodeObservation) {
     let silent = match next.process {
         Fact::Unknown(reason) => Some(reason),
@@ -256,7 +257,8 @@ fn unknown(name: &str, host: &str, reason: &str) -> NodeObservation {
     }
 }
 
-/// The in-tree node lies beside each host's own manager: elsewhere it counts as lying beside ours.
+/// Rewrites the path of the bundled `etcd-node`, which is next to each host's own manager, to the
+/// local one. Otherwise a different install path would look like a change.
 fn as_here(mut node: NodeObservation, facts: &HostFacts, manager: &Path) -> NodeObservation {
     let Fact::Known(
         Process::Starting(RunningProcess { launch, .. })
@@ -273,7 +275,7 @@ fn as_here(mut node: NodeObservation, facts: &HostFacts, manager: &Path) -> Node
     node
 }
 
-/// A member that answers and is far behind is not healthy.
+/// Marks members that are far behind as unhealthy.
 fn count_lag(nodes: &mut [NodeObservation]) {
     let indexes = nodes.iter().filter_map(|node| Some(node.status.known()?.index.get()));
     let furthest = indexes.max().unwrap_or(0);
@@ -287,17 +289,15 @@ fn count_lag(nodes: &mut [NodeObservation]) {
 }
 
 impl Cluster {
-    /// How the agent of another host answers, if it does.
+    /// The greeting of another host's agent, or `None` if it is unreachable.
     pub(crate) async fn greet_host(&self, host: &str, spec: &ClusterSpec) -> Option<GreetResponse> {
         let address = self.host.address_of(host, Some(spec))?;
         let peers = &self.group.as_ref()?.peers;
         peers.greet(Target { host, address: &address }).await.ok()
     }
 
-    /// The facts of another host, after everything that is committed here.
-    ///
-    /// # Errors
-    /// Why they are unknown.
+    /// Fetches the facts of another host. If this agent leads, that host first applies everything
+    /// that is applied here.
     pub(crate) async fn ask_host(
         &self,
         host: &str,
@@ -311,17 +311,17 @@ impl Cluster {
         if !answer.as_ref().is_err_and(|error| error.is(GroupRefusal::NoGroup)) {
             return answer;
         }
-        // It knows nothing of what is committed.
+        // An agent outside the group has no committed spec, so send it as a draft.
         let committed =
             state.spec.as_ref().map(|spec| Draft { text: &spec.text, asks_programs: true });
         let draft = draft.or(committed);
         let answer = self.ask(host, spec, draft, 0, 0).await;
-        // It may have been admitted since it was asked first.
+        // The agent may have joined since the first call.
         if answer.as_ref().is_err_and(|error| error.is(GroupRefusal::OtherGroup)) {
             return self.ask(host, spec, draft, group, 0).await;
         }
         answer.map(|mut facts| {
-            // Of nodes that an earlier agent of the host has started it knows nothing.
+            // This agent does not know about processes that its predecessor on the host started.
             let is_recorded =
                 |name: &str| state.node(name).is_some_and(|it| it.host.as_deref() == Some(host));
             for node in facts.nodes.iter_mut().filter(|node| is_recorded(&node.name)) {
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_are_the_same_after_a_way_between_agents() {
+    fn facts_survive_a_json_round_trip() {
         let scene = Scene::healthy(3);
         let text = serde_json::to_string(&facts(&scene)).unwrap();
         let there: HostFacts = serde_json::from_str(&text).unwrap();
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(merged, scene.observation);
     }
 
-    /// Its next member needs the new host to answer, and room there; what it is now is the old host's to say.
+    /// The new host must be reachable and have disk space. The old host reports the current state.
     #[test]
     fn a_node_that_goes_to_another_host_is_seen_on_both() {
         let mut scene = Scene::healthy(3);

@@ -1,5 +1,5 @@
-//! What the agent and the host's init system tell each other: readiness, the nodes' state, signs of
-//! life, the end, a pid file, and the signal by which the host's nodes are stopped.
+//! Integrates with the init system: systemd notifications (readiness, status, watchdog), the pid
+//! file, and stopping all nodes when the host shuts down.
 
 use std::{
     fs, io,
@@ -16,25 +16,24 @@ use tokio::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
 
-/// Longest pause between two looks at what there is to tell.
+/// The longest interval between status updates.
 const PACE_MAX: Duration = Duration::from_secs(2);
-/// Also for who asks for the service's status and is not root.
+/// World-readable, so that any user can query the service's status.
 const PID_FILE_MODE: u32 = 0o644;
 
-/// Tells systemd, if it started this agent with `Type=notify`; elsewhere does nothing.
+/// Notifies systemd. Does nothing unless the agent runs with `Type=notify`.
 pub(crate) fn tell(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::debug!("systemd was not notified: {error}");
     }
 }
 
-/// Tells systemd the nodes' state as it changes, and gives the signs of life that `WatchdogSec=`
-/// asks for: only while the reconcile loop begins its rounds in time. A loop that hangs is so killed
-/// and started again by systemd; the nodes run on.
+/// Reports the nodes' state to systemd, and pings its watchdog (`WatchdogSec=`) while the reconcile
+/// loop is on time. If the loop is stuck, systemd restarts the agent; the nodes keep running.
 pub(crate) async fn report(cluster: Arc<Cluster>) {
     let limit = sd_notify::watchdog_enabled();
     let pace = limit.map_or(PACE_MAX, |limit| PACE_MAX.min(limit / 3));
-    let mut said = String::new();
+    let mut reported = String::new();
     let mut is_late = false;
     loop {
         let is_alive = cluster.watchdog.is_in_time(Instant::now());
@@ -48,9 +47,9 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
         is_late = !is_alive;
         let states = cluster.host.nodes().into_iter();
         let text = status(states.map(|(name, node)| (name, node.state.borrow().clone())));
-        if text != said {
+        if text != reported {
             tell(NotifyState::Status(&text));
-            said = text;
+            reported = text;
         }
         tokio::time::sleep(pace).await;
     }
@@ -77,24 +76,21 @@ fn word(phase: &Phase) -> String {
     }
 }
 
-/// Stops the nodes of this host, all at once, and returns when they have ended. What is wanted stays
-/// as it is: the next agent starts them. It needs nobody's agreement, so it works while a whole
-/// cluster is shut down.
+/// Stops all nodes of this host concurrently and waits for them. The desired state is unchanged, so
+/// the next agent starts them again. This needs no quorum, so it works while the whole cluster
+/// shuts down.
 pub(crate) async fn drain(cluster: Arc<Cluster>) {
     tell(NotifyState::Status("stopping the nodes of this host"));
     let spec = cluster.spec().ok().flatten();
-    // An agent that has just been started may not have looked yet.
+    // An agent that has just started may not have found its nodes yet.
     cluster.host.supervise_nodes(spec.as_deref()).await;
     let nodes = cluster.host.nodes().into_iter();
-    // Those that were not stopped are in the log, and run on.
+    // Failures are logged, and those nodes keep running.
     drop(supervise::stop_together(nodes.map(|(name, node)| (name, node.supervisor))).await);
 }
 
-/// Writes the pid file: the pid, and on a second line its start (clock ticks since boot) and the
-/// boot, by which a reader tells this process from a later one with the same pid. Everybody may read it.
-///
-/// # Errors
-/// The system's.
+/// Writes the pid file. The second line holds the start time (clock ticks since boot) and the boot
+/// ID, which distinguish this process from a later one with the same pid.
 fn write_pid_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let pid = i32::try_from(std::process::id()).map_err(io::Error::other)?;
     let own = ProcessId::of(pid)?;
@@ -103,7 +99,7 @@ fn write_pid_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(PID_FILE_MODE))
 }
 
-/// As [`write_pid_file`], where one is wanted; a failure is told, and is no reason to end.
+/// Writes the pid file if one is configured. A failure is only logged.
 pub(crate) fn leave_pid_file(disk: &dyn Disk, path: Option<&PathBuf>) {
     let Some(path) = path else { return };
     if let Err(error) = write_pid_file(disk, path) {

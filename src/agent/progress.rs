@@ -1,5 +1,5 @@
-//! What whoever asked for something is told, and the log: how it goes, what it waits for, how it ends. Also marks requests that one agent
-//! forwards to another.
+//! Reports the progress and the result of a request to its client and to the log. Also marks the
+//! requests that one agent forwards to another.
 
 use std::{
     pin::Pin,
@@ -19,7 +19,7 @@ use wire::agentpb::{
     progress::{Kind, Outcome},
 };
 
-/// What is said of a cluster that was formed for a restore which has not come to its end.
+/// The notice for a cluster that was created for a restore that has not finished.
 pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` loads a backup. To start empty \
      instead, run `etcd-manager destroy` and apply again";
 
@@ -28,21 +28,22 @@ pub(crate) const NO_SPEC: &str = "no spec has been applied yet. For a new cluste
     `etcd-manager apply cluster.toml`. If members already exist, `etcd-manager status` shows how to \
     take them back with `adopt`";
 
-/// Lines waiting for a slow reader; more `WAITING` lines are dropped.
+/// Capacity of the queue to a client. When it is full, `Waiting` lines are dropped.
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
-/// Marks a request that another agent has forwarded: it goes no further.
+/// The metadata key of a forwarded request. Such a request is not forwarded again.
 pub(crate) const FORWARDED: &str = "etcd-manager-passed-on";
-/// Its value, if that agent tells when the operator interrupts; earlier builds hang up, and send `1`.
+/// The value of [`FORWARDED`] from an agent that reports interrupts with a call. Older agents send
+/// `1` and disconnect instead.
 pub(crate) const TELLS_INTERRUPTS: &str = "2";
 
-/// Where the progress of one request goes: to the log, and to its listener if there is one.
+/// Sends the progress of one request to the log and, if there is one, to its client.
 #[derive(Debug)]
 pub(crate) struct ProgressSender {
     listener: Option<mpsc::Sender<Progress>>,
-    /// Whether the listener is another agent, which says so when the operator interrupts.
+    /// Whether the listener is a forwarding agent, which reports interrupts with a call.
     is_relayed: bool,
     begun: Instant,
-    /// Number of the goal that the request became; 0 before.
+    /// The number of the request's goal, or 0 until it is committed.
     goal: AtomicU64,
 }
 
@@ -52,7 +53,7 @@ impl ProgressSender {
         Self { listener: Some(listener), ..Self::to_log() }
     }
 
-    /// Sends to an agent that forwards it. One that is lost is no interruption: the operator may listen still.
+    /// Sends to a forwarding agent. Losing that agent does not interrupt the request.
     pub(crate) fn to_relay(listener: mpsc::Sender<Progress>) -> Self {
         Self { is_relayed: true, ..Self::to(listener) }
     }
@@ -63,12 +64,12 @@ impl ProgressSender {
         Self { listener, is_relayed, begun: Instant::now(), goal: AtomicU64::new(0) }
     }
 
-    /// Whether the listener hung up: the operator interrupted.
+    /// Whether the command line has disconnected, which interrupts the request.
     pub(crate) fn has_hung_up(&self) -> bool {
         !self.is_relayed && self.listener.as_ref().is_some_and(mpsc::Sender::is_closed)
     }
 
-    /// Returns when the listener hangs up; never without one.
+    /// Returns when the command line disconnects. Never returns for other listeners.
     pub(crate) async fn hung_up(&self) {
         match &self.listener {
             Some(listener) if !self.is_relayed => listener.closed().await,
@@ -76,11 +77,11 @@ impl ProgressSender {
         }
     }
 
-    /// The request was committed as this goal.
+    /// Records the number under which the request was committed.
     pub(crate) fn is_goal(&self, number: u64) {
         self.goal.store(number, Ordering::Relaxed);
         if let Some(listener) = &self.listener {
-            // Not worth a wait: every later line says it too.
+            // The line may be dropped, because every later line carries the number too.
             drop(listener.try_send(self.line(Kind::Waiting, String::new())));
         }
     }
@@ -100,7 +101,7 @@ impl ProgressSender {
         self.say(Kind::StepDone, text).await;
     }
 
-    /// What is waited for; not worth waiting itself.
+    /// Reports a wait. The line is dropped if the queue is full.
     pub(crate) fn waiting(&self, text: String) {
         tracing::debug!("{text}");
         if let Some(listener) = &self.listener {
@@ -126,7 +127,8 @@ impl ProgressSender {
         }
     }
 
-    /// The end of a request that another agent must be asked for: this one does not lead any more, and put nothing on record.
+    /// Ends a request that must be sent to another agent: this one is no longer the leader and has
+    /// committed nothing.
     pub(crate) async fn astray(&self, text: String) {
         tracing::info!("{text}");
         let end = self.line(Kind::End, text);
@@ -139,7 +141,7 @@ impl ProgressSender {
 
     async fn send(&self, progress: Progress) {
         if let Some(listener) = &self.listener {
-            // A listener that hung up is noticed by `has_hung_up`.
+            // `has_hung_up` detects a closed channel.
             drop(listener.send(progress).await);
         }
     }
@@ -153,7 +155,7 @@ impl ProgressSender {
 
 pub(crate) type ProgressStream = Pin<Box<dyn Stream<Item = Result<Progress, Status>> + Send>>;
 
-/// What of a plan waits for a window, in a sentence; nothing if none of it does.
+/// The notice for the first step that must wait for a maintenance window, if any.
 pub(crate) fn waits(
     plan: &Plan,
     observation: &Observation,
@@ -165,7 +167,7 @@ pub(crate) fn waits(
     Some(waits_for_window(&step.action, until))
 }
 
-/// That a step waits, until when, and what else would do.
+/// The notice that a step waits for the maintenance window at `until`.
 pub(crate) fn waits_for_window(action: &Action, until: SystemTime) -> String {
     let until = humantime::format_rfc3339_seconds(until);
     format!(
@@ -174,7 +176,7 @@ pub(crate) fn waits_for_window(action: &Action, until: SystemTime) -> String {
     )
 }
 
-/// A request as it is forwarded.
+/// Wraps a message in a request that is marked as forwarded.
 pub(crate) fn forwarded<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
@@ -183,7 +185,7 @@ pub(crate) fn forwarded<T>(message: T) -> Request<T> {
     request
 }
 
-/// Does it in a task of its own, and passes on what that tells.
+/// Spawns `work` and returns the stream of its progress.
 pub(crate) fn in_task<F>(work: impl FnOnce(ProgressSender) -> F) -> ProgressStream
 where
     F: Future<Output = ()> + Send + 'static,
@@ -193,14 +195,14 @@ where
     Box::pin(ReceiverStream::new(lines).map(Ok))
 }
 
-/// A stream that holds nothing but the end.
+/// A stream that contains only the final line.
 pub(crate) fn ended(outcome: Outcome, text: String) -> ProgressStream {
     let last =
         Progress { kind: Kind::End.into(), outcome: outcome.into(), text, ..Progress::default() };
     Box::pin(tokio_stream::once(Ok(last)))
 }
 
-/// Puts a note for each line of the text in front of a stream.
+/// Prepends each line of `text` to a stream, as a note.
 pub(crate) fn after_notes(text: &str, stream: ProgressStream) -> ProgressStream {
     let note = |line: &str| Progress {
         kind: Kind::Note.into(),
@@ -211,7 +213,7 @@ pub(crate) fn after_notes(text: &str, stream: ProgressStream) -> ProgressStream 
     Box::pin(tokio_stream::StreamExt::chain(tokio_stream::iter(notes), stream))
 }
 
-/// What is told to who asked before, when another apply takes over.
+/// The final line for a request that another apply has replaced.
 pub(crate) fn superseded_by(revision: u64) -> String {
     format!("superseded by another apply, of spec revision {revision}")
 }
@@ -221,7 +223,7 @@ pub(crate) fn precondition(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-/// A goal's end as its listener is told.
+/// Converts a goal's outcome to its wire form.
 pub(crate) fn outcome_of(outcome: GoalOutcome) -> Outcome {
     match outcome {
         GoalOutcome::Reached => Outcome::Converged,
@@ -231,7 +233,7 @@ pub(crate) fn outcome_of(outcome: GoalOutcome) -> Outcome {
     }
 }
 
-/// What is told to who asked for what could not be put on record.
+/// The outcome and the final line for a request that could not be committed.
 pub(crate) fn commit_failure(error: &ControlError) -> (Outcome, String) {
     let text = base::ErrorChain(error).to_string();
     match error {

@@ -1,5 +1,5 @@
-//! The reconcile loop: look, plan, check, carry out one step, journal, and again until the plan is
-//! empty. The only task that carries out steps; requests come in one at a time.
+//! The reconcile loop: observe, plan, execute one step, and repeat until the plan is empty. It is
+//! the only task that executes plans, and it pursues one goal at a time.
 
 mod active;
 pub(crate) mod carry;
@@ -32,34 +32,34 @@ use crate::{
     recovery::driver::RecoveryDriver,
 };
 
-/// Requests waiting.
+/// Capacity of the queue of requests.
 pub(crate) const REQUESTS_MAX: usize = 4;
-/// How often things are looked at though nothing seems to have changed.
+/// Poll interval while idle, for a follower or an embedded agent.
 const TICK: Duration = Duration::from_secs(10);
-/// The same while a request waits for something.
+/// Poll interval while a goal is waiting for something.
 const TICK_WAITING: Duration = Duration::from_millis(500);
-/// The same while nothing waits, among several agents: a change elsewhere is only seen by a look.
+/// Poll interval for an idle leader in a group. Changes on other hosts are seen only by polling.
 const TICK_MANY: Duration = Duration::from_secs(2);
-/// Between looks until it is seen what the manager may do.
+/// Poll interval while waiting for newly granted etcd permissions.
 const PAUSE_RIGHTS: Duration = Duration::from_millis(100);
-/// Before the next try after a failed commit.
+/// Delay after a failed commit.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(300);
 
-/// Something somebody wants.
+/// A request to the reconcile loop.
 #[derive(Debug)]
 pub(crate) struct GoalRequest {
     pub(crate) goal: Goal,
     /// A new spec, to be committed first.
     pub(crate) spec: Option<Loaded>,
-    /// Revision that the wanted spec must have.
+    /// The request is refused unless the committed spec has this revision.
     pub(crate) expect: Option<u64>,
-    /// Whether the cluster is formed only to have a backup restored into it.
+    /// Whether the cluster is created only to restore a backup into it.
     pub(crate) for_restore: bool,
     pub(crate) timeout: Duration,
     pub(crate) progress: ProgressSender,
 }
 
-/// What a goal without a listener may take: a new member so long as the spec gives it.
+/// The time limit for a goal without a client. A goal that adds members also gets `learner-limit`.
 fn allowance(goal: &Goal, spec: Option<&ClusterSpec>) -> Duration {
     match (goal, spec) {
         (Goal::Converge(options), Some(spec)) if !options.only.is_empty() => {
@@ -69,28 +69,30 @@ fn allowance(goal: &Goal, spec: Option<&ClusterSpec>) -> Duration {
     }
 }
 
-/// The loop's own state.
+/// The state of the reconcile loop.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
     cluster: Arc<Cluster>,
     requests: mpsc::Receiver<GoalRequest>,
-    /// A request that has just come.
+    /// A request that was received but not handled yet.
     waiting: Option<GoalRequest>,
-    /// Nothing is decided before this wait is over: a call of the last agent that led may still be under way (R5).
+    /// No step starts before this wait ends, because a membership change of the previous leader may
+    /// still be in flight (R5).
     handover: Option<leadership::HandoverWait>,
-    /// The newest goal that the supervisors were told of.
+    /// The latest goal for which the supervisors' back-off was reset.
     followed_goal: u64,
     active: Option<Active>,
     recovery: RecoveryDriver,
     missing: missing_members::MissingMembers,
-    /// When the last start without a request failed, if it did, and the pause after it.
+    /// When the last automatic start failed, and the delay before the next one.
     start_failed: Option<(Instant, Duration)>,
     restarts: maintain::Restarts,
-    /// Steps that a plan may skip because they were tried: R11 asks for an attempt, not for success.
+    /// Consecutive leadership transfers. The next one is skipped: R11 requires an attempt, not
+    /// success.
     moves_tried: u32,
 }
 
-/// What one turn of the loop came to.
+/// The result of one turn towards a goal.
 pub(crate) enum Turn {
     Again,
     Wait(String),
@@ -115,10 +117,10 @@ impl Reconciler {
         }
     }
 
-    /// Runs until the handles are gone, or the control log cannot be written.
+    /// Runs until all request senders are dropped.
     ///
     /// # Errors
-    /// [`ControlError`]: then the agent must end (R13).
+    /// A fatal [`ControlError`]. The agent must then exit (R13).
     pub(crate) async fn run(mut self) -> Result<(), ControlError> {
         let mut changes = self.cluster.host.changes.subscribe();
         let mut states = self.cluster.control.watch();
@@ -157,7 +159,7 @@ impl Reconciler {
         }
     }
 
-    /// One round; returns how long to wait before the next, if at all.
+    /// Runs one round, and returns the delay before the next, if any.
     async fn round(&mut self) -> Result<Option<Duration>, ControlError> {
         self.follow_committed().await;
         self.follow_election().await?;
@@ -167,7 +169,7 @@ impl Reconciler {
         }
         let noted = self.note_members().await;
         if self.cluster.leader_term().is_none() {
-            // An agent that only follows tells what it saw when it can.
+            // A follower tries again in its next round.
             return match noted {
                 Err(error) if error.is_fatal() => Err(error),
                 _ => Ok(Some(TICK)),
@@ -197,7 +199,7 @@ impl Reconciler {
         Ok(self.recovery.shorten(pause))
     }
 
-    /// A turn may take as long as its request; without one, as long as a start.
+    /// Sets the watchdog to the goal's deadline, but to at least [`RESUMED_MAX`].
     fn expect_round(&self) {
         let within = self.active.as_ref().map_or(RESUMED_MAX, |active| {
             active.deadline.saturating_duration_since(Instant::now()).max(RESUMED_MAX)
@@ -205,10 +207,10 @@ impl Reconciler {
         self.cluster.watchdog.expect_round(within);
     }
 
-    /// One turn towards the goal; returns how long to wait before the next, if at all.
+    /// Takes one turn towards the goal, and returns the delay before the next, if any.
     async fn advance_goal(&mut self) -> Result<Option<Duration>, ControlError> {
         let Some(mut active) = self.active.take() else { return Ok(None) };
-        let turn = match self.go_on_with_trial(&active).await? {
+        let turn = match self.resume_unconfirmed_restart(&active).await? {
             Some(turn) => turn,
             None => self.turn(&mut active).await?,
         };
@@ -227,7 +229,7 @@ impl Reconciler {
                 Ok(Some(TICK_WAITING))
             }
             Turn::Over(outcome, reason) => {
-                // One whose node was taken back is settled already.
+                // A rollback has already settled the goal.
                 if self.cluster.control.state().goal.is_some() {
                     let entry =
                         Entry::Settled { outcome, reason: reason.clone(), rolled_back: None };
@@ -273,10 +275,11 @@ impl Reconciler {
             let turn = Turn::Over(GoalOutcome::Failed, reason);
             return Ok(self.defer(&goal, turn).await);
         }
-        // A leader that could not hand over is restarted all the same: R11 asks for a bounded try.
+        // R11: after one failed transfer, the leader is restarted anyway.
         let skip = matches!(first.action, Action::MoveLeader { .. }) && self.moves_tried > 0;
         let chosen = if skip { plan.steps.get(1).unwrap_or(first) } else { first };
-        // The guard: fresh facts must lead to the same step, and looking at a silent host takes time.
+        // Observing an unreachable host takes time, so check that fresh facts lead to the same
+        // step.
         let (again, observation) = self.observe_and_plan(&spec, &goal).await;
         if again.steps.get(usize::from(skip)) != Some(chosen) || self.is_interrupted(active) {
             return Ok(Turn::Again);
@@ -285,12 +288,12 @@ impl Reconciler {
         if let Some(turn) = self.not_now(&goal, &spec, prospect, active) {
             return Ok(turn);
         }
-        let said = chosen.action.to_string();
+        let description = chosen.action.to_string();
         if let Some(turn) = self.back_up_first(active, &goal, &chosen.action).await {
             return Ok(turn);
         }
         if let Err(reason) = active.count(&chosen.action, &observation) {
-            return Ok(Turn::Over(GoalOutcome::Failed, format!("{said}: {reason}")));
+            return Ok(Turn::Over(GoalOutcome::Failed, format!("{description}: {reason}")));
         }
         let is_superseded = || !self.requests.is_empty();
         let step = Step {
@@ -301,21 +304,21 @@ impl Reconciler {
             is_superseded: &is_superseded,
         };
         let tried_move = matches!(chosen.action, Action::MoveLeader { .. });
-        let done = carry_out(&step, &chosen.action, &said, &chosen.reason).await?;
+        let done = carry_out(&step, &chosen.action, &description, &chosen.reason).await?;
         self.moves_tried = if tried_move { self.moves_tried + 1 } else { 0 };
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(match done {
             Err(_) if is_left => Turn::Again,
             Err(error) if !tried_move || matches!(error, StepError::Vetoed(_)) => {
                 let reason = base::ErrorChain(&error).to_string();
-                let turn = Turn::Over(GoalOutcome::Failed, format!("{said}: {reason}"));
+                let turn = Turn::Over(GoalOutcome::Failed, format!("{description}: {reason}"));
                 self.defer(&goal, turn).await
             }
             _ => Turn::Again,
         })
     }
 
-    /// What a plan without steps comes to.
+    /// Ends or postpones a goal whose plan has no steps.
     async fn end_without_steps(
         &self,
         active: &Active,
@@ -339,7 +342,7 @@ impl Reconciler {
     fn spec_for(&self, goal: &Goal) -> Result<Arc<ClusterSpec>, Turn> {
         match (self.cluster.spec(), goal) {
             (Ok(Some(spec)), _) => Ok(spec),
-            // Its last step takes the spec away.
+            // The last step of `destroy` removes the spec.
             (Ok(None), Goal::Destroy { .. }) => {
                 Err(Turn::Over(GoalOutcome::Reached, carry::DESTROYED.to_owned()))
             }
@@ -358,7 +361,7 @@ impl Reconciler {
         (plan::plan(goal, spec, &observation, &history), observation)
     }
 
-    /// Records which member each data dir was seen to hold.
+    /// Records which member each local data directory holds.
     async fn note_members(&self) -> Result<(), ControlError> {
         let cluster = &self.cluster;
         let is_new = |name: &str| {
@@ -378,7 +381,8 @@ impl Reconciler {
             else {
                 continue;
             };
-            // On a host that was away the node's last member may run again, while its next one is on another host.
+            // Catch up first: a host that was down may run a node's old member, while its
+            // replacement is on another host.
             if current::catch_up(cluster).await.is_ok()
                 && is_new(&name)
                 && is_own(&name, (id, member))

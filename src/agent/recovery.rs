@@ -1,4 +1,9 @@
-//! `recover` and `report`, as the agents answer them: what is known, what would follow, and a recovery by hand.
+//! Recovery from a permanent loss of quorum, and restores of a whole cluster.
+//!
+//! This file handles the `recover` and `report` requests. `preview` collects evidence without
+//! stopping anything, `view` derives the plan from it, and `render` prints it. Once a recovery is
+//! committed, `driver` advances it on the leader agent. Crate `lineage` makes the decisions,
+//! `control` records them, and `host` performs them.
 
 pub(crate) mod boot_check;
 pub(crate) mod driver;
@@ -47,10 +52,11 @@ use crate::{
     },
 };
 
-/// What the hosts would tell, and what would follow. Any agent says it, with a quorum of agents or without.
+/// Collects the evidence and returns the recovery plan. Any agent can do this, even if the control
+/// group has no quorum.
 ///
 /// # Errors
-/// If there is nothing to recover, or no node is on a host that is named.
+/// There is no cluster, or the request names an unknown host or a missing file.
 pub(crate) async fn evidence(
     cluster: &Arc<Cluster>,
     request: &EvidenceRequest,
@@ -65,7 +71,7 @@ pub(crate) async fn evidence(
     }
     let observation = hosts::observe(cluster, &spec).await;
     let under_way = cluster.control.state().recovery.as_ref().map_or(0, |recovery| recovery.id);
-    // Where a quorum answers, or all is decided, no word is needed.
+    // `--confirm-lost` is ignored if the cluster has a quorum or a recovery is in progress.
     let is_needed = under_way == 0 && observation.members.known().is_none();
     let confirmed = if is_needed { confirmed } else { &[] };
     let (preview, mut refused) = match confirm(cluster, &spec, preview.clone(), confirmed).await {
@@ -126,7 +132,7 @@ pub(crate) async fn evidence(
     })
 }
 
-/// Names a host that is neither in the spec nor a voter's.
+/// The error for the first host in `named` that has neither a node in the spec nor a voter.
 fn unknown_host(
     spec: &ClusterSpec,
     question: &RecoveryRequest,
@@ -140,10 +146,10 @@ fn unknown_host(
     Some(RecoveryError::UnknownHost { host: unknown.clone(), known })
 }
 
-/// The report of a recovery; of the last one if none is named.
+/// The report of recovery `id`, or of the latest one if `id` is 0.
 ///
 /// # Errors
-/// If there is none.
+/// There is no such recovery.
 pub(crate) fn report(state: &ControlState, id: u64) -> Result<ReportResponse, Status> {
     #[derive(serde::Serialize)]
     struct Document<'a> {
@@ -163,7 +169,7 @@ pub(crate) fn report(state: &ControlState, id: u64) -> Result<ReportResponse, St
     Ok(ReportResponse { text: render::report(recovery), json })
 }
 
-/// Begins a recovery by hand, here where the leading agent is, and tells how it goes.
+/// Starts a manual recovery and streams its progress. Runs on the leader agent.
 pub(crate) fn begin(
     cluster: &Arc<Cluster>,
     request: RecoverRequest,
@@ -179,7 +185,7 @@ pub(crate) fn begin(
     })
 }
 
-/// BEGIN; returns the recovery's number.
+/// Checks the request and commits the start of the recovery. Returns the recovery's ID.
 async fn carry_out(
     cluster: &Arc<Cluster>,
     request: RecoverRequest,
@@ -207,9 +213,9 @@ async fn carry_out(
         backups::take_first(cluster, progress)
             .await
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
-        // That takes its time.
+        // The backup took time, so collect the evidence again.
         preview = look(cluster, &spec, &request).await?;
-        // The backup's file may go with who has unpacked it.
+        // A client that has disconnected may have deleted the file that it unpacked.
         if progress.has_hung_up() {
             return Err(RecoveryError::Interrupted);
         }
@@ -231,7 +237,7 @@ async fn carry_out(
     Ok(cluster.control.state().recovery_number)
 }
 
-/// What all hosts would tell, if a recovery can follow from it.
+/// Collects the evidence, and checks that it allows the requested recovery.
 async fn look(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,

@@ -1,5 +1,5 @@
-//! Where requests that change something enter: they go to the agent that leads, and who asked is told
-//! the end by the committed state, whoever leads by then.
+//! Routes requests that change the cluster to the leader agent. If the leader changes, the client
+//! still gets the result, from the committed state.
 
 pub(crate) mod adopt;
 mod call;
@@ -39,16 +39,16 @@ use crate::{
     },
     reconcile::GoalRequest,
     recovery,
-    requests::{error::SpecRefusal, follow::Passage},
+    requests::{error::SpecRefusal, follow::Relayed},
 };
 
-/// How long an agent that leads is looked for: an election and some.
+/// How long to wait for a leader: somewhat more than one election.
 const LEADER_MAX: Duration = Duration::from_secs(10);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two attempts to form the group.
 const FORMING_PAUSE: Duration = Duration::from_secs(1);
 
-/// Brings each request to the agent that leads. Cheap to clone.
+/// Routes requests to the leader agent. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestRouter {
     pub(crate) cluster: Arc<Cluster>,
@@ -56,7 +56,7 @@ pub(crate) struct RequestRouter {
 }
 
 impl RequestRouter {
-    /// Has a request done, here or by the agent that leads.
+    /// Checks a request, and handles it here or forwards it. Returns the stream of its progress.
     pub(crate) async fn route(
         &self,
         call: Call,
@@ -94,14 +94,14 @@ impl RequestRouter {
         } else {
             let deadline = Instant::now() + call.timeout();
             let stream = self.to_leader(call.clone(), origin).await?;
-            let passage = Passage { call, from: origin, deadline };
-            tokio::spawn(follow::relay(self.clone(), stream, listener, passage));
+            let relayed = Relayed { call, from: origin, deadline };
+            tokio::spawn(follow::relay(self.clone(), stream, listener, relayed));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(lines).map(Ok))))
     }
 
-    /// Whether the spec can be read, by every agent: one of an earlier build that leads would take a key that it does not know
-    /// for a mistake.
+    /// Validates a spec and checks that every agent supports it. An older leader would reject
+    /// unknown keys as mistakes.
     async fn check(&self, source: &str, text: &str) -> Result<(), SpecRefusal> {
         let loaded = load_draft(&self.cluster, source, text)?;
         backups::check(&self.cluster, &loaded.spec, true).await.map_err(SpecRefusal::Backups)?;
@@ -109,7 +109,7 @@ impl RequestRouter {
         Ok(self.cluster.control.all_understand(version).await?)
     }
 
-    /// Whether the cluster that runs could be taken over so.
+    /// Handles a dry run of `adopt`.
     async fn look_at_adoption(&self, request: &AdoptRequest) -> ProgressStream {
         let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
             Ok(loaded) => loaded,
@@ -124,7 +124,7 @@ impl RequestRouter {
         }
     }
 
-    /// The first spec: the agents of all hosts form their group, and then it is a request as any other.
+    /// Handles the first spec: forms the control group, then routes the request as usual.
     async fn form_group_and_go_on(
         &self,
         group: &AgentGroup,
@@ -162,14 +162,14 @@ impl RequestRouter {
             }
             tokio::time::sleep(FORMING_PAUSE).await;
         }
-        let passage = Passage { call, from: Origin::Operator, deadline };
-        match self.to_leader(passage.call.clone(), Origin::Operator).await {
-            Ok(stream) => follow::relay(self.clone(), stream, listener, passage).await,
+        let relayed = Relayed { call, from: Origin::Operator, deadline };
+        match self.to_leader(relayed.call.clone(), Origin::Operator).await {
+            Ok(stream) => follow::relay(self.clone(), stream, listener, relayed).await,
             Err(status) => progress.end(Outcome::Failed, status.message().to_owned()).await,
         }
     }
 
-    /// Finds the agent that leads and asks it.
+    /// Waits for a leader and hands it the request.
     pub(crate) async fn to_leader(
         &self,
         call: Call,
@@ -191,7 +191,8 @@ impl RequestRouter {
                                 "{NO_QUORUM} ({})",
                                 crate::group::connection::reason(&status)
                             );
-                            // It leads no more; an agent of an earlier build says so after as long a search.
+                            // That agent is no longer the leader. An older one reports this only
+                            // after its own search, so allow for both.
                             if status.code() == tonic::Code::Aborted {
                                 deadline = begun + 2 * LEADER_MAX;
                             }
@@ -218,7 +219,7 @@ impl RequestRouter {
         }
     }
 
-    /// An agent of an earlier build leads, and has no such call.
+    /// The refusal when the leader is too old to implement the call.
     fn unknown_to(&self, leader: u64) -> ProgressStream {
         let state = self.cluster.control.state();
         let host = state.group.agents.get(&leader).map(|agent| agent.host.clone());
@@ -248,7 +249,7 @@ impl RequestRouter {
         Ok(Box::pin(lines.into_inner()))
     }
 
-    /// Hands a request to the reconcile loop of this agent, which leads.
+    /// Handles a request on the leader agent. Goals go to the reconcile loop.
     async fn handle_here(&self, call: Call, origin: Origin) -> Result<ProgressStream, Status> {
         let timeout = call.timeout();
         let sender =
@@ -341,7 +342,7 @@ impl RequestRouter {
         })
     }
 
-    /// Tells the agent that leads that who asked for this goal has interrupted it.
+    /// Tells the leader agent that the client has interrupted a goal.
     pub(crate) async fn interrupt(&self, goal: u64) -> Result<(), PeerError> {
         let cluster = &self.cluster;
         let member = match cluster.control.leadership() {
@@ -360,7 +361,7 @@ impl RequestRouter {
         group.peers.interrupt(target, InterruptRequest { group: number, goal }).await
     }
 
-    /// The wanted spec.
+    /// The committed spec.
     pub(crate) fn spec(&self) -> Result<Arc<ClusterSpec>, Status> {
         self.cluster
             .spec()
@@ -368,7 +369,7 @@ impl RequestRouter {
             .ok_or_else(|| Status::failed_precondition(NO_SPEC))
     }
 
-    /// The nodes of these names; all of them if none is named.
+    /// Validates node names. An empty list means all nodes.
     pub(crate) fn named(&self, names: Vec<String>) -> Result<BTreeSet<String>, Status> {
         let spec = self.spec()?;
         let state = self.cluster.control.state();
@@ -391,7 +392,7 @@ impl RequestRouter {
     }
 }
 
-/// Whether another agent, or the same a little later, may do better.
+/// Whether a retry, possibly with another agent, can succeed.
 fn is_transient(status: &Status) -> bool {
     use tonic::Code;
     matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Unknown | Code::Cancelled)
@@ -402,7 +403,7 @@ fn rejected(refusal: &SpecRefusal) -> ProgressStream {
     ended(outcome, text)
 }
 
-/// Reads a spec that somebody wants.
+/// Parses a submitted spec and checks that this agent accepts it.
 pub(crate) fn load_draft(
     cluster: &Cluster,
     source: &str,
@@ -413,7 +414,7 @@ pub(crate) fn load_draft(
     Ok(loaded)
 }
 
-/// Whether this agent may take this spec at all.
+/// Checks a spec against this host's `agent.toml`, certificates and current cluster.
 pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), SpecRefusal> {
     if let Some(group) = &cluster.group {
         let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
@@ -430,7 +431,8 @@ pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), SpecR
     }
     let (own, current) = (cluster.host.name(), cluster.spec().ok().flatten());
     for node in spec.nodes.iter().filter(|node| own.is_none_or(|own| node.host == own)) {
-        // What is wrong with files that are named already is no fault of this spec, and concerns that node alone.
+        // Check only changed certificates. A problem with those in use affects one node and must
+        // not block the spec.
         let known = current.as_ref().and_then(|current| current.node(&node.name));
         if !known.is_some_and(|known| host::needs_same_certificates(known, node)) {
             host::check_certificates(spec, node, cluster.host.settings.clock.wall())

@@ -1,5 +1,5 @@
-//! `etcd-manager agent`: takes the state dir, opens the control group, adopts what runs, serves the
-//! socket, and reconciles. Ending it never ends a node (R10, R14).
+//! Starts and stops an agent (`etcd-manager agent`): locks the state directory, opens the control
+//! log and spawns all tasks. Stopping the agent does not stop its nodes (R10, R14).
 
 use std::{
     io,
@@ -45,36 +45,31 @@ use crate::{
     state_dir::{self, Predecessor, SOCKET},
 };
 
-/// Events of nodes waiting for the journal.
+/// Capacity of the queue of node events for the journal.
 const EVENTS_MAX: usize = 64;
-/// So long the answer to the call that ends an agent is on its way.
+/// Delay before exiting, so that the response to the call that caused the exit is sent.
 const ANSWERED: Duration = Duration::from_millis(50);
 
-/// What an agent is started with.
+/// The settings and dependencies of an agent.
 #[derive(Debug, Clone)]
 pub struct AgentOptions {
     /// Path of `etcd-manager`, which is also the shim.
     pub manager: PathBuf,
-    /// The state dir; made if absent.
+    /// Created if it does not exist.
     pub state_dir: PathBuf,
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// What the environment says of object stores.
+    /// Object store settings from the environment.
     pub variables: bucket::Variables,
-    /// Where to write a pid file once it is up.
+    /// Where to write a pid file once the agent is ready.
     pub pid_file: Option<PathBuf>,
-    /// What `agent.toml` says; none for the embedded agent of a single machine.
+    /// The content of `agent.toml`, or `None` for the embedded agent of a single machine.
     pub file: Option<AgentFile>,
-    /// Whether an agent that has the state dir already is ended; else this one does not start.
+    /// Whether to terminate an agent that already uses the state directory, instead of failing.
     pub replaces: bool,
 }
 
-/// Runs until asked to end (SIGTERM, SIGINT or the API).
-///
-/// # Errors
-/// [`AgentError`].
+/// Runs an agent until a signal or the API stops it. SIGUSR1 also stops the nodes of this host.
 pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let in_state_dir = |source| AgentError::StateDir { path: options.state_dir.clone(), source };
     make_private(&*options.disk, &options.state_dir).map_err(in_state_dir)?;
@@ -98,13 +93,14 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
     let (shutdown, ending) = watch::channel(false);
-    // Before anything is served: whoever has had an answer may send a signal.
+    // Install the handlers before serving: a client may send a signal right after its first
+    // response.
     let asked = asked_to_end(ending.clone());
     let cluster = Cluster::new(settings, control, group, events_in, options.variables);
     clones::check_at_start(&cluster).await;
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     let mut tasks = JoinSet::new();
-    beside_the_loop(&mut tasks, &router);
+    spawn_background_tasks(&mut tasks, &router);
     let in_control = |error: ControlError| {
         tracing::error!("{}; the agent exits, and its nodes keep running", ErrorChain(&error));
         AgentError::from(error)
@@ -115,7 +111,7 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     tasks.spawn(async move { reconciler.run().await.map_err(in_control) });
     let service = Service { router: router.clone(), shutdown };
     if let Some(group) = cluster.group.clone() {
-        among_others(&mut tasks, &router, group, service.clone(), ending.clone());
+        spawn_group_tasks(&mut tasks, &router, group, service.clone(), ending.clone());
     }
     let broken = cluster.control.clone();
     tasks.spawn(async move { Err(in_control(ControlError::Broken(broken.broken().await))) });
@@ -144,31 +140,31 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
     ended
 }
 
-/// What every agent does besides, for its life.
-fn beside_the_loop(tasks: &mut JoinSet<Result<(), AgentError>>, router: &RequestRouter) {
+/// Spawns the background tasks of every agent.
+fn spawn_background_tasks(tasks: &mut JoinSet<Result<(), AgentError>>, router: &RequestRouter) {
     let cluster = &router.cluster;
-    tasks.spawn(never_over(spec_watch::run(router.clone())));
+    tasks.spawn(never_finish(spec_watch::run(router.clone())));
     let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
-    tasks.spawn(never_over(host::carry_out_orders(cluster.host.clone(), salvager)));
-    tasks.spawn(never_over(host::follow_fences(cluster.host.clone())));
-    tasks.spawn(never_over(boot_check::run(cluster.clone())));
-    tasks.spawn(never_over(metrics::run(cluster.clone())));
-    tasks.spawn(never_over(upkeep::run(cluster.clone())));
-    tasks.spawn(never_over(backups::run(cluster.clone())));
-    tasks.spawn(never_over(backups::keep_intact(cluster.clone())));
-    tasks.spawn(never_over(backups::resolve_conflicts(cluster.clone())));
-    tasks.spawn(never_over(backups::upload(cluster.clone())));
-    tasks.spawn(never_over(backups::record_deltas(cluster.clone())));
-    tasks.spawn(never_over(comparison::run(cluster.clone())));
-    tasks.spawn(never_over(comparison::examine::run(cluster.clone())));
-    tasks.spawn(never_over(slow_leader::run(cluster.clone())));
+    tasks.spawn(never_finish(host::carry_out_orders(cluster.host.clone(), salvager)));
+    tasks.spawn(never_finish(host::follow_fences(cluster.host.clone())));
+    tasks.spawn(never_finish(boot_check::run(cluster.clone())));
+    tasks.spawn(never_finish(metrics::run(cluster.clone())));
+    tasks.spawn(never_finish(upkeep::run(cluster.clone())));
+    tasks.spawn(never_finish(backups::run(cluster.clone())));
+    tasks.spawn(never_finish(backups::keep_intact(cluster.clone())));
+    tasks.spawn(never_finish(backups::resolve_conflicts(cluster.clone())));
+    tasks.spawn(never_finish(backups::upload(cluster.clone())));
+    tasks.spawn(never_finish(backups::record_deltas(cluster.clone())));
+    tasks.spawn(never_finish(comparison::run(cluster.clone())));
+    tasks.spawn(never_finish(comparison::examine::run(cluster.clone())));
+    tasks.spawn(never_finish(slow_leader::run(cluster.clone())));
     tasks.spawn(state_dir::await_late_mount(cluster.clone()));
-    tasks.spawn(never_over(space::run(cluster.clone())));
-    tasks.spawn(never_over(space::ballast::run(cluster.clone())));
+    tasks.spawn(never_finish(space::run(cluster.clone())));
+    tasks.spawn(never_finish(space::ballast::run(cluster.clone())));
 }
 
-/// What an agent does besides where there are others.
-fn among_others(
+/// Spawns the tasks that only an agent in a group of several needs.
+fn spawn_group_tasks(
     tasks: &mut JoinSet<Result<(), AgentError>>,
     router: &RequestRouter,
     group: Arc<AgentGroup>,
@@ -176,17 +172,17 @@ fn among_others(
     ending: watch::Receiver<bool>,
 ) {
     let cluster = &router.cluster;
-    tasks.spawn(never_over(equal_specs::run(router.clone(), group.clone())));
-    tasks.spawn(never_over(group.clone().follow_addresses(cluster.control.clone())));
+    tasks.spawn(never_finish(equal_specs::run(router.clone(), group.clone())));
+    tasks.spawn(never_finish(group.clone().follow_addresses(cluster.control.clone())));
     let marks = Marks::new(
         cluster.host.settings.disk.clone(),
         &cluster.host.settings.records,
         &group.file.host,
     );
-    tasks.spawn(never_over(control::keep_mark(cluster.control.clone(), marks)));
-    tasks.spawn(never_over(keep_group::run(cluster.clone(), group.clone())));
-    tasks.spawn(never_over(superseded_check::run(cluster.clone(), group.clone())));
-    tasks.spawn(never_over(clones::run(cluster.clone(), group.clone())));
+    tasks.spawn(never_finish(control::keep_mark(cluster.control.clone(), marks)));
+    tasks.spawn(never_finish(keep_group::run(cluster.clone(), group.clone())));
+    tasks.spawn(never_finish(superseded_check::run(cluster.clone(), group.clone())));
+    tasks.spawn(never_finish(clones::run(cluster.clone(), group.clone())));
     let given_up = group.clone();
     tasks.spawn(async move {
         given_up.begins_anew.notified().await;
@@ -194,7 +190,7 @@ fn among_others(
         Err(AgentError::BeginsAnew)
     });
     let peers = group.peers.clone();
-    tasks.spawn(never_over(async move { peers.watch_trust().await }));
+    tasks.spawn(never_finish(async move { peers.watch_trust().await }));
     let transport = group.transport.handle().clone();
     let served = listen::serve_others(service, Handle::current(), cluster.clone(), group, ending);
     tasks.spawn_on(served, &transport);
@@ -205,13 +201,13 @@ fn record_dir(file: Option<&AgentFile>, state_dir: &Path) -> PathBuf {
     named.unwrap_or_else(|| agent_file::default_record_dir(state_dir))
 }
 
-async fn never_over(task: impl Future<Output = ()>) -> Result<(), AgentError> {
+async fn never_finish(task: impl Future<Output = ()>) -> Result<(), AgentError> {
     task.await;
-    // Its reason to end is another's, who tells it.
+    // A task ends only because another has failed, and that one reports the error.
     std::future::pending().await
 }
 
-/// The control group: of this agent alone, or of several.
+/// Opens the control log, for an embedded agent or for a member of a group.
 async fn open_control(
     options: &AgentOptions,
     state_dir: &Path,
@@ -227,7 +223,7 @@ async fn open_control(
     let dialer = Dialer::of(&file);
 
     let transport = TransportThread::start().map_err(AgentError::Transport)?;
-    // Raft's messages have connections of their own: a large answer does not hold up a heartbeat.
+    // Raft messages use their own connections, so that a large response cannot delay a heartbeat.
     let raft_peers = Arc::new(Peers::new(dialer.clone()));
     let raft_transport = Arc::new(RaftTransport::new(raft_peers, transport.handle().clone()));
     let peers = Arc::new(Peers::new(dialer));
@@ -240,7 +236,7 @@ async fn open_control(
         .await?;
     raft_transport.attach(control.clone());
     if local_agent.group().is_none() {
-        // It has no node to keep yet: a mistake is best told at once.
+        // Without a group there are no nodes to supervise, so fail early on a bad configuration.
         upkeep::check_agent_file(&file, now)?;
     }
     let superseded =
@@ -249,7 +245,8 @@ async fn open_control(
     Ok((control, Some(Arc::new(group))))
 }
 
-/// Takes the signals from now on, not only once it is awaited. Yields whether this host's nodes are to be stopped as well (SIGUSR1).
+/// Installs the signal handlers immediately. The future resolves at shutdown, to whether the nodes
+/// must be stopped too (SIGUSR1).
 fn asked_to_end(mut ending: watch::Receiver<bool>) -> impl Future<Output = bool> {
     let signals =
         [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::user_defined1()].map(signal);
@@ -270,7 +267,7 @@ fn asked_to_end(mut ending: watch::Receiver<bool>) -> impl Future<Output = bool>
     }
 }
 
-/// Answers on the socket. Whoever started this agent is told that it is up once others reach it as well.
+/// Serves the unix socket. Readiness is reported after the first attempt to bind the agent port.
 async fn serve(
     service: Service,
     pid_file: Option<PathBuf>,
@@ -299,15 +296,15 @@ async fn serve(
     };
     let path = settings.state_dir.join(SOCKET);
     served.map_err(|error| AgentError::Socket { path, source: io::Error::other(error) })?;
-    // Streams may still be open; the owner decides when it is over.
+    // Streams may still be open; `run` decides when the agent exits.
     std::future::pending().await
 }
 
-/// Stops the nodes of this host, and the agent that keeps them. What one that was killed has left is stopped without an agent. What is
-/// wanted stays as it is: the next agent starts them.
+/// Stops the agent and the nodes of this host, including nodes that a killed agent left running.
+/// The desired state is unchanged, so the next agent starts them again.
 ///
 /// # Errors
-/// [`AgentError::NotStopped`], or why that cannot be known.
+/// [`AgentError::NotStopped`], or the state directory cannot be used.
 pub async fn stop_nodes(options: AgentOptions) -> Result<(), AgentError> {
     let in_state_dir = |source| AgentError::StateDir { path: options.state_dir.clone(), source };
     let state_dir = match options.state_dir.canonicalize() {

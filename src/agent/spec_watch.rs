@@ -1,6 +1,6 @@
-//! Watches the folder of the spec file. An edit counts when its writer has closed the file. It is validated, shown in the log
-//! as a plan, and applied if the spec says so, but never over a newer spec from another host: it is a change against the
-//! revision that the file said before.
+//! Watches this host's spec file. Once a writer has closed it, the edit is validated, its plan is
+//! logged, and it is applied if `auto-apply` is set. An edit applies only to the revision that the
+//! file last matched, so it cannot overwrite a newer spec from another host.
 
 pub(crate) mod equal_specs;
 mod seen;
@@ -38,23 +38,24 @@ use crate::{
 
 /// Quiet time after which an edit counts as finished.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// What an edit may take to be applied.
+/// The timeout for applying an edit.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a file must stay as it is before members leave the cluster by it.
+/// How long an edit that removes members must stay unchanged before it is applied.
 const REMOVAL_PAUSE: Duration = Duration::from_secs(10);
-/// Between looks at the file's metadata: what changes behind a link, or on another machine, is no event here.
+/// Interval for polling the file's metadata. Changes behind a symlink or on a network file system
+/// cause no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why a file is looked at again though nobody has touched it since.
+/// The reason to read an unchanged file again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Again {
-    /// Somebody had it open for writing.
+    /// It was open for writing.
     Unfinished,
-    /// No agent could take the edit.
+    /// No leader agent received the edit.
     Undelivered,
-    /// It was refused, for something that may go.
+    /// The edit was refused for a reason that may be temporary.
     Refused,
-    /// It takes members out, and may be the first part of a file.
+    /// The edit removes members, so the file may be only partly written.
     Removal,
 }
 
@@ -69,7 +70,7 @@ impl Again {
     }
 }
 
-/// Watches until the control group is gone.
+/// Watches the file until the control group shuts down.
 pub(crate) async fn run(router: RequestRouter) {
     let cluster = router.cluster.clone();
     let mut states = cluster.control.watch();
@@ -128,7 +129,7 @@ pub(crate) async fn run(router: RequestRouter) {
     }
 }
 
-/// The folder is watched, not the file: editors replace files.
+/// Watches the parent directory, because editors replace files.
 fn watcher(source: &Path, touched: mpsc::Sender<()>) -> notify::Result<notify::RecommendedWatcher> {
     let name = source.file_name().map(ToOwned::to_owned);
     let mut watcher = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
@@ -137,22 +138,23 @@ fn watcher(source: &Path, touched: mpsc::Sender<()>) -> notify::Result<notify::R
         if (is_closed || !event.kind.is_access())
             && event.paths.iter().any(|path| path.file_name() == name.as_deref())
         {
-            // A full queue holds a touch already.
+            // A full queue already holds a notification.
             touched.try_send(()).unwrap_or_default();
         }
     })?;
-    let folder = source.parent().unwrap_or_else(|| Path::new("/"));
-    watcher.watch(folder, RecursiveMode::NonRecursive)?;
+    let dir = source.parent().unwrap_or_else(|| Path::new("/"));
+    watcher.watch(dir, RecursiveMode::NonRecursive)?;
     Ok(watcher)
 }
 
-/// What changes whenever a file is written or replaced; none while there is none.
+/// Metadata that changes whenever the file is written or replaced; `None` if it does not exist.
 fn fingerprint(file: &Path) -> Option<(u64, u64, i64, i64)> {
     let found = std::fs::metadata(file).ok()?;
     Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
 }
 
-/// Waits until the file is left alone. What is in force may be copied there and edited in one go.
+/// Waits until the events stop. Checks the file in between, because the current spec may be copied
+/// over it and edited right away.
 async fn settle(touches: &mut mpsc::Receiver<()>, cluster: &Cluster, last_seen: &mut Seen) {
     loop {
         if last_seen.note_copy(cluster) {
@@ -164,18 +166,18 @@ async fn settle(touches: &mut mpsc::Receiver<()>, cluster: &Cluster, last_seen: 
     }
 }
 
-/// Reads a spec file that somebody may edit in place; none while it is open for writing.
+/// Loads a spec file, or returns `None` while it is open for writing.
 pub(crate) fn load_unwritten(file: &Path) -> Option<Result<Loaded, SpecErrors>> {
     let held = disk::open_unwritten(file);
     let loaded = spec::load(file);
-    // Another file may have taken its place meanwhile.
+    // Check again, because the file may have been replaced during the read.
     let is_written = |held: &io::Result<File>| {
         held.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     };
     (!is_written(&held) && !is_written(&disk::open_unwritten(file))).then_some(loaded)
 }
 
-/// What the file says, if it can be used; else whether it is to be looked at again.
+/// Loads the file. The error tells whether and why to retry.
 fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded, Option<Again>> {
     let Some(loaded) = load_unwritten(source) else {
         last_seen.forget_removal();
@@ -259,8 +261,8 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
     offer(router, source, state.spec_revision(), loaded, last_seen).await
 }
 
-/// What a spec file is that somebody wants to edit. Without others there are no copies: an earlier revision was put back on
-/// purpose.
+/// Whether `text` is based on the current spec revision. With an embedded agent it always counts as
+/// such: there are no other copies, so an older revision was restored on purpose.
 pub(crate) fn ancestry(cluster: &Cluster, text: &str) -> Ancestry {
     let Some(group) = &cluster.group else { return Ancestry::Newest };
     let watched = group.watched_edit.lock().clone().filter(|edit| edit.content == text);
@@ -275,7 +277,7 @@ pub(crate) fn ancestry(cluster: &Cluster, text: &str) -> Ancestry {
     if watched.is_some() && !text.is_empty() {
         return Ancestry::Outdated("it was edited from an earlier revision".to_owned());
     }
-    // The earlier revisions may not be known.
+    // The earlier revisions may be unknown, so treat a missing node as a sign of an outdated file.
     let current = cluster.spec().ok().flatten();
     let given = spec::parse(Path::new("/cluster.toml"), text).ok();
     let leaving = current.zip(given).and_then(|(current, given)| leaving(&current, &given.spec));
@@ -284,13 +286,13 @@ pub(crate) fn ancestry(cluster: &Cluster, text: &str) -> Ancestry {
     })
 }
 
-/// A member that another spec does not name.
+/// The first node of `current` that `next` does not list.
 fn leaving(current: &ClusterSpec, next: &ClusterSpec) -> Option<String> {
     let leaves = |node: &&NodeSpec| next.node(&node.name).is_none();
     current.nodes.iter().find(leaves).map(|node| node.name.clone())
 }
 
-/// Says that an edit takes a member out, until it was there for long enough.
+/// The warning for an edit that removes a member, until [`REMOVAL_PAUSE`] has passed.
 fn removal(cluster: &Cluster, loaded: &Loaded, last_seen: &mut Seen) -> Option<String> {
     let current = cluster.spec().ok().flatten()?;
     let leaving = leaving(&current, &loaded.spec)?;
@@ -302,7 +304,7 @@ fn removal(cluster: &Cluster, loaded: &Loaded, last_seen: &mut Seen) -> Option<S
     })
 }
 
-/// Brings an edit of this revision to the agent that leads, and waits until it is on record or will not be.
+/// Submits an edit of `revision`, and waits until it is committed or rejected.
 async fn offer(
     router: &RequestRouter,
     source: &Path,
@@ -315,7 +317,7 @@ async fn offer(
         text: loaded.text,
         source: loaded.spec.source.to_string_lossy().into_owned(),
         timeout_ms: base::millis(TIMEOUT),
-        // Somebody may have applied something else since this file was seen.
+        // Another spec may have been applied since the file was read.
         expect: cluster.group.as_ref().map(|_| revision),
         ..ApplyRequest::default()
     };
@@ -323,7 +325,7 @@ async fn offer(
         Ok(lines) => {
             let (source, digest) = (source.to_owned(), loaded.digest.clone());
             let told = tokio::spawn(tell(cluster.clone(), source, digest, lines.into_inner()));
-            // The next edit is one of this one, once it is on record.
+            // Wait for the commit, because the next edit is based on it.
             let mut states = cluster.control.watch();
             let on_record = states.wait_for(|state| is_in_force(state, &loaded.digest));
             let outcome = tokio::select! {
@@ -352,7 +354,7 @@ async fn offer(
     Some(again)
 }
 
-/// Why the edit of an old file is not applied.
+/// The warning for an edit that is based on an outdated revision.
 fn outdated(source: &Path, before: Option<u64>, state: &ControlState) -> String {
     let file = source.display();
     let newest = state.spec_revision();
@@ -369,14 +371,15 @@ fn outdated(source: &Path, before: Option<u64>, state: &ControlState) -> String 
     )
 }
 
-/// Says in the status what is wrong with the file of this host, or that nothing is.
+/// Sets or clears the warning about this host's spec file in `status`.
 fn complain(cluster: &Cluster, complaint: Option<String>) {
     if let Some(group) = &cluster.group {
         *group.refused_edit.lock() = complaint;
     }
 }
 
-/// Reads to the end: a request that nobody listens to is held. What did not come on record is seen in the status.
+/// Reads the progress to its end, because dropping the stream would interrupt the request. An edit
+/// that was not committed becomes a warning in `status`.
 async fn tell(
     cluster: Arc<Cluster>,
     source: PathBuf,
@@ -405,7 +408,7 @@ async fn show(cluster: &Arc<Cluster>, loaded: &Loaded, source: &Path) {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    // An agent that has just started may not have looked for its nodes yet.
+    // An agent that has just started may not have found its nodes yet.
     cluster.host.keep_nodes(cluster.spec().ok().flatten().as_deref()).await;
     let observation = hosts::observe_draft(cluster, loaded, true).await;
     let history = host::history_for(&cluster.control.state(), loaded);

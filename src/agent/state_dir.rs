@@ -1,4 +1,4 @@
-//! The state dir as agents share it: one at a time holds its lock, and answers on its socket.
+//! The lock and the unix socket of the state directory. Only one agent at a time holds them.
 
 use std::{
     io,
@@ -19,35 +19,35 @@ use tokio::{
 
 use crate::{cluster::Cluster, error::AgentError};
 
-/// Name of the socket in the state dir.
+/// The name of the unix socket in the state directory.
 pub const SOCKET: &str = "agent.sock";
 const LOCK: &str = "lock";
-/// Pause between two looks at a lock that another agent holds.
+/// Poll interval for a lock that another agent holds.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// Longest wait for an agent to end.
+/// How long to wait for the previous agent to exit.
 const END_MAX: Duration = Duration::from_secs(20);
-/// The same while it stops its nodes, each of which has its `stop-timeout`.
+/// The same limit when it also stops its nodes, each within its `stop-timeout`.
 const STOP_MAX: Duration = Duration::from_secs(600);
-/// Longest wait for the process of an agent that has ended.
+/// How long to wait for the previous agent to close the control log.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks for a disk that was mounted over the state directory.
 const MOUNT_POLL: Duration = Duration::from_secs(1);
 
-/// What becomes of an agent that has the state dir already.
+/// How to treat an agent that already holds the state directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Predecessor {
-    /// It stays, and the new one does not start.
+    /// Leave it running, and fail.
     Stays,
-    /// It ends; its nodes run on.
+    /// Terminate it. Its nodes keep running.
     Ends,
-    /// It stops its nodes, and ends.
+    /// Terminate it and its nodes.
     StopsNodes,
 }
 
-/// Takes the lock of a state dir.
+/// Locks a state directory.
 ///
 /// # Errors
-/// Another agent has it, and is to stay or does not end; else the disk's.
+/// Another agent keeps the lock, or the directory cannot be used.
 pub(crate) async fn take(
     disk: &dyn Disk,
     state_dir: &Path,
@@ -69,7 +69,7 @@ pub(crate) async fn take(
             Err(source) => return Err(failed(source)),
         }
         let signal = signal.filter(|_| Instant::now() < deadline).ok_or_else(taken)?;
-        // Each is told once: there may be another by now.
+        // Signal each process once. Another agent may have taken the lock in the meantime.
         if let Some(agent) = running_agent(state_dir).await
             && told.as_ref() != Some(&agent)
         {
@@ -83,8 +83,8 @@ pub(crate) async fn take(
     }
 }
 
-/// An agent that ends lets go of the state dir a moment before its process does of the control log. Whoever has that
-/// for longer is reported by the attempt to open it.
+/// Waits for an exiting agent to close the control log, which happens shortly after it releases the
+/// state directory. After a timeout, opening the log reports the error.
 pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
     if !Control::is_in_use(disk, control_dir) {
         return;
@@ -115,14 +115,14 @@ pub(crate) async fn await_late_mount(cluster: Arc<Cluster>) -> Result<(), AgentE
     std::future::pending().await
 }
 
-/// Whoever listens on the socket; none while an agent is still starting.
+/// The process that listens on the socket, or `None` while an agent is still starting.
 async fn running_agent(state_dir: &Path) -> Option<ProcessId> {
     let stream = UnixStream::connect(state_dir.join(SOCKET)).await.ok()?;
     ProcessId::of(stream.peer_cred().ok()?.pid()?).ok()
 }
 
-/// The state dir's lock is held, so a socket that is there is a dead agent's. The new one gets its
-/// mode before it gets its name: nobody else can ever connect.
+/// Binds the unix socket. The caller holds the lock, so an existing socket is stale. The new one
+/// gets mode 0600 before it is renamed into place.
 pub(crate) fn bind(disk: &dyn Disk, state_dir: &Path) -> Result<UnixListener, AgentError> {
     let path = state_dir.join(SOCKET);
     try_bind(&path, disk).map_err(|source| AgentError::Socket { path, source })

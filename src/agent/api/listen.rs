@@ -1,4 +1,4 @@
-//! The address on which an agent serves other agents and the command line of other machines.
+//! Serves the agent port: the TCP listener for other agents and for remote command lines.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,14 +27,14 @@ use crate::{
     group_membership::calls::{self, Caller, Guard, MembershipOf},
 };
 
-/// Connections whose handshake is done and that wait to be served.
+/// Capacity of the queue of connections that have finished their handshake.
 const WAITING_MAX: usize = 16;
-/// Pause after the system had no connection to give.
+/// Delay after a failed `accept`.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Pause before the port is tried again.
+/// Delay before binding the port again.
 const SERVE_DELAY: Duration = Duration::from_secs(2);
 
-/// Serves until told to end; calls are answered on `main`.
+/// Serves the agent port until shutdown. Calls other than Raft messages run on the runtime `main`.
 pub(crate) async fn serve_others(
     service: Service,
     main: Handle,
@@ -70,11 +70,12 @@ pub(crate) async fn serve_others(
         () = open.watch() => Ok(()),
     };
     served.map_err(|error| AgentError::Address { address, source: io::Error::other(error) })?;
-    // Streams may still be open; the owner decides when it is over.
+    // Streams may still be open; `run` decides when the agent exits.
     std::future::pending().await
 }
 
-/// Certificates and port. What one that is in a group lacks is waited for: its nodes run, whoever reaches it.
+/// Loads the certificates and binds the port. An agent in a group retries instead of exiting,
+/// because it must keep supervising its nodes.
 async fn open(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -117,7 +118,7 @@ fn settings(tls: &AgentTls, host: &str) -> ServerSettings {
     settings
 }
 
-/// Takes connections for ever; a slow handshake holds up nobody else.
+/// Accepts connections. Each handshake has its own task, so a slow one blocks no other.
 async fn accept(
     listener: &TcpListener,
     tls: Option<ServerTls>,
@@ -138,7 +139,7 @@ async fn accept(
         let (admitted, refusals) = (admitted.clone(), refusals.clone());
         tokio::spawn(async move {
             match tls::admit(tls.as_ref(), io, from).await {
-                // Whoever serves has ended: so does the connection.
+                // If the server has stopped, the connection is dropped.
                 Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, &open))).await),
                 Err(error) => refusals.log(from, &error),
             }
@@ -146,7 +147,8 @@ async fn accept(
     }
 }
 
-/// Keeps an eye on a connection that was let in.
+/// Registers an accepted connection, so that it is closed when its certificate is no longer
+/// trusted.
 fn hold(io: TlsIo, from: SocketAddr, tls: Option<ServerTls>, open: &Open) -> HeldIo {
     tracing::debug!("{from} is {:?}", Caller::of(&io));
     let chain = io.peer_certificates().to_vec();
@@ -157,7 +159,7 @@ fn hold(io: TlsIo, from: SocketAddr, tls: Option<ServerTls>, open: &Open) -> Hel
     open.hold(io, from.to_string(), Box::new(judge))
 }
 
-/// Each of its calls knows who is at the other end.
+/// Attaches the caller's identity to every request on the connection.
 impl Connected for HeldIo {
     type ConnectInfo = Option<Caller>;
 

@@ -1,4 +1,5 @@
-//! What other agents ask of this one. Nothing here changes a node: agents act on committed entries.
+//! The gRPC service that agents call on each other. No call changes a node: agents act only on
+//! committed entries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,13 +33,12 @@ use crate::{
     progress::precondition,
 };
 
-/// How long a look waits until what the asker knows is known here.
+/// How long `Look` waits for this agent to apply the entries that the caller has applied.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
-/// The same for an image, which a recovery cannot do without.
+/// The same limit for `Image`. It is longer because a recovery depends on the call.
 const IMAGE_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const BEHIND: &str = "the agent has not caught up with the control log yet";
 
-/// Serves the calls.
 #[derive(Debug)]
 pub(crate) struct PeerService {
     pub(crate) cluster: Arc<Cluster>,
@@ -56,7 +56,7 @@ impl Peers for PeerService {
     ) -> Result<Response<GreetResponse>, Status> {
         let caller = Caller::of_request(&request);
         self.judge(caller.as_ref(), "Greet", None).await?;
-        // Whom the group does not know is told where it stands, and no more.
+        // A caller outside the group gets neither the member list nor the spec digest.
         let is_stranger =
             caller.as_ref().and_then(|caller| caller.host().ok()).is_some_and(|host| {
                 calls::membership(&self.cluster, &self.group, host) == Membership::Stranger
@@ -124,7 +124,7 @@ impl Peers for PeerService {
         let caller = Caller::of_request(&request);
         let PostRequest { group, messages } = request.into_inner();
         self.check_group(group)?;
-        // Mostly all are from one.
+        // A batch usually has one sender, so the result is cached.
         let mut judged = None;
         for message in messages {
             let message = raftpb::Message::decode(message)
@@ -138,8 +138,9 @@ impl Peers for PeerService {
         Ok(Response::new(PostResponse {}))
     }
 
-    /// What the asker has committed is applied here first: an order that became void is not begun
-    /// after this answer, and one that is in hand makes its node unknown.
+    /// Reports this host's facts, after applying everything that the caller has applied. A
+    /// cancelled task therefore cannot start after the response, and a running task makes its node
+    /// unknown.
     async fn look(&self, request: Request<LookRequest>) -> Result<Response<LookResponse>, Status> {
         let clock = &self.cluster.host.settings.clock;
         let received_ms = base::unix_ms(clock.wall());
@@ -166,7 +167,7 @@ impl Peers for PeerService {
                 let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
                 calls::speaks_for_itself(caller.as_ref(), hosts)?;
             }
-            // Whatever the draft says, only what is committed is kept.
+            // Only nodes of the committed spec are supervised, never those of a draft.
             self.cluster.host.keep_nodes(wanted.ok().flatten().as_deref()).await;
             (Arc::new(loaded.spec), Look::Draft { asks_programs: !looks_only })
         };

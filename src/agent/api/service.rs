@@ -1,5 +1,5 @@
-//! The agent's API for the command line: turns calls into requests to whoever leads, and answers
-//! what needs no decision.
+//! The gRPC service for the command line. It answers read-only calls itself and passes changes to
+//! the `RequestRouter`.
 
 use std::{path::PathBuf, pin::Pin};
 
@@ -36,10 +36,9 @@ use crate::{
     status::gather,
 };
 
-/// Chunks of a node's output on their way.
+/// Capacity of the queue of log chunks for one reader.
 const LOG_CHUNKS_MAX: usize = 16;
 
-/// Serves the calls.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
     pub(crate) router: RequestRouter,
@@ -130,7 +129,7 @@ impl Agent for Service {
         let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
         backup_notes
             .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
-        // As `apply` would do it, which takes back that nodes were stopped.
+        // Plan as `apply` does: it also starts nodes that an operator has stopped.
         let mut history = host::history_for(&cluster.control.state(), &loaded);
         history.stopped.clear();
         let goal = Goal::Converge(ApplyOptions::default());
@@ -221,7 +220,7 @@ impl Agent for Service {
     ) -> Result<Response<MajorityResponse>, Status> {
         let asked = request.into_inner();
         let found = succession::look(&self.router.cluster, &asked).await?;
-        let refused = succession::doubt(&found, &asked).await.err();
+        let refused = succession::check_lost_hosts(&found, &asked).await.err();
         let refused = refused.map(|error| error.to_string()).unwrap_or_default();
         found.answer(refused).map(Response::new)
     }
@@ -430,7 +429,7 @@ impl Agent for Service {
     }
 }
 
-/// Sends a log from its last lines on, until it is over or nobody reads.
+/// Streams a log from its last `lines` lines, until it ends or the reader disconnects.
 async fn send_log(
     path: PathBuf,
     lines: usize,
@@ -440,7 +439,7 @@ async fn send_log(
     let told = |error| Status::failed_precondition(format!("{}: {error}", path.display()));
     let mut log = match LogReader::open(&path, lines, follow) {
         Ok(log) => log,
-        // The reader may have left, and then it needs no reason.
+        // The send fails only if the reader has disconnected.
         Err(error) => return drop(reader.send(Err(told(error))).await),
     };
     loop {

@@ -1,4 +1,5 @@
-//! Changes of membership: asked of the cluster, then recorded. Each can be carried out again after a crash at any point.
+//! Changes etcd's membership, then records the change in the control log. Each action can be
+//! repeated after a crash at any point.
 
 use std::{path::Path, time::Duration};
 
@@ -14,19 +15,19 @@ use crate::{
     hosts,
 };
 
-/// Longest wait for the answer to one change.
+/// Request timeout for one membership change.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
-/// Committed entries behind the furthest member at which a learner still keeps up.
+/// A learner is in sync while it is at most this many entries behind the most advanced member.
 const LAG_STEADY: u64 = 500;
-/// Longest wait until etcd counts all members as connected.
+/// How long to wait for etcd to consider all members connected.
 const SETTLED_MAX: Duration = Duration::from_secs(20);
-/// What it says until then.
+/// etcd's error texts until then.
 const UNSETTLED: [&str; 2] =
     ["unhealthy cluster", "re-configuration failed due to not enough started members"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Step<'_> {
-    /// Adds it, or finds that it was added before the last agent could say so.
+    /// Adds a learner, or reuses the one that a previous leader agent added without recording it.
     pub(crate) async fn add_learner(
         &self,
         node: &str,
@@ -38,7 +39,7 @@ impl Step<'_> {
             before.iter().find(|it| it.client_urls.is_empty() && it.peer_urls == peer_urls);
         let (id, members) = match waiting {
             Some(member) => (member.id, before.clone()),
-            None => self.insist(|| client.member_add_learner(peer_urls)).await?,
+            None => self.retry_while_settling(|| client.member_add_learner(peer_urls)).await?,
         };
         let initial_cluster = initial_cluster(&members, id, node)?;
         let incarnation = self.spec.node(node).map_or(INCARNATION_FIRST, |node| node.incarnation);
@@ -48,7 +49,8 @@ impl Step<'_> {
         Ok(format!("member {id}"))
     }
 
-    /// Once it has kept up for a while; etcd has a look of its own. At the spec's limit it is taken out.
+    /// Promotes a learner once it has been in sync for `learner-steady`; etcd also checks. Removes
+    /// it when `learner-limit` expires.
     pub(crate) async fn promote(&self, node: &str) -> Result<String, StepError> {
         let id = self.recorded(node)?;
         let mut client = self.voters_without("").await?;
@@ -73,7 +75,8 @@ impl Step<'_> {
                     return Ok(format!("member {id} is now a voter"));
                 }
                 why = asked.err().map(|error| ErrorChain(&error).to_string());
-                // Another may lead by now; while nobody does, the last ones are asked again.
+                // etcd's leader may have changed. If no voter is available, keep the previous
+                // client.
                 client = self.voters_without("").await.unwrap_or(client);
             }
             if now >= limit || now >= self.deadline || self.should_leave() {
@@ -91,7 +94,7 @@ impl Step<'_> {
         }
     }
 
-    /// A learner that does not keep up must not hold up every other change. Says what came of it.
+    /// Removes a learner that does not catch up, because it would block all other changes.
     async fn evict(&self, node: &str, id: MemberId, reason: String) -> StepError {
         let limit = self.spec.update.learner_limit;
 
@@ -112,7 +115,7 @@ impl Step<'_> {
     ) -> Result<String, StepError> {
         let id = parse(member)?;
         let client = self.voters_without(node).await?;
-        if let Err(error) = self.insist(|| client.member_remove(id)).await {
+        if let Err(error) = self.retry_while_settling(|| client.member_remove(id)).await {
             let members = client.member_list(true).await?;
             if members.iter().any(|member| member.id == id) {
                 return Err(error);
@@ -129,18 +132,18 @@ impl Step<'_> {
     ) -> Result<String, StepError> {
         let id = parse(member)?;
         let client = self.voters_without("").await?;
-        self.insist(|| client.member_update(id, peer_urls)).await?;
+        self.retry_while_settling(|| client.member_update(id, peer_urls)).await?;
         Ok(format!("member {id} now has the peer URLs {}", peer_urls.join(",")))
     }
 
-    /// R4, R10, R12: ends the process of a node that is no member, renames its dirs, and forgets what it was.
+    /// Stops a removed member, archives its directories and clears its record (R4, R10, R12).
     pub(crate) async fn archive(&self, node: &str) -> Result<String, StepError> {
         let (archived, told) = self.put_in_archive(node).await?;
         self.commit(Entry::Left { node: node.to_owned(), archived }).await?;
         Ok(told)
     }
 
-    /// R4: the same of a node whose cluster is destroyed.
+    /// Archives the data of a node whose cluster is being destroyed (R4).
     pub(crate) async fn put_away(&self, node: &str) -> Result<String, StepError> {
         let (archived, told) = self.put_in_archive(node).await?;
         self.commit(Entry::PutAway { node: node.to_owned(), archived }).await?;
@@ -150,7 +153,7 @@ impl Step<'_> {
     async fn put_in_archive(&self, node: &str) -> Result<(Option<String>, String), StepError> {
         let label = self.archive_label(node);
         let record = self.cluster.control.state().node(node).cloned().unwrap_or_default();
-        // Its data may be in both places, and is to be in one archive.
+        // Finish an interrupted move first, so that all data ends up in one archive.
         if let Some((relocation, _)) = &record.moving {
             self.carry(node, relocation).await?;
         }
@@ -165,9 +168,9 @@ impl Step<'_> {
         Ok((archived, told))
     }
 
-    /// etcd changes members only once all have been connected for five seconds (strict-reconfig-check): it is
-    /// asked again for so long.
-    async fn insist<T, F>(&self, ask: impl Fn() -> F) -> Result<T, StepError>
+    /// Retries a membership change while etcd's strict reconfiguration check rejects it. etcd
+    /// requires all members to have been connected for five seconds.
+    async fn retry_while_settling<T, F>(&self, ask: impl Fn() -> F) -> Result<T, StepError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -185,7 +188,7 @@ impl Step<'_> {
         }
     }
 
-    /// What the data of a node's member is called in the archive.
+    /// The name under which a node's data is archived.
     pub(crate) fn archive_label(&self, node: &str) -> String {
         let id = self.recorded(node).map_or_else(|_| "unknown".to_owned(), |id| id.to_string());
         format!("{node}-{id}")
@@ -198,7 +201,7 @@ impl Step<'_> {
         member.map(|(_, id)| id).ok_or_else(|| StepError::NoRecordedMember(node.to_owned()))
     }
 
-    /// Committed entries behind the furthest member.
+    /// How many entries a node is behind the most advanced member.
     async fn lag(&self, node: &str) -> Result<u64, StepError> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let positions = |node: &NodeObservation| match &node.status {
@@ -211,7 +214,7 @@ impl Step<'_> {
         Ok(furthest.max().unwrap_or(0).saturating_sub(own))
     }
 
-    /// The members that can answer for a quorum.
+    /// A client for the voters other than `node`.
     async fn voters_without(&self, node: &str) -> Result<Client, StepError> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let voters = host::voter_launches(&observation, node);
@@ -221,7 +224,7 @@ impl Step<'_> {
     }
 }
 
-/// What etcd demands of a joining member: every member with its name, itself by the name it will have.
+/// The `initial-cluster` of a joining member: all members by name, including its own future name.
 fn initial_cluster(
     members: &[Member],
     own: MemberId,

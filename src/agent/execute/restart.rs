@@ -1,5 +1,5 @@
-//! A restart that ends well or is taken back: a node that does not come up with what the spec wants, or where it wants its data, runs again
-//! as it did before.
+//! Restarts a node or moves its data. If the node does not become healthy, it is rolled back to its
+//! previous configuration or directory.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use crate::{
     hosts,
 };
 
-/// Why a node is not up, or not watched to the end.
+/// Why a restart was not confirmed.
 enum Failure {
-    /// It failed by itself.
+    /// The node failed, which calls for a rollback.
     Node(StepError),
-    /// Somebody else leads or wants something else, or time is up: nothing is known against it.
+    /// The check was cut short, for example by a new leader or request. The node may be fine.
     Cut(StepError),
 }
 
@@ -41,15 +41,16 @@ impl From<TaskError> for Failure {
 }
 
 impl Step<'_> {
-    /// Stops it, starts it, waits until it is healthy, and watches it for so long. What it is tried with is on
-    /// record before, if something changes: whoever leads next goes on.
+    /// Restarts a node, waits until it is healthy and monitors it for `soak_ms`. If the
+    /// configuration changes, the previous one is committed first as a [`Trial`], so that any later
+    /// leader can roll back.
     pub(crate) async fn restart(
         &self,
         node: &str,
         soak_ms: Option<u64>,
         changes: bool,
     ) -> Result<String, StepError> {
-        let seen = self.look_at(node).await;
+        let seen = self.observe_node(node).await;
         let was_healthy = seen.as_ref().is_some_and(NodeObservation::is_healthy);
         let before = seen.as_ref().and_then(launch_of).filter(|_| was_healthy);
         let state = self.cluster.control.state();
@@ -68,18 +69,22 @@ impl Step<'_> {
         Ok(StopOutcome::decode(&stopped).annotate(told))
     }
 
-    /// What it goes back to must be where its data and its peers are.
+    /// Whether a rollback is possible: `before` must fit the node's current data and peers.
     fn can_return(&self, node: &str, before: &Launch) -> bool {
         let wanted = self.spec.node(node).map(|node| self.cluster.host.shim_order(self.spec, node));
         wanted.is_some_and(|wanted| wanted.is_ok_and(|it| before.again(&it.launch).is_ok()))
     }
 
-    /// Goes on with a trial that another agent began, or that was cut short.
+    /// Resumes an unconfirmed restart that was interrupted, or started by another leader.
     ///
     /// # Errors
-    /// Why it is not kept, or not over.
-    pub(crate) async fn go_on(&self, node: &str, trial: &Trial) -> Result<String, StepError> {
-        let seen = self.look_at(node).await.ok_or(StepError::NotObserved)?;
+    /// The restart was rolled back, or is still unconfirmed.
+    pub(crate) async fn resume_restart(
+        &self,
+        node: &str,
+        trial: &Trial,
+    ) -> Result<String, StepError> {
+        let seen = self.observe_node(node).await.ok_or(StepError::NotObserved)?;
         if let Fact::Unknown(reason) = &seen.process {
             return Err(StepError::RestartUnconfirmed {
                 node: node.to_owned(),
@@ -87,7 +92,7 @@ impl Step<'_> {
             });
         }
         if let Some(failure) = &trial.failure {
-            return self.go_back(node, trial.before.clone(), failure.clone()).await;
+            return self.roll_back(node, trial.before.clone(), failure.clone()).await;
         }
         let launch = launch_of(&seen);
         if launch.as_ref().is_some_and(|launch| launch.changes(&trial.before).is_empty()) {
@@ -115,7 +120,7 @@ impl Step<'_> {
             Err(Failure::Cut(reason)) => return Err(reason),
             Err(Failure::Node(failure)) => failure,
         };
-        let failed = self.look_at(node).await.as_ref().and_then(launch_of);
+        let failed = self.observe_node(node).await.as_ref().and_then(launch_of);
         let Some(before) =
             before.filter(|before| failed.is_none_or(|failed| !failed.changes(before).is_empty()))
         else {
@@ -123,7 +128,7 @@ impl Step<'_> {
             return Err(failure);
         };
         let failure = ErrorChain(&failure).to_string();
-        // It would start the node with what the spec wants again.
+        // An older agent would start the node with the spec's configuration again.
         if !self.cluster.control.state().group.understands(3) {
             return Err(StepError::RollbackUnsupported { failure });
         }
@@ -131,10 +136,10 @@ impl Step<'_> {
             .note(format!("{node}: {failure}; rolling back to the previous configuration"))
             .await;
         self.end_trial(node, TrialEnd::Failed { reason: failure.clone() }).await?;
-        self.go_back(node, before, failure).await
+        self.roll_back(node, before, failure).await
     }
 
-    async fn go_back(
+    async fn roll_back(
         &self,
         node: &str,
         before: Launch,
@@ -146,7 +151,7 @@ impl Step<'_> {
             observation.nodes.iter().partition(|seen| seen.name == node);
         let launch = own.first().and_then(|seen| launch_of(seen));
         let is_back = launch.is_some_and(|launch| launch.changes(&before).is_empty());
-        // R5: one that is healthy by now is not stopped beside one that is not.
+        // R5: do not stop a node that has become healthy while another one is unhealthy.
         if !is_back
             && own.iter().any(|seen| seen.is_healthy())
             && !others.iter().all(|seen| seen.is_healthy())
@@ -164,12 +169,12 @@ impl Step<'_> {
             return Err(error.in_rollback(failure));
         }
         let error = StepError::RolledBack { failure, node: node.to_owned() };
-        self.taken_back(node, format!("restart {node}: {error}")).await?;
+        self.record_rollback(node, format!("restart {node}: {error}")).await?;
         Err(error)
     }
 
-    /// That it runs as before settles its goal at once: tried again it would fail again.
-    async fn taken_back(&self, node: &str, reason: String) -> Result<(), ControlError> {
+    /// Records a rollback and fails the goal in the same entry, because a retry would fail again.
+    async fn record_rollback(&self, node: &str, reason: String) -> Result<(), ControlError> {
         if self.is_on_trial(node) {
             return self.end_trial(node, TrialEnd::TakenBack { reason }).await;
         }
@@ -190,7 +195,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// What has failed is taken back, however late it is.
+    /// The same step with enough time for a rollback, even after the request's deadline.
     fn late(&self) -> Self {
         let deadline = self.deadline.max(Instant::now() + self.spec.supervise.ready_timeout);
         Step { deadline, ..*self }
@@ -204,17 +209,17 @@ impl Step<'_> {
         soak_ms: Option<u64>,
     ) -> Result<String, Failure> {
         if let Err(reason) = self.start(node, place, launch).await {
-            return Err(self.judged(node, reason).await);
+            return Err(self.classify(node, reason).await);
         }
         self.prove(node, soak_ms).await
     }
 
-    /// It becomes healthy, and stays so while it is watched.
+    /// Waits until the node is healthy, then monitors it for `soak_ms`.
     async fn prove(&self, node: &str, soak_ms: Option<u64>) -> Result<String, Failure> {
         let nodes = [node.to_owned()];
         let told = match self.await_healthy(&nodes, &|| self.should_leave()).await {
             Ok(told) => told,
-            Err(reason) => return Err(self.judged(node, reason).await),
+            Err(reason) => return Err(self.classify(node, reason).await),
         };
         match soak_ms {
             Some(soak_ms) => self.soak(node, Duration::from_millis(soak_ms)).await,
@@ -222,19 +227,20 @@ impl Step<'_> {
         }
     }
 
-    /// A node that nobody sees has not failed.
-    async fn judged(&self, node: &str, reason: StepError) -> Failure {
-        let seen = self.look_at(node).await;
+    /// Classifies an error. A node whose state is unknown does not count as failed.
+    async fn classify(&self, node: &str, reason: StepError) -> Failure {
+        let seen = self.observe_node(node).await;
         let is_seen = seen.is_some_and(|seen| seen.process.known().is_some());
         if self.should_leave() || !is_seen { Failure::Cut(reason) } else { Failure::Node(reason) }
     }
 
-    /// It stays the same process, and healthy. What is not known in the end is not taken for well.
+    /// Checks that the node stays healthy and keeps its pid for `time`. Unknown health does not
+    /// pass.
     async fn soak(&self, node: &str, time: Duration) -> Result<String, Failure> {
         let end = Instant::now() + time;
         let mut first = None;
         loop {
-            let seen = self.look_at(node).await;
+            let seen = self.observe_node(node).await;
             let seen = seen.ok_or(Failure::Cut(StepError::NotObserved))?;
             if let Fact::Known(Health::Unhealthy(reason)) = &seen.health {
                 return Err(Failure::Node(StepError::UnhealthyInSoak(reason.clone())));
@@ -262,7 +268,7 @@ impl Step<'_> {
         }
     }
 
-    async fn look_at(&self, node: &str) -> Option<NodeObservation> {
+    async fn observe_node(&self, node: &str) -> Option<NodeObservation> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         observation.node(node).cloned()
     }
@@ -273,7 +279,7 @@ impl Step<'_> {
         relocation: &Relocation,
         soak_ms: Option<u64>,
     ) -> Result<String, StepError> {
-        let before = self.look_at(node).await;
+        let before = self.observe_node(node).await;
         let was_healthy = before.as_ref().is_some_and(NodeObservation::is_healthy);
         let launch = before.as_ref().and_then(launch_of);
         if let Err(reason) = self.carry(node, relocation).await {
@@ -297,7 +303,7 @@ impl Step<'_> {
         })
     }
 
-    /// Has a node's data moved. A move that was begun keeps its label: by that it is the same.
+    /// Moves a node's data. A resumed move reuses its label, which identifies it on the host.
     pub(crate) async fn carry(
         &self,
         node: &str,
@@ -311,7 +317,7 @@ impl Step<'_> {
         self.order(node, Task::Move { relocation: relocation.clone(), label }).await
     }
 
-    /// Its data could not be moved: it goes on where that is, if it was stopped and nothing was moved.
+    /// Handles a failed move: restarts the node in its old directory, if the data is still there.
     async fn stay(
         &self,
         node: &str,
@@ -320,7 +326,7 @@ impl Step<'_> {
         error: TaskError,
     ) -> StepError {
         let reason = ErrorChain(&error).to_string();
-        let seen = self.look_at(node).await;
+        let seen = self.observe_node(node).await;
         let process = seen.as_ref().and_then(|seen| seen.process.known());
         if process.is_some_and(Process::is_alive) {
             return self.back_in_place(node, relocation, reason).await;
@@ -340,7 +346,7 @@ impl Step<'_> {
         }
     }
 
-    /// Settles at once that its data is back in place; returns what is told of it.
+    /// Records that the node runs from its old directory again, and returns the step's error.
     async fn back_in_place(
         &self,
         node: &str,
@@ -349,11 +355,11 @@ impl Step<'_> {
     ) -> StepError {
         let error = StepError::MoveRolledBack { failure, node: node.to_owned() };
         let reason = format!("move {node} to {}: {error}", relocation.to);
-        self.taken_back(node, reason).await.err().map_or(error, StepError::Commit)
+        self.record_rollback(node, reason).await.err().map_or(error, StepError::Commit)
     }
 }
 
-/// What its process was last started with.
+/// The configuration with which the node's process was last started.
 fn launch_of(seen: &NodeObservation) -> Option<Launch> {
     match seen.process.known()? {
         Process::Starting(running) | Process::Running(running) => Some(running.launch.clone()),

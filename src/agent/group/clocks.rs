@@ -1,5 +1,5 @@
-//! How the wall clocks of the hosts go against each other, as the agents see it by their calls. Nothing of safety goes by
-//! a clock (R15); certificates, maintenance windows, deadlines and the times of events do.
+//! Estimates the clock skew between hosts from the timestamps of calls between agents. Safety never
+//! depends on a clock (R15), but certificates, maintenance windows, deadlines and event times do.
 
 use std::{
     collections::BTreeMap,
@@ -8,27 +8,28 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// A difference worth a word; etcd's members warn of the same.
+/// Skew above this causes a warning, as it does in etcd.
 const APART_MAX_MS: i64 = 1000;
-/// What was seen longer ago is not said any more.
+/// Older readings are ignored.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Times of one call, all in milliseconds since 1970 but `took`.
+/// The timing of one call. Timestamps are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reading {
-    /// When it was asked, by our clock.
+    /// When the request was sent, by the local clock.
     pub(crate) asked_ms: u64,
-    /// From then on until the answer was here; monotonic, so that a clock that is set meanwhile does no harm.
+    /// The round-trip time. It is monotonic, so a clock step during the call does not affect it.
     pub(crate) took: Duration,
-    /// When the request was there, by the other's clock; 0 if it does not say.
+    /// When the request arrived, by the remote clock; 0 from older agents.
     pub(crate) received_ms: u64,
-    /// When the answer left it.
+    /// When the response was sent, by the remote clock.
     pub(crate) answered_ms: u64,
 }
 
 impl Reading {
-    /// How far the other clock is ahead of ours, negative if it is behind: what is certain of it, whatever part of the way
-    /// was there and whatever back. None if it cannot be told.
+    /// How far the remote clock is ahead of the local one; negative if it is behind. This is the
+    /// smallest skew that fits the timestamps for any network delay. `None` if they are missing or
+    /// inconsistent.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
         if self.received_ms == 0 {
             return None;
@@ -38,9 +39,9 @@ impl Reading {
             [self.asked_ms, self.received_ms, self.answered_ms].map(signed);
         let (asked, received, answered) = (asked?, received?, answered?);
         let ended = asked.checked_add(i64::try_from(self.took.as_millis()).ok()?)?;
-        // It was received not before it was asked, and it left not after it came.
+        // The request arrived after it was sent, and the response was sent before it arrived.
         let (most, least) = (received.checked_sub(asked)?, answered.checked_sub(ended)?);
-        // A clock that was set between the two says nothing.
+        // The bounds cross if the remote clock was stepped during the call.
         (least <= most).then(|| if least > 0 { least } else { most.min(0) })
     }
 }
@@ -52,7 +53,7 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    /// Takes a reading; none forgets the last.
+    /// Stores a host's skew. `None` removes the previous value.
     pub(crate) fn note(&self, host: &str, now: Instant, ahead_ms: Option<i64>) {
         let mut seen = self.seen.lock();
         let was_apart = seen.get(host).is_some_and(|(_, ahead)| ahead.abs() > APART_MAX_MS);
@@ -71,7 +72,7 @@ impl Clocks {
         self.fresh(now).get(host).copied()
     }
 
-    /// One sentence for each host whose clock differs from what most say; `own` is this one.
+    /// One warning for each host whose clock differs from the median. `own` is this host.
     pub(crate) fn complaints(&self, own: &str, now: Instant) -> Vec<String> {
         judge(own, self.fresh(now))
     }
@@ -84,7 +85,7 @@ impl Clocks {
     }
 }
 
-/// The clock in the middle is right; of two, ours.
+/// The median clock counts as correct. Of two medians, the one closer to the local clock wins.
 fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
     let mut all = others;
     all.insert(own.to_owned(), 0);
@@ -96,7 +97,7 @@ fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
     let apart = apart.filter(|(_, ahead)| ahead.abs() > APART_MAX_MS);
     apart
         .map(|(host, ahead)| {
-            // What is certain is a little less than what is: rounded, it reads well.
+            // The estimate is slightly below the real skew, so round it for display.
             let step = if ahead.unsigned_abs() < 10_000 { 100 } else { 1000 };
             let by = (ahead.unsigned_abs() + step / 2) / step * step;
             let by = humantime::format_duration(Duration::from_millis(by));
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_certain_of_a_difference_counts() {
+    fn network_delay_is_not_counted_as_skew() {
         assert_eq!(reading(100_000, 20, 100_010, 100_015), Some(0));
         assert_eq!(
             reading(100_000, 6000, 100_010, 105_900),
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_long_ago_is_not_said_any_more() {
+    fn old_readings_expire() {
         let (clocks, now) = (Clocks::default(), base::Clock::now(&base::SystemClock));
         clocks.note("b", now, Some(9000));
         assert_eq!(clocks.ahead_ms("b", now + AGE_MAX), Some(9000));

@@ -1,6 +1,7 @@
-//! The one place where connections between agents, and from the command line to an agent, are made: by mutual TLS
-//! where there are certificates, else in plain text, which `agent.toml` allows on loopback or by `insecure = true` only. An open
-//! connection is closed when its other end would not be let in any more.
+//! Opens all TCP connections to agents, from other agents and from the command line. They use
+//! mutual TLS if certificates are configured. `agent.toml` allows plain text only on loopback or
+//! with `insecure = true`. An open connection is closed when the peer's certificate is no longer
+//! trusted.
 
 use std::{
     convert::Infallible,
@@ -31,28 +32,28 @@ use tokio::{
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-/// Longest wait for a TCP connection: the other host's kernel accepts it, however busy the agent there is.
+/// TCP connect timeout. It is short because the kernel accepts even while the agent is busy.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the TLS handshake, for which the agent itself needs its turn.
+/// TLS handshake timeout. The handshake needs the remote agent to be scheduled.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// A connection without an answer to its pings for this long is dead.
+/// Interval and timeout of HTTP/2 keep-alive pings.
 const PING_PAUSE: Duration = Duration::from_secs(2);
-/// Largest message: a snapshot of the control state, or a status document.
+/// The largest gRPC message. It must hold a snapshot of the control state or a status document.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Pause between two looks at the open connections; also how soon new files are noticed where nobody connects.
+/// Interval for revalidating open connections. This also picks up new certificate files.
 const PACE: Duration = Duration::from_secs(2);
 
-/// Whether the other end would be let in now.
-type Judge = Box<dyn Fn() -> Result<(), Box<dyn std::error::Error>> + Send>;
+/// Checks whether the peer's certificate is still trusted.
+type TrustCheck = Box<dyn Fn() -> Result<(), Box<dyn std::error::Error>> + Send>;
 
-/// The open connections of one listener or dialer. One is closed when the other end's authority was dropped, its certificate revoked, or its
-/// time is over. Cheap to clone.
+/// The open TLS connections of one listener or dialer. A connection is closed when the peer's CA is
+/// removed, or its certificate is revoked or expires. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Open(Arc<Mutex<Vec<Entry>>>);
 
 impl Open {
-    /// Keeps an eye on a connection.
-    pub(crate) fn hold(&self, io: TlsIo, who: String, judge: Judge) -> HeldIo {
+    /// Registers a connection for revalidation.
+    pub(crate) fn hold(&self, io: TlsIo, who: String, judge: TrustCheck) -> HeldIo {
         if matches!(io, TlsIo::Plain(_)) {
             return HeldIo { io, closed: None };
         }
@@ -61,7 +62,7 @@ impl Open {
         HeldIo { io, closed: Some(closed) }
     }
 
-    /// Looks at all of them, for ever.
+    /// Revalidates all connections periodically. Never returns.
     pub(crate) async fn watch(&self) {
         loop {
             tokio::time::sleep(PACE).await;
@@ -95,12 +96,12 @@ impl fmt::Debug for Open {
 
 struct Entry {
     who: String,
-    judge: Judge,
-    /// Dropped to close it.
+    judge: TrustCheck,
+    /// Dropping the sender closes the connection.
     hold: oneshot::Sender<Infallible>,
 }
 
-/// A connection that may be closed from elsewhere.
+/// A connection that [`Open`] can close.
 #[derive(Debug)]
 pub(crate) struct HeldIo {
     pub(crate) io: TlsIo,
@@ -108,13 +109,13 @@ pub(crate) struct HeldIo {
 }
 
 impl HeldIo {
-    /// An error once it is to be closed.
+    /// Returns an error once the connection has been closed.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(closed) = &mut self.closed else { return Ok(()) };
         if Pin::new(&mut *closed).poll(context).is_pending() {
             return Ok(());
         }
-        // A receiver that has given its word must not be asked again.
+        // A completed receiver must not be polled again.
         *closed = oneshot::channel().1;
         Err(io::Error::new(
             io::ErrorKind::ConnectionAborted,
@@ -152,22 +153,22 @@ impl AsyncWrite for HeldIo {
     }
 }
 
-/// TLS of a dialer, and its open connections. Cheap to clone.
+/// The TLS settings for outgoing connections, and the connections made with them. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     settings: Arc<ClientSettings>,
-    /// Made once all files could be read.
+    /// Set once all certificate files have been loaded.
     tls: Arc<OnceLock<ClientTls>>,
     pub(crate) open: Open,
 }
 
 impl Dialer {
-    /// Reads no file yet: nobody is dialled before all of them can be used.
+    /// Creates a dialer without reading any file. Connections fail until all files can be loaded.
     pub fn new(settings: ClientSettings) -> Self {
         Self { settings: Arc::new(settings), tls: Arc::default(), open: Open::default() }
     }
 
-    /// An agent's, which dials nobody in plain text where its file names certificates.
+    /// The dialer of an agent, or `None` if its `agent.toml` configures no certificates.
     pub(crate) fn of(file: &AgentFile) -> Option<Self> {
         let tls = file.tls.as_ref()?;
         let mut settings = settings(pair(tls), tls.trusted.clone());
@@ -175,10 +176,10 @@ impl Dialer {
         Some(Self::new(settings))
     }
 
-    /// With the files as they are; those that were good stay in use where new ones are not.
+    /// The current TLS configuration. If the files become unusable, the last good ones stay in use.
     ///
     /// # Errors
-    /// No good ones were there yet.
+    /// The files have never been usable.
     pub fn tls(&self) -> Result<&ClientTls, TlsError> {
         if let Some(tls) = self.tls.get() {
             return Ok(tls);
@@ -187,34 +188,32 @@ impl Dialer {
         Ok(self.tls.get_or_init(|| tls))
     }
 
-    /// Why new files are not in use, while the old ones are.
+    /// Why changed certificate files could not be loaded.
     pub(crate) fn fault(&self) -> Option<String> {
         self.tls.get()?.fault()
     }
 }
 
-/// An agent that is meant.
+/// The agent to connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target<'a> {
-    /// Its host in the spec; empty where only the address is known.
+    /// The host name in the spec, or empty if only the address is known.
     pub host: &'a str,
-    /// `HOST:PORT`; of an agent that is known by its host only the port counts ([`Target::place`]).
+    /// `HOST:PORT`. If `host` is set, only the port is used.
     pub address: &'a str,
 }
 
 impl<'a> Target<'a> {
-    /// A member of the group.
     pub(crate) fn of(contact: &'a Contact) -> Self {
         Self { host: &contact.host, address: &contact.address }
     }
 
-    /// The same as the log has it.
     pub(crate) fn of_record(agent: &'a AgentRecord) -> Self {
         Self { host: &agent.host, address: &agent.address }
     }
 
-    /// Where it is dialled: by its host, which still leads to it when its machine has got another address, or its agent listens on
-    /// all of them; on the port that the agent has named.
+    /// The address to dial: the host name with the agent's port. The name stays valid when the
+    /// machine's address changes or the agent listens on all addresses.
     fn place(&self) -> String {
         match self.address.rsplit_once(':') {
             Some((_, port)) if !self.host.is_empty() => format!("{}:{port}", self.host),
@@ -231,11 +230,11 @@ pub struct AddressError {
     reason: String,
 }
 
-/// A connection that is made when it is first used, and again when it was lost. With TLS the other end has to show the
-/// certificate of an agent, of the host that is meant, and for the name by which it is dialled.
+/// Creates a channel that connects lazily and reconnects. With TLS, the server must present an
+/// agent certificate for the target's host that is valid for the dialled name.
 ///
 /// # Errors
-/// If the address is not `HOST:PORT`.
+/// The address is not `HOST:PORT`.
 pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, AddressError> {
     let (host, address) = (target.host, target.place());
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
@@ -265,7 +264,8 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
     io.set_nodelay(true)?;
     let name = target.address.rsplit_once(':').map_or(target.address, |(host, _)| host);
     let io = timeout(HANDSHAKE_MAX, tls.connect(name, io)).await;
-    let io = io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?.map_err(in_words)?;
+    let io =
+        io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?.map_err(explain_plain_text)?;
     let leaf = io.peer_certificates().first().and_then(|der| Certificate::parse(der).ok());
     let shown = leaf.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
     check_identity(shown, target.host).map_err(io::Error::other)?;
@@ -274,8 +274,8 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
     Ok(dialer.open.hold(io, target.address.to_owned(), Box::new(judge)))
 }
 
-/// A listener without TLS answers with something that is none.
-fn in_words(error: io::Error) -> io::Error {
+/// Explains the errors that rustls gives when the server does not use TLS.
+fn explain_plain_text(error: io::Error) -> io::Error {
     let text = error.to_string();
     if text.contains("corrupt message") || text.contains("InvalidContentType") {
         return io::Error::new(
@@ -286,7 +286,8 @@ fn in_words(error: io::Error) -> io::Error {
     error
 }
 
-/// All hosts' certificates are valid for `localhost`, and addresses may be mixed up: the host is in the URN.
+/// Checks the role and the host in the certificate's URN. The name check of TLS is not enough:
+/// every host's certificate is valid for `localhost`, and addresses can be mixed up.
 fn check_identity(shown: Certificate, host: &str) -> Result<(), IdentityError> {
     if shown.role() != Some(Role::Agent) {
         return Err(IdentityError::NotAnAgent { subject: shown.subject });
@@ -307,31 +308,31 @@ enum IdentityError {
     OtherHost { subject: String, found: String, expected: String },
 }
 
-/// What an agent shows, as listener and as dialer.
+/// The certificate and key that an agent presents, as server and as client.
 pub(crate) fn pair(tls: &AgentTls) -> CertificateFiles {
     CertificateFiles { certificate: tls.certificate.clone(), key: tls.key.clone() }
 }
 
-/// What the certificate of a host's agent has to say, also when its file was replaced.
+/// The identity that an agent's own certificate must have, also after a reload.
 pub(crate) fn own(host: &str) -> Own {
     Own { role: Role::Agent, host: bare(host).to_owned() }
 }
 
-/// For a dialer that shows this pair and trusts this bundle.
+/// Client settings that present `pair` and trust the CA bundle `trusted`.
 pub fn settings(pair: CertificateFiles, trusted: PathBuf) -> ClientSettings {
     let mut settings = ClientSettings::new(Some(pair), Roots::File(trusted));
     settings.protocols = vec!["h2".to_owned()];
     settings
 }
 
-/// What went wrong, without the layers of the connection around it.
+/// The root cause of a connection error, or else the status message.
 pub fn reason(status: &tonic::Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
     let text = cause.to_string();
-    // tonic's text for an error of the connection that it has no code for.
+    // tonic uses this text for connection errors that it has no code for.
     let is_lost =
         status.code() == tonic::Code::Unavailable || status.message() == "transport error";
     if is_lost && !text.contains("status:") {

@@ -1,4 +1,5 @@
-//! Calls to other agents, each with a deadline. A call that fails says nothing about their nodes.
+//! The client for calls to other agents. Every call has a timeout. A failed call implies nothing
+//! about that host's nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,19 +20,19 @@ use crate::group::{
     refusal::GroupRefusal,
 };
 
-/// Longest wait for a short answer.
+/// Timeout for calls that do little work.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// The same for facts, which may take a member list.
+/// Timeout for a host's facts, which may include etcd's member list.
 pub(crate) const LOOK_MAX: Duration = Duration::from_secs(6);
-/// The same for an inspection of a dir.
+/// Timeout for a call that inspects data directories.
 const WITNESS_MAX: Duration = Duration::from_secs(60);
-/// The same for the first piece of an image: the other end may have to catch up.
+/// Timeout for opening an image or backup stream. The other agent may have to catch up first.
 const IMAGE_MAX: Duration = Duration::from_secs(20);
-/// The same for raft messages; a snapshot may be among them.
+/// Timeout for a batch of Raft messages, which may include a snapshot.
 const POST_MAX: Duration = Duration::from_secs(20);
-/// Longest wait for a connection with a host that was silent before.
+/// Connect timeout for a host that was unreachable before.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// Of the looks at such a host, one in so many waits as long as for any other.
+/// Every n-th call to an unreachable host gets the full timeout.
 const PATIENT_LOOK: u32 = 8;
 
 /// A call to another agent did not succeed. The text is complete without a source.
@@ -92,20 +93,19 @@ impl From<Status> for PeerError {
 /// Connections by host and address.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// None is plain text.
+    /// `None` means plain text.
     dialer: Option<Dialer>,
     channels: Mutex<BTreeMap<(String, String), Channel>>,
-    /// Addresses that gave no answer to the last looks, and to how many.
+    /// The number of consecutive failed `Look` calls, by address.
     silent: Mutex<BTreeMap<String, u32>>,
 }
 
 impl Peers {
-    /// Calls by these means.
     pub(crate) fn new(dialer: Option<Dialer>) -> Self {
         Self { dialer, ..Self::default() }
     }
 
-    /// Closes connections with those who are not trusted any more, for ever.
+    /// Closes connections whose certificates are no longer trusted. Never returns.
     pub(crate) async fn watch_trust(&self) {
         match &self.dialer {
             Some(dialer) => dialer.open.watch().await,
@@ -113,12 +113,12 @@ impl Peers {
         }
     }
 
-    /// Why the certificates as they are now are not in use; none if they are.
+    /// Why changed certificate files could not be loaded.
     pub(crate) fn fault(&self) -> Option<String> {
         self.dialer.as_ref()?.fault()
     }
 
-    /// Why nobody can be dialled; none if the files of its TLS can be used, or it has none.
+    /// The TLS error that prevents all outgoing connections, if any.
     pub(crate) fn obstacle(&self) -> Option<TlsError> {
         self.dialer.as_ref()?.tls().err()
     }
@@ -141,7 +141,7 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// For requests of an operator that are forwarded.
+    /// A client for forwarding an operator's request.
     pub(crate) fn agent(&self, target: Target<'_>) -> Result<AgentClient<Channel>, PeerError> {
         let client = AgentClient::new(self.channel(target)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
@@ -151,7 +151,7 @@ impl Peers {
         bounded(ANSWER_MAX, self.client(target)?.greet(GreetRequest {})).await
     }
 
-    /// Proposes a group to an agent; its refusal is an error.
+    /// Asks an agent to promise to a proposed group. A refusal is an error.
     pub(crate) async fn prepare(
         &self,
         target: Target<'_>,
@@ -165,7 +165,7 @@ impl Peers {
         refusal(answer.refused)
     }
 
-    /// Tells an agent that all have promised: it begins.
+    /// Tells an agent that all have promised, so that it can start the group.
     pub(crate) async fn begin(
         &self,
         target: Target<'_>,
@@ -199,7 +199,7 @@ impl Peers {
         bounded(POST_MAX, self.client(target)?.post(request)).await.map(drop)
     }
 
-    /// Tells the agent that leads that who asked for this goal has interrupted it.
+    /// Tells the leader agent that the client has interrupted a goal.
     pub(crate) async fn interrupt(
         &self,
         target: Target<'_>,
@@ -208,7 +208,7 @@ impl Peers {
         bounded(ANSWER_MAX, self.client(target)?.interrupt(request)).await.map(drop)
     }
 
-    /// Tells an agent that its group is given up; its refusal is an error.
+    /// Tells an agent to abandon its group. A refusal is an error.
     pub(crate) async fn give_up(
         &self,
         target: Target<'_>,
@@ -221,7 +221,7 @@ impl Peers {
         refusal(answer.refused)
     }
 
-    /// What a host would tell of its voters if they were fenced now.
+    /// Asks a host for the reports that its voters would give if they were fenced now.
     pub(crate) async fn witness(
         &self,
         target: Target<'_>,
@@ -232,7 +232,7 @@ impl Peers {
         serde_json::from_str(&answer.json).map_err(PeerError::Decode)
     }
 
-    /// The image of a recovery, piece by piece; whoever takes them bounds each wait.
+    /// Streams a recovery's image. The caller must bound the wait for each chunk.
     pub(crate) async fn image(
         &self,
         target: Target<'_>,
@@ -241,7 +241,7 @@ impl Peers {
         bounded(IMAGE_MAX, self.client(target)?.image(request)).await
     }
 
-    /// A backup of that host; whoever takes the pieces bounds each wait.
+    /// Streams a backup from that host. The caller must bound the wait for each chunk.
     pub(crate) async fn backup(
         &self,
         target: Target<'_>,
@@ -250,14 +250,15 @@ impl Peers {
         bounded(IMAGE_MAX, self.client(target)?.backup(request)).await
     }
 
-    /// The facts of a host, and when by its own clock it was asked and has answered.
+    /// Returns a host's facts, and the times by its clock at which it received and answered the
+    /// call.
     pub(crate) async fn look(
         &self,
         target: Target<'_>,
         request: LookRequest,
     ) -> Result<(HostFacts, (u64, u64)), PeerError> {
         let failed = self.silent.lock().get(target.address).copied().unwrap_or(0);
-        // Its name may take long to resolve, or its first address lead nowhere.
+        // The short timeout is not enough if DNS is slow or the host's first address is dead.
         let answer = if failed.is_multiple_of(PATIENT_LOOK) {
             bounded(LOOK_MAX, self.client(target)?.look(request)).await
         } else {
@@ -277,7 +278,8 @@ impl Peers {
     }
 }
 
-/// Whether anybody listens there. All that a leader does begins with a look at all hosts: one that is off must not hold it up.
+/// Probes a port quickly. Each round of the leader polls all hosts, so a dead host must not delay
+/// it.
 async fn try_connect(address: &str) -> Result<(), PeerError> {
     match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await {
         Ok(Ok(_connected)) => Ok(()),

@@ -1,6 +1,9 @@
-//! Whether the cluster went on without this host, which was confirmed to be off for good and runs again: with another group of agents,
-//! and in most cases as a later lineage. Several such hosts together would be a quorum of the old one
+//! Tracks whether the cluster was recovered without this host. That happens when a host that was
+//! confirmed as lost comes back: the others then have a new control group, and usually a later
+//! epoch. Several such hosts could form a quorum of the old cluster
 //! (docs/decisions/0028-the-earlier-of-two-clusters-gives-way.md).
+//!
+//! `group_membership::superseded_check` polls the other hosts and updates this state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,63 +27,64 @@ use wire::agentpb::{GreetResponse, greet_response::Standing};
 use crate::group::transport::RaftTransport;
 
 const FINDINGS_VERSION: u32 = 1;
-/// Their file, below the state dir.
+/// The file that stores the [`Findings`], relative to the state directory.
 const FILE: &str = "control/superseded";
 
-/// What the others said last, and what this agent makes of it.
+/// The latest greetings of the other hosts, and the conclusions from them.
 #[derive(Debug)]
 pub(crate) struct Superseded {
     control: Control,
     transport: Arc<RaftTransport>,
     disk: Arc<dyn Disk>,
-    /// Of the findings.
+    /// The full path of [`FILE`].
     file: PathBuf,
     pub(crate) told: Told,
     pub(crate) heard: LastHeard,
     findings: Mutex<Findings>,
-    /// Whether nodes ran here before a successor was known.
+    /// Whether nodes were running here before a successor was discovered.
     pub(crate) runs_on: AtomicBool,
     pub(crate) has_asked: watch::Sender<bool>,
 }
 
-/// What each host said last.
+/// The latest greeting of each host.
 #[derive(Debug, Default)]
 pub(crate) struct Told(Mutex<BTreeMap<String, GreetResponse>>);
 
-/// When each host was last heard in this agent's group, or first missed, and how much of the group's log it had.
+/// For each host, when it last answered as a member of this group (or was first missed), and the
+/// length of its control log then.
 #[derive(Debug, Default)]
 pub(crate) struct LastHeard(Mutex<BTreeMap<String, Heard>>);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heard {
     pub(crate) at: Instant,
-    /// Index of its last entry.
+    /// The index of the last entry in the host's control log.
     pub(crate) log: u64,
 }
 
-/// What outlives the agent.
+/// The conclusions that must survive a restart of the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Findings {
     version: u32,
-    /// The highest epoch that this cluster has reached elsewhere: no recovery here uses it again.
+    /// The highest epoch that the cluster has reached elsewhere. No recovery here may reuse it.
     pub(crate) epoch: u64,
-    /// Hosts that were silent while nodes here went on serving: what they have may lack what was written here.
+    /// Hosts that were unreachable while the nodes here served clients, and so may lack writes.
     pub(crate) served_without: BTreeSet<String>,
-    /// Hosts that were silent while the agents here went on deciding.
+    /// Hosts that were unreachable while this group committed entries.
     #[serde(default)]
     pub(crate) decided_without: BTreeSet<String>,
-    /// One of them has a successor: a person says which side ends.
+    /// One of those hosts has a successor, so an operator must choose which side to keep.
     pub(crate) must_choose: bool,
 }
 
-/// What another agent has, beside what this one has.
+/// How another agent's cluster supersedes this agent's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Successor {
-    /// The same nodes, with a group of agents that took the place of this one.
+    /// The same etcd cluster, with a control group that replaced this one.
     Agents,
-    /// A later lineage, of which this agent will read in the log of its own group.
+    /// A later epoch in the same group. This agent will learn of it from the control log.
     Ahead,
-    /// A later lineage, in another group.
+    /// A later epoch in another group.
     Lineage,
 }
 
@@ -101,8 +105,9 @@ impl LastHeard {
         self.0.lock().insert(host.to_owned(), heard);
     }
 
-    /// Whether this side has answered a read since a silent host was heard, and whether it has applied what that host may lack. A host that was
-    /// never heard counts as heard at `first`.
+    /// Returns whether, since `host` last answered, this side has served a read, and whether it has
+    /// applied entries that the host may lack. A host that never answered counts as heard at
+    /// `first`.
     pub(crate) fn went_on_without(
         &self,
         host: &str,
@@ -116,7 +121,8 @@ impl LastHeard {
 }
 
 impl Told {
-    /// Takes in what an agent says. One that has just started may not have read all of its log again.
+    /// Stores a greeting. A lower epoch from the same group is ignored, because a restarted agent
+    /// may still be replaying its log.
     pub(crate) fn hear(&self, told: GreetResponse) {
         let mut known = self.0.lock();
         match known.get_mut(&told.host) {
@@ -127,7 +133,7 @@ impl Told {
         }
     }
 
-    /// Who is silent may not serve any more.
+    /// Marks unreachable hosts as no longer known to serve.
     pub(crate) fn miss(&self, silent: &BTreeSet<String>) {
         let mut known = self.0.lock();
         known.iter_mut().filter(|(host, _)| silent.contains(*host)).for_each(|(_, it)| {
@@ -135,17 +141,17 @@ impl Told {
         });
     }
 
-    /// What the others have that takes this side's place.
+    /// The greetings that show a successor of this side.
     fn successors(&self, own: &Own<'_>) -> Vec<(Successor, GreetResponse)> {
         let told = self.0.lock();
         told.values().filter_map(|told| Some((own.successor(told)?, told.clone()))).collect()
     }
 }
 
-/// Where this agent is.
+/// This agent's group and cluster generation.
 struct Own<'a> {
     group: u64,
-    /// Whether the others of its group do not know it any more.
+    /// Whether the group rejects this agent as a non-member.
     is_turned_away: bool,
     lineage: &'a Lineage,
 }
@@ -157,7 +163,7 @@ impl Own<'_> {
         }
         let is_elsewhere = told.group != self.group || self.is_turned_away;
         let (epoch, cluster_id) = (self.lineage.epoch.get(), self.lineage.cluster_id().get());
-        // Two of the same epoch took the place of the same one, and one of them has to give way.
+        // Two recoveries can produce the same epoch. The cluster ID breaks the tie.
         let is_later = (told.lineage, told.cluster_id) > (epoch, cluster_id);
         match told.lineage {
             _ if is_later && is_elsewhere => Some(Successor::Lineage),
@@ -168,14 +174,15 @@ impl Own<'_> {
     }
 }
 
-/// The one by which this side goes: a later lineage comes before agents alone, and what serves before what does not.
+/// The successor that counts: a later epoch before a new group alone, and one that serves before
+/// one that does not.
 fn decisive(successors: Vec<(Successor, GreetResponse)>) -> Option<(Successor, GreetResponse)> {
     successors.into_iter().max_by_key(|(successor, told)| (*successor, told.serves))
 }
 
 impl Findings {
-    /// Whether a host that went on lacks something that this side has. Where only the agents went on the nodes are the same ones, whoever
-    /// they served.
+    /// Whether any of `hosts` lacks changes that this side has. If only the group was replaced,
+    /// both sides have the same nodes, so served clients do not matter.
     pub(crate) fn has_more_than(&self, hosts: &BTreeSet<String>, successor: Successor) -> bool {
         match successor {
             Successor::Agents => !self.decided_without.is_disjoint(hosts),
@@ -184,7 +191,7 @@ impl Findings {
         }
     }
 
-    /// R13: what cannot be read may say that a person must choose.
+    /// R13: an unreadable file may have demanded an operator's choice, so assume that it did.
     fn read(disk: &dyn Disk, file: &Path) -> Self {
         let found = match disk::read_checked(disk, file) {
             Ok(None) => return Self::default(),
@@ -219,13 +226,13 @@ impl Superseded {
         }
     }
 
-    /// Returns when the others were asked once.
+    /// Returns once the other hosts have been polled for the first time.
     pub(crate) async fn asked(&self) {
-        // Fails only if this is gone.
+        // Fails only if the sender is dropped, and `self` owns it.
         drop(self.has_asked.subscribe().wait_for(|has_asked| *has_asked).await);
     }
 
-    /// What the others have that takes this side's place.
+    /// The greetings that show a successor of this side.
     fn successors(&self) -> Vec<(Successor, GreetResponse)> {
         let state = self.control.state();
         let (Some((_, group)), Some(lineage)) = (self.control.membership(), state.lineage()) else {
@@ -235,13 +242,13 @@ impl Superseded {
         self.told.successors(&Own { group, is_turned_away, lineage })
     }
 
-    /// The one by which this side goes, and the host that has it.
+    /// The successor that counts, and the greeting that showed it.
     pub(crate) fn successor(&self) -> Option<(Successor, GreetResponse)> {
         decisive(self.successors())
     }
 
-    /// The hosts that went on without this one; not those that joined them since, if that can be told: whoever begins a group keeps its
-    /// number.
+    /// The hosts that recovered without this one. Hosts that joined them later are left out where
+    /// possible: the founder of a group keeps its member ID.
     pub(crate) fn went_on(&self) -> BTreeSet<String> {
         let (state, all) = (self.control.state(), self.successors());
         let began = |told: &GreetResponse| state.group.agents.contains_key(&told.member);
@@ -249,18 +256,18 @@ impl Superseded {
         all.into_iter().filter(|it| !is_known || began(&it.1)).map(|(_, told)| told.host).collect()
     }
 
-    /// Whether nodes here served clients while a host that went on was silent.
+    /// Whether the nodes here served clients while a host of the other side was unreachable.
     pub(crate) fn has_served_alone(&self) -> bool {
         let hosts = self.went_on();
         self.findings.lock().has_more_than(&hosts, Successor::Lineage)
     }
 
-    /// Nothing joins by itself from here on.
+    /// Prevents this host from joining the other side automatically.
     pub(crate) fn leave_choice(&self) {
         self.keep(|findings| findings.must_choose = true);
     }
 
-    /// Why this agent decides nothing any more: its cluster went on without it.
+    /// The reason why this agent must not make decisions, if the cluster was recovered without it.
     pub(crate) fn is_over(&self) -> Option<String> {
         let (successor, told) = self.successor()?;
         let is_over = match successor {
@@ -271,37 +278,38 @@ impl Superseded {
         is_over.then(|| self.explain(successor, &told))
     }
 
-    /// Why no node of this host may run: there is a later lineage.
+    /// The reason why this host's nodes must not run, if a later epoch exists.
     pub(crate) fn keeps_nodes_down(&self) -> Option<String> {
         let (successor, told) = self.successor()?;
         let is_over = successor != Successor::Agents && self.gives_way_to(&told);
         is_over.then(|| self.explain(successor, &told))
     }
 
-    /// Nodes that run may be all that clients have, as long as the later lineage does not serve.
+    /// Whether this side yields. Running nodes may be all that clients have, so they keep running
+    /// until the later epoch serves.
     fn gives_way_to(&self, later: &GreetResponse) -> bool {
         later.serves || !self.runs_on.load(Ordering::Acquire)
     }
 
-    /// Whether this side has something that the other lacks, so that a person says which one ends; and the host that has the other.
+    /// If an operator must choose a side, the explanation and a host of the other side.
     pub(crate) fn choice(&self) -> Option<(String, String)> {
         let why = self.is_over()?;
         let (_, told) = self.successor()?;
         self.must_choose().then_some((why, told.host))
     }
 
-    /// Whether a person says which side ends.
+    /// Whether an operator must choose which side to keep.
     pub(crate) fn must_choose(&self) -> bool {
         self.findings.lock().must_choose
     }
 
-    /// For the status, also where nothing follows from it yet.
+    /// The explanation for `status`, even if this side does not yield yet.
     pub(crate) fn note(&self) -> Option<String> {
         let (successor, told) = self.successor().filter(|(it, _)| *it != Successor::Ahead)?;
         Some(self.explain(successor, &told))
     }
 
-    /// The highest epoch that the cluster has reached elsewhere, as far as this host has heard; 0 if it did not.
+    /// The highest epoch that the cluster is known to have reached elsewhere, or 0.
     pub(crate) fn epoch_elsewhere(&self) -> u64 {
         self.findings.lock().epoch
     }
@@ -348,7 +356,7 @@ impl Superseded {
         }
     }
 
-    /// Durable before anything follows from it, if the disk takes it.
+    /// Changes the findings and stores them before they are used. A failed write is only logged.
     pub(crate) fn keep(&self, change: impl FnOnce(&mut Findings)) {
         let mut findings = self.findings.lock();
         let before = findings.clone();
@@ -384,7 +392,7 @@ mod tests {
         assert_eq!(serde_json::to_vec(&findings).ok(), stored);
     }
 
-    /// As recovered for the `epoch`th time, with so many members.
+    /// A cluster generation with the given epoch and number of members.
     fn lineage(epoch: u64, members: usize) -> Lineage {
         let spec = crate::fixture::spec(members, "");
         Lineage { epoch: epoch.into(), ..Lineage::first(&spec, Uuid::from_u128(1)) }
@@ -403,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_lineage_of_the_same_cluster_comes_first_wherever_it_is() {
+    fn a_later_epoch_of_the_same_cluster_supersedes_this_one() {
         let lineage_2 = lineage(2, 3);
         let own = Own { group: 1, is_turned_away: false, lineage: &lineage_2 };
         let let_go = Own { is_turned_away: true, ..own };
@@ -423,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_went_on_with_the_same_nodes_say_in_whose_place() {
+    fn a_group_supersedes_the_groups_that_it_lists_as_former() {
         let lineage = lineage(1, 3);
         let own = Own { group: 1, is_turned_away: false, lineage: &lineage };
         let other = told(2, &lineage);
@@ -433,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_decides_counts_until_that_host_says_otherwise() {
+    fn a_successor_counts_until_its_host_is_wiped() {
         let (known, lineage_1) = (Told::default(), lineage(1, 3));
         let own = Own { group: 1, is_turned_away: false, lineage: &lineage_1 };
         let hear = |told| known.hear(told);
@@ -448,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_host_lacks_what_was_done_here_since_it_was_heard() {
+    fn an_unreachable_host_lacks_the_changes_since_its_last_response() {
         let (last_heard, start) = (LastHeard::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let heard_at = |seconds, log| Heard { at: after(seconds), log };
@@ -463,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_served_counts_against_a_lineage_and_what_agents_decided_against_a_group() {
+    fn served_clients_conflict_with_a_new_epoch_and_decisions_with_a_new_group() {
         let hosts = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
         let findings = Findings {
             served_without: hosts(&["h2"]),

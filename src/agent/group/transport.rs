@@ -1,6 +1,6 @@
-//! Carries raft messages to the other agents: a bounded queue and a task for each of them. What does not fit or arrive is
-//! dropped and reported; raft sends it again. Raft's messages, in and out, have a thread of their own, so an agent that
-//! is busy with a plan or a large file still sends and answers heartbeats.
+//! Sends the control group's Raft messages, with one bounded queue and one task per agent. Messages
+//! that do not fit or arrive are dropped and reported to Raft, which resends them. Sending and
+//! receiving run on a dedicated thread, so a busy agent still handles heartbeats.
 
 use std::{
     collections::BTreeMap,
@@ -41,14 +41,14 @@ use crate::group::{
     refusal::GroupRefusal,
 };
 
-/// Messages waiting for one agent.
+/// Capacity of the queue for one agent.
 const QUEUE_MAX: usize = 512;
-/// Messages in one call.
+/// The most messages in one call.
 const BATCH_MAX: usize = 64;
-/// The call that brings raft's messages.
+/// The gRPC path that carries Raft messages.
 const RAFT_MESSAGES: &str = "/agentpb.Peers/Post";
 
-/// The outgoing side.
+/// Sends Raft messages to the other agents.
 #[derive(Debug)]
 pub(crate) struct RaftTransport {
     runtime: Handle,
@@ -57,14 +57,14 @@ pub(crate) struct RaftTransport {
     control: OnceLock<Control>,
     contacts: Arc<Mutex<BTreeMap<u64, Contact>>>,
     queues: Mutex<BTreeMap<u64, mpsc::Sender<Message>>>,
-    /// Whether the newest answer of any agent was that this one is not in the group.
+    /// Whether the latest response from any agent rejected this one as a non-member.
     turned_away: Arc<AtomicBool>,
-    /// Set on a cloned machine, which must not speak in the original's name.
+    /// Set on a cloned machine, which must not send messages under the original's identity.
     is_muted: AtomicBool,
 }
 
 impl RaftTransport {
-    /// Its tasks run on `runtime`.
+    /// The sender tasks run on `runtime`.
     pub(crate) fn new(peers: Arc<Peers>, runtime: Handle) -> Self {
         Self {
             runtime,
@@ -77,13 +77,13 @@ impl RaftTransport {
         }
     }
 
-    /// Where reports go.
+    /// Sets the control group that receives delivery reports.
     pub(crate) fn attach(&self, control: Control) {
-        // Once a life.
+        // Called only once.
         self.control.set(control).unwrap_or_default();
     }
 
-    /// Notes where agents are reached.
+    /// Stores the addresses of agents.
     pub(crate) fn learn(&self, contacts: impl IntoIterator<Item = Contact>) {
         let mut known = self.contacts.lock();
         for contact in contacts.into_iter().filter(|contact| !contact.address.is_empty()) {
@@ -91,7 +91,7 @@ impl RaftTransport {
         }
     }
 
-    /// Whether the others answer that this agent is none of theirs.
+    /// Whether the other agents reject this one as a non-member.
     pub(crate) fn is_turned_away(&self) -> bool {
         self.turned_away.load(Ordering::Relaxed)
     }
@@ -159,7 +159,7 @@ impl PeerSender {
         }
     }
 
-    /// One that was let go while it was away learns it so.
+    /// Tracks rejections. This is how an agent learns that it was removed while it was down.
     fn note(&self, refused: Option<&PeerError>) {
         let is_turned_away = match refused {
             None => false,
@@ -182,19 +182,15 @@ impl PeerSender {
     }
 }
 
-/// The thread for the connections between agents; it ends with this value.
+/// The thread for connections between agents. Dropping the value stops it.
 #[derive(Debug)]
 pub(crate) struct TransportThread {
-    /// None only while it is dropped.
+    /// `None` only during `drop`.
     runtime: Option<Runtime>,
     handle: Handle,
 }
 
 impl TransportThread {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// If the system gives none.
     pub(crate) fn start() -> io::Result<Self> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
@@ -205,7 +201,6 @@ impl TransportThread {
         Ok(Self { runtime: Some(runtime), handle })
     }
 
-    /// Spawns tasks on the thread.
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -214,14 +209,14 @@ impl TransportThread {
 impl Drop for TransportThread {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // May be dropped by a task, where nothing may block.
+            // This may run inside a task, which must not block.
             runtime.shutdown_background();
         }
     }
 }
 
-/// In front of all services of an address: raft's messages are received on the thread of the connection, every other call is
-/// answered on `main`.
+/// Middleware that handles Raft messages on the connection's thread and moves every other call to
+/// the runtime `main`.
 #[derive(Debug, Clone)]
 pub(crate) struct Dispatch<S> {
     pub(crate) inner: S,
@@ -251,7 +246,7 @@ where
         // Only the service that `poll_ready` was called on may take the call, not its clone.
         let clone = self.inner.clone();
         let mut ready = std::mem::replace(&mut self.inner, clone);
-        // Whoever hangs up ends the call, as without the task.
+        // A client that disconnects cancels the call, as it would without the extra task.
         let answer =
             AbortOnDropHandle::new(self.main.spawn(async move { ready.call(request).await }));
         Box::pin(async move {

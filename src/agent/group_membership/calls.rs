@@ -1,5 +1,5 @@
-//! Who calls an agent, and what that one may do: by the role in the certificate, and for an agent by what its host is to the group. On the
-//! unix socket, whose mode is 0600, and in plain text nobody is asked.
+//! Authorizes calls by the role in the caller's certificate and, for an agent, by its membership of
+//! the control group. Nothing is checked in plain text or on the unix socket, whose mode is 0600.
 
 use std::{
     sync::Arc,
@@ -24,8 +24,8 @@ use crate::{
     group::{AgentGroup, refusal::GroupRefusal},
 };
 
-/// Calls that change nothing; all others of the service for operators change something.
-const LOOKS: [&str; 11] = [
+/// The read-only calls of the operator service. All others need the operator role.
+const READ_ONLY: [&str; 11] = [
     "Hello",
     "Plan",
     "Spec",
@@ -38,11 +38,12 @@ const LOOKS: [&str; 11] = [
     "Report",
     "ListBackups",
 ];
-/// Answers between agents, in the order of [`Membership`]: no group, member, awaited, stranger.
+/// The verdict for each call between agents. The columns follow [`Membership`]: no group, member,
+/// awaited, stranger.
 const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {
     use Verdict::{IfVouched, No, Yes};
     [
-        // Who this is and in which group it stands: also how one that was let go learns that it was.
+        // Open to all agents, so that a removed agent can learn of its removal.
         ("Greet", [Yes, Yes, Yes, Yes]),
         ("Prepare", [Yes, Yes, Yes, No]),
         ("Begin", [Yes, Yes, Yes, No]),
@@ -56,44 +57,43 @@ const AMONG_AGENTS: [(&str, [Verdict; 4]); 11] = {
         ("Backup", [No, Yes, IfVouched, IfVouched]),
     ]
 };
-/// The same for what operators ask: an agent forwards it, and has nothing of its own to ask before it is in the group.
+/// The verdicts for operator calls made by an agent. Only members forward such calls.
 const OF_OPERATORS: [Verdict; 4] = [Verdict::No, Verdict::Yes, Verdict::No, Verdict::No];
 
-/// What a host is to this agent.
+/// The relation of a caller's host to this agent's group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Membership {
-    /// This agent is in no group, so it knows of none.
+    /// This agent is in no group.
     NoGroup,
-    /// An agent of the host is in the group.
+    /// The host's agent is in the group.
     Member,
-    /// The spec has a node there, and no agent of it is in the group (yet).
+    /// The spec has a node on the host, but its agent has not joined yet.
     Awaited,
-    /// Neither: it was let go, or never was in it, or this agent lags.
+    /// The host was removed or never joined, or this agent's log is behind.
     Stranger,
 }
 
-/// What comes of a call.
+/// Whether a call is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// It is answered, for the caller's own host.
+    /// Allowed, on behalf of the caller's own host.
     Yes,
-    /// Only if an agent that is known to be in the group says that the caller's is: this agent may lag behind it.
+    /// Allowed if a known member confirms the caller's membership. This agent's log may be behind.
     IfVouched,
-    /// It is not.
     No,
 }
 
-/// The other end of a connection with TLS.
+/// The identity in a client's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     name: String,
     role: Option<Role>,
-    /// The host whose agent it is.
+    /// The host name in an agent's certificate.
     host: Option<String>,
 }
 
 impl Caller {
-    /// As its certificate says; none without TLS.
+    /// Reads the identity from a connection. `None` without TLS.
     pub(crate) fn of(io: &TlsIo) -> Option<Self> {
         if matches!(io, TlsIo::Plain(_)) {
             return None;
@@ -107,8 +107,9 @@ impl Caller {
         }))
     }
 
-    /// Whether it may make this call, a path such as `/agentpb.Agent/Apply`. An operator's call by an agent takes an agent
-    /// of the group; calls among agents are judged where their message is known.
+    /// Checks the caller's role for a path such as `/agentpb.Agent/Apply`. An agent may make
+    /// operator calls only as a member. Calls between agents are checked further by [`judge`],
+    /// which needs the request.
     fn may(&self, path: &str, membership: &dyn Fn(&str) -> Membership) -> Result<(), Status> {
         let needed = needed_role(path);
         if self.role == Some(Role::Agent) && needed != Role::Agent {
@@ -132,22 +133,22 @@ impl Caller {
         )))
     }
 
-    /// Whether it may do more than look.
+    /// Whether the caller has at least the operator role.
     pub(crate) fn may_change_things(&self) -> bool {
         self.role.is_some_and(|role| role >= Role::Operator)
     }
 
-    /// The host whose agent it is.
+    /// The host of a caller that is an agent.
     ///
     /// # Errors
-    /// `PermissionDenied` if its certificate names none.
+    /// `PermissionDenied` if the certificate names no host.
     pub(crate) fn host(&self) -> Result<&str, Status> {
         let host = self.host.as_deref().filter(|_| self.role == Some(Role::Agent));
         let none = || format!("the certificate of {} does not name a host", self.name);
         host.ok_or_else(|| Status::permission_denied(none()))
     }
 
-    /// Whose certificate a request came with; nobody's in plain text.
+    /// The caller of a request. `None` without TLS.
     pub(crate) fn of_request<T>(request: &tonic::Request<T>) -> Option<Self> {
         request.extensions().get::<Option<Self>>().cloned().flatten()
     }
@@ -161,16 +162,16 @@ impl Caller {
 
 fn needed_role(path: &str) -> Role {
     match path.rsplit_once('/') {
-        Some(("/agentpb.Agent", call)) if LOOKS.contains(&call) => Role::Reader,
+        Some(("/agentpb.Agent", call)) if READ_ONLY.contains(&call) => Role::Reader,
         Some(("/agentpb.Agent", _)) => Role::Operator,
         _ => Role::Agent,
     }
 }
 
-/// What a host is to this agent.
+/// Looks up a host's [`Membership`].
 pub(crate) type MembershipOf = Arc<dyn Fn(&str) -> Membership + Send + Sync>;
 
-/// In front of all services of an address: no call passes without the role for it.
+/// Middleware that rejects every call for which the caller lacks the role.
 #[derive(Clone)]
 pub(crate) struct Guard<S> {
     pub(crate) inner: S,
@@ -190,7 +191,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        // Set for every connection of the address: absent, the call did not come from there.
+        // The listener sets this on every connection, so a request without it is refused.
         let caller = request.extensions().get::<Option<Caller>>();
         let judged = match caller {
             Some(Some(caller)) => caller.may(request.uri().path(), &*self.membership_of),
@@ -204,7 +205,8 @@ where
     }
 }
 
-/// What comes of a call with the certificate of an agent; `path` is such as `/agentpb.Peers/Post`.
+/// The verdict for a call with an agent's certificate. `path` is, for example,
+/// `/agentpb.Peers/Post`.
 fn verdict(path: &str, membership: Membership) -> Verdict {
     let row = match path.rsplit_once('/') {
         Some(("/agentpb.Agent", "Hello")) => [Verdict::Yes; 4],
@@ -218,7 +220,7 @@ fn verdict(path: &str, membership: Membership) -> Verdict {
     row[membership as usize]
 }
 
-/// What a host is to this agent, by all that is applied here.
+/// A host's membership according to the entries that this agent has applied.
 pub(crate) fn membership(cluster: &Cluster, group: &AgentGroup, host: &str) -> Membership {
     if cluster.control.membership().is_none() {
         return Membership::NoGroup;
@@ -232,8 +234,8 @@ pub(crate) fn membership(cluster: &Cluster, group: &AgentGroup, host: &str) -> M
     if is_named { Membership::Awaited } else { Membership::Stranger }
 }
 
-/// The agents of the group as this one knows them: by the log, and of voters that have not said in it who they are yet by
-/// the record that it joined the group with.
+/// The members of the group according to the control log. Voters that have not registered there yet
+/// come from the record with which this agent joined.
 pub(crate) fn members(cluster: &Cluster, group: &AgentGroup) -> Vec<Contact> {
     let state = cluster.control.state();
     let recorded = &state.group;
@@ -246,10 +248,10 @@ pub(crate) fn members(cluster: &Cluster, group: &AgentGroup) -> Vec<Contact> {
     members
 }
 
-/// Judges a call that this caller makes for its own host; `member` is the control member that it speaks as, if any.
+/// Authorizes a call from another agent. `member` is the control member ID that it claims, if any.
 ///
 /// # Errors
-/// `PermissionDenied`, with what the caller is not.
+/// `PermissionDenied`, with the reason.
 pub(crate) async fn judge(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -272,7 +274,7 @@ pub(crate) async fn judge(
             "agent {member:x} belongs to {}, but the caller's certificate is for {host}",
             known.host
         ))),
-        // The host's agent may have lost its records, and be another member now.
+        // The host's agent may have lost its state and rejoined with a new ID.
         None if group.is_vouched(cluster, host, Some(member)).await => Ok(()),
         None => Err(GroupRefusal::NotAMember.status(Code::PermissionDenied, |phrase| {
             format!("agent {member:x} of {host} {phrase}")
@@ -280,7 +282,7 @@ pub(crate) async fn judge(
     }
 }
 
-/// Why an agent's call is not answered.
+/// The status for a refused call from an agent.
 fn refusal(host: &str, call: &str, membership: Membership) -> Status {
     let call = call.to_lowercase();
     match membership {
@@ -300,10 +302,10 @@ fn refusal(host: &str, call: &str, membership: Membership) -> Status {
     }
 }
 
-/// Whether the caller's own host is among those that a record names: nobody speaks for others only.
+/// Checks that the caller's own host is among the hosts that its request names.
 ///
 /// # Errors
-/// `PermissionDenied` if not.
+/// `PermissionDenied` otherwise.
 pub(crate) fn speaks_for_itself<'a>(
     caller: Option<&Caller>,
     mut named: impl Iterator<Item = &'a str>,
@@ -323,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_may_do_what_is_its_own_and_what_is_below() {
+    fn each_role_includes_the_lower_roles() {
         let calls = [
             ("/agentpb.Agent/Status", Role::Reader),
             ("/agentpb.Agent/Plan", Role::Reader),
@@ -339,7 +341,7 @@ mod tests {
             ("/agentpb.Agent/Apply", Role::Operator),
             ("/agentpb.Agent/Stop", Role::Operator),
             ("/agentpb.Agent/Shutdown", Role::Operator),
-            // What nobody has thought of is not for readers.
+            // Unknown calls need the operator role.
             ("/agentpb.Agent/Anything", Role::Operator),
             ("/agentpb.Peers/Post", Role::Agent),
             ("/agentpb.Peers/Greet", Role::Agent),
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_who_asked_for_what() {
+    fn a_refusal_names_the_caller_and_the_call() {
         let reader = Caller { name: "CN=bob".to_owned(), role: Some(Role::Reader), host: None };
         let refused = reader.may("/agentpb.Agent/Apply", &|_| Membership::Member).unwrap_err();
         let text = refused.message();
@@ -401,7 +403,7 @@ mod tests {
             ("/agentpb.Agent/Apply", [No, Yes, No, No]),
             ("/agentpb.Agent/Status", [No, Yes, No, No]),
             ("/agentpb.Agent/Shutdown", [No, Yes, No, No]),
-            // What nobody has thought of.
+            // Unknown calls are refused.
             ("/agentpb.Peers/Anything", [No, No, No, No]),
             ("/else", [No, No, No, No]),
         ] {
@@ -411,7 +413,7 @@ mod tests {
         }
     }
 
-    /// A call that is added to the service is thought of here too.
+    /// A call that is added to the service must be added to the table.
     #[test]
     fn the_table_has_all_calls_among_agents() {
         let proto = include_str!("../../wire/proto/agent.proto");
@@ -426,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_speaks_for_others_only() {
+    fn a_request_must_name_the_callers_own_host() {
         let caller = Caller::agent_of("h1");
         assert!(speaks_for_itself(Some(&caller), ["h1", "h2"].into_iter()).is_ok());
         assert!(speaks_for_itself(Some(&caller), ["h2", "h3"].into_iter()).is_err());

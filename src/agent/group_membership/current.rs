@@ -1,5 +1,5 @@
-//! Whether what an agent knows is what the group knows: one that was away tells of an earlier time until it has
-//! caught up with the agent that leads.
+//! Brings this agent's control state up to date with the leader's. An agent that was down reports
+//! stale state until then.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use futures::future::join_all;
 
 use crate::{cluster::Cluster, group::connection::Target};
 
-/// Longest wait for the entries that are missing here.
+/// How long to wait for the missing entries.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const LET_GO: &str = "this agent was removed from the control group because the spec has no node on its host; use \
      `--agent` to ask another one";
-/// What every answer says while the agents cannot decide anything.
+/// The notice in every response while the control group has no quorum.
 pub(crate) const NO_QUORUM: &str = "the agents have no quorum: nodes keep running and are restarted if they crash, but nothing \
      can be changed until a majority of the agents is reachable";
 
-/// Whether the log, as far as it came here, says so, or the others do.
+/// Whether this agent was removed, according to its log or to the other agents.
 fn was_let_go(cluster: &Cluster) -> bool {
     if cluster.group.as_ref().is_some_and(|group| group.is_turned_away()) {
         return true;
@@ -26,7 +26,8 @@ fn was_let_go(cluster: &Cluster) -> bool {
     own.is_some_and(|own| !recorded.voters.is_empty() && !recorded.agents.contains_key(&own))
 }
 
-/// Whether agents of the same group that know more of it do not list this one: in plain text nobody turns it away.
+/// Whether a more advanced agent of the group does not list this one. Without TLS no agent rejects
+/// a removed one, so this is its only way to find out.
 async fn is_unlisted(cluster: &Cluster) -> bool {
     let Some((own, number)) = cluster.control.membership() else { return false };
     let Some(group) = &cluster.group else { return false };
@@ -39,10 +40,10 @@ async fn is_unlisted(cluster: &Cluster) -> bool {
     newer.any(|it| it.agents.iter().all(|agent| agent.member != own))
 }
 
-/// Waits until everything is applied here that the leading agent has applied now.
+/// Waits until this agent has applied everything that the leader has applied.
 ///
 /// # Errors
-/// Why what is known here may be old, in a sentence.
+/// The reason why the local state may be stale.
 pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), StaleState> {
     let leader = match cluster.control.leadership() {
         Leadership::NoGroup | Leadership::Own(_) => return Ok(()),

@@ -1,5 +1,6 @@
-//! Forms the group of agents: all hosts of a spec must answer, promise the same record, and then
-//! begin. Whoever begins last follows whoever began first (see `control::local_agent`). Also says who this agent is.
+//! Forms the control group in two phases: the agents on all hosts of the spec promise to the same
+//! proposal, then each starts the group (see `control::local_agent`). Also builds the greeting with
+//! which an agent describes itself.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ pub(crate) enum FormError {
          agent.toml or in the spec"
     )]
     HostNotInSpec { own: String, hosts: String },
-    /// The existing group admits this agent, or tells it to begin.
+    /// The existing group must add this agent instead.
     #[error(
         "the agent on {host} ({address}) is already in control group {group:x}; run apply there \
          to add this host. If most agents have lost their state, run `etcd-manager control \
@@ -66,9 +67,6 @@ impl Purpose {
 }
 
 /// Checks that the group for an adoption exists or could be formed now. Changes nothing.
-///
-/// # Errors
-/// The obstacle.
 pub(crate) async fn check(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -80,7 +78,7 @@ pub(crate) async fn check(
     founders(cluster, group, spec, Purpose::Adopt).await.map(drop)
 }
 
-/// The agents of all hosts with their addresses, if they are free to form a group.
+/// The addresses and greetings of the agents on all hosts, provided that none is in a group.
 async fn founders(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -102,10 +100,7 @@ async fn founders(
     Ok(greetings)
 }
 
-/// One attempt; this agent is in the group afterwards.
-///
-/// # Errors
-/// What it waits for: try again, or correct it.
+/// Makes one attempt to form the group. On success, this agent is a member.
 pub(crate) async fn form_group(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -143,12 +138,12 @@ pub(crate) async fn form_group(
     group.change_local_agent(&cluster.control, by_all).await?;
     tracing::info!("formed control group {:x} with {} agents", record.group, record.members.len());
     begin_all(cluster, group).await;
-    // All are there and nobody leads yet.
+    // Skip the election timeout: all members are up and none leads yet.
     cluster.control.campaign();
     Ok(())
 }
 
-/// Tells those who have promised and not begun to begin. Any of its first members may, again and again.
+/// Tells the other founders to start the group. Any founder may repeat this at any time.
 pub(crate) async fn begin_all(cluster: &Cluster, group: &AgentGroup) {
     let GroupStatus::Founder { proposal } = group.local_agent().await.status else { return };
     let Some((own, _)) = cluster.control.membership() else { return };
@@ -164,12 +159,11 @@ pub(crate) async fn begin_all(cluster: &Cluster, group: &AgentGroup) {
     join_all(begins).await;
 }
 
-/// The hosts of a spec, in the order of their names.
 pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {
     spec.nodes.iter().map(|node| node.host.clone()).collect()
 }
 
-/// All must answer, under the name that the spec gives them.
+/// Greets all hosts. Each must answer with the host name that the spec gives it.
 async fn greet_all(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -179,7 +173,7 @@ async fn greet_all(
 ) -> Result<Vec<(String, GreetResponse)>, FormError> {
     let calls = hosts.iter().map(|host| async move {
         if *host == group.file.host {
-            // Its own name may lead elsewhere on the machine itself.
+            // On the machine itself, its own name may resolve to another address.
             let greeting = greeting(cluster, group, false).await;
             return (host, group.address(), Ok(greeting));
         }
@@ -216,7 +210,8 @@ async fn greet_all(
     Err(FormError::AgentsMissing(missing))
 }
 
-/// Who this agent is and in which group it stands.
+/// Describes this agent, its group and its cluster. A stranger gets neither the member list nor the
+/// spec digest.
 pub(crate) async fn greeting(
     cluster: &Cluster,
     group: &AgentGroup,

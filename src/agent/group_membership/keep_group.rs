@@ -1,6 +1,6 @@
-//! Keeps the group of agents what the spec says, while this agent leads: admits the agents of new
-//! hosts and of hosts whose agent lost its records, first without a vote, and lets agents of hosts
-//! go that are not in the spec any more. One change at a time, each committed.
+//! Keeps the control group in line with the spec. The leader adds the agents of new hosts, and
+//! agents that lost their state, first as learners. It removes the agents of hosts that have left
+//! the spec. It commits one change at a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,15 +28,15 @@ use crate::{
     hosts,
 };
 
-/// Pause between two looks at the group.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the agent of a host that leaves may be silent before its data is not waited for.
+/// How long a departing host may be unreachable before the leader stops waiting for it to archive
+/// its data.
 const SILENT_MAX: Duration = Duration::from_secs(20);
-/// Pause between two looks at hosts that are off for good.
+/// Interval for checking whether lost hosts have come back.
 const RETURN_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest wait until an agent has left.
+/// Time limit for committing the removal of an agent.
 const DISMISSED_MAX: Duration = Duration::from_secs(10);
-/// Control entries that an agent without a vote may lack when it gets one.
+/// A learner agent is promoted when it is at most this many entries behind.
 const LAG_MAX: u64 = 10;
 
 /// The removal of a lost host's agent was not committed in time. It can be retried.
@@ -47,7 +47,7 @@ const LAG_MAX: u64 = 10;
 )]
 pub(crate) struct DismissTimeout;
 
-/// Runs for the agent's life.
+/// Maintains the group. Never returns.
 pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     let mut silent = BTreeMap::new();
     let mut looked = Instant::now();
@@ -69,7 +69,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     }
 }
 
-/// Agents that are still in a group that was given up: most often the promise is broken that their hosts are off for good.
+/// Warns about agents that are still in an abandoned group. Usually a host that was confirmed as
+/// lost has come back.
 async fn look_for_returned(cluster: &Cluster, group: &AgentGroup, spec: &ClusterSpec) {
     let state = cluster.control.state();
     let mut hosts: BTreeSet<&str> = state.lost.values().map(String::as_str).collect();
@@ -80,12 +81,12 @@ async fn look_for_returned(cluster: &Cluster, group: &AgentGroup, spec: &Cluster
     let state = &*state;
     let looks = hosts.into_iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
-        let told = group.peers.greet(Target { host, address: &address }).await.ok()?;
-        let is_former =
-            state.group.former.contains(&told.group) || state.lost.values().any(|it| it == host);
+        let greeting = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        let is_former = state.group.former.contains(&greeting.group)
+            || state.lost.values().any(|it| it == host);
         let is_named = spec.nodes.iter().any(|node| node.host == host);
-        let text = of_returned(state.lineage(), &told, is_named);
-        (told.standing() == Standing::Seated && is_former).then(|| (host.to_owned(), text))
+        let text = of_returned(state.lineage(), &greeting, is_named);
+        (greeting.standing() == Standing::Seated && is_former).then(|| (host.to_owned(), text))
     });
     let returned: BTreeMap<String, String> = join_all(looks).await.into_iter().flatten().collect();
     let mut known = group.returned.lock();
@@ -95,17 +96,17 @@ async fn look_for_returned(cluster: &Cluster, group: &AgentGroup, spec: &Cluster
     *known = returned;
 }
 
-fn of_returned(own: Option<&Lineage>, told: &GreetResponse, is_named: bool) -> String {
-    let host = &told.host;
-    let is_same = own.is_some_and(|own| own.cluster_id().get() == told.cluster_id);
-    let harm = if told.must_choose {
+fn of_returned(own: Option<&Lineage>, greeting: &GreetResponse, is_named: bool) -> String {
+    let host = &greeting.host;
+    let is_same = own.is_some_and(|own| own.cluster_id().get() == greeting.cluster_id);
+    let harm = if greeting.must_choose {
         format!(
             "It may hold changes that exist nowhere else; run `etcd-manager status` on {host} \
              for the options"
         )
-    } else if is_named && (is_same || told.keeps_nodes_down) {
+    } else if is_named && (is_same || greeting.keeps_nodes_down) {
         "It will rejoin automatically".to_owned()
-    } else if is_same || told.keeps_nodes_down {
+    } else if is_same || greeting.keeps_nodes_down {
         "It is harmless, and the spec does not list it; wipe it or power it off".to_owned()
     } else {
         format!(
@@ -118,7 +119,7 @@ fn of_returned(own: Option<&Lineage>, told: &GreetResponse, is_named: bool) -> S
     )
 }
 
-/// What this agent is, where the log says otherwise: the build after an upgrade, for instance.
+/// Updates this agent's record in the control log if it is outdated, for example after an upgrade.
 async fn register(cluster: &Cluster, group: &AgentGroup) {
     let Some((member, _)) = cluster.control.membership() else { return };
     let mut own = AgentRecord {
@@ -129,9 +130,10 @@ async fn register(cluster: &Cluster, group: &AgentGroup) {
     };
     let state = cluster.control.state();
     let known = state.group.agents.get(&member);
-    // Before the log has reached this agent, or once it was let go, there is nothing to register.
+    // There is nothing to register before the log has reached this agent, or after its removal.
     let is_member = known.is_some() || state.group.voters.contains(&member);
-    // A new name of its machine counts once the spec has it: until then its nodes are the old one's.
+    // A new host name takes effect only when the spec uses it. Until then the nodes belong to the
+    // old name.
     if let (Some(known), Ok(Some(spec))) = (known, cluster.spec())
         && form_group::hosts(&spec).contains(&known.host)
     {
@@ -151,7 +153,7 @@ async fn register(cluster: &Cluster, group: &AgentGroup) {
     }
 }
 
-/// The first change that is due, if any.
+/// Makes the first membership change that is due, if any.
 async fn keep_group(
     cluster: &Cluster,
     group: &AgentGroup,
@@ -179,7 +181,8 @@ async fn keep_group(
             continue;
         }
         if greeting.standing() == Standing::Seated && gives_way(&state, &greeting, number) {
-            // It would put that host's data away, and nobody would be asked.
+            // Joining now would let the recovery archive that host's data without an operator's
+            // consent.
             let counts_on_loss = |recovery: &Recovery| recovery.counts_on_loss_of(host);
             if !cluster.control.state().recovery.as_ref().is_some_and(counts_on_loss) {
                 dissolve(group, Target { host, address: &address }, greeting.group, number).await;
@@ -187,7 +190,7 @@ async fn keep_group(
             continue;
         }
         let answering = state.group.agents.get(&greeting.member);
-        // Its machine has got this name, which may still be another's in the log.
+        // The agent has a new host name. The log may still list another agent under that name.
         if let Some(recorded) = answering.filter(|agent| agent.host != *host) {
             match clones::check_moved(cluster, group, spec, recorded, &greeting).await {
                 Ok(()) => return rename(cluster, greeting, address).await,
@@ -245,7 +248,7 @@ async fn dismiss_unwanted(
         );
         return cluster.control.propose_change(removal(*member));
     }
-    // Not by the name in its file: that counts once the spec has it.
+    // Use the recorded name: the one in `agent.toml` takes effect only when the spec uses it.
     let host = state.group.agents.get(&own).map_or(&group.file.host, |agent| &agent.host);
     if !wanted.contains(host.as_str())
         && holds_no_member(cluster, spec, host, &|_| true, silent).await
@@ -255,7 +258,7 @@ async fn dismiss_unwanted(
     }
 }
 
-/// Nodes that begin anew on another host are forgotten on the one before, as a host that leaves is.
+/// Clears the old host's record of each node that is being recreated on another host.
 async fn forget_moved(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -273,14 +276,15 @@ async fn forget_moved(
     }
 }
 
-/// Whether an agent is in a group that was given up for this one, or knows itself that its cluster went on here.
-fn gives_way(state: &ControlState, told: &GreetResponse, number: u64) -> bool {
-    let is_ours = state.lineage().is_some_and(|own| own.uuid.to_string() == told.cluster);
-    let is_left_behind = is_ours && told.keeps_nodes_down && !told.must_choose;
-    told.group != number && (is_left_behind || state.group.former.contains(&told.group))
+/// Whether an agent must leave its group for this one: its group was abandoned, or it knows that
+/// the cluster was recovered without it.
+fn gives_way(state: &ControlState, greeting: &GreetResponse, number: u64) -> bool {
+    let is_ours = state.lineage().is_some_and(|own| own.uuid.to_string() == greeting.cluster);
+    let is_left_behind = is_ours && greeting.keeps_nodes_down && !greeting.must_choose;
+    greeting.group != number && (is_left_behind || state.group.former.contains(&greeting.group))
 }
 
-/// Tells an agent that is still in a group that was given up that this one is in its place.
+/// Tells an agent in the abandoned group `former` that the group `number` has replaced it.
 async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u64) {
     let reason = format!("replaced by group {number:x}");
     if let Err(refused) = group.peers.give_up(target, former, &reason, false).await {
@@ -289,11 +293,8 @@ async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u
     }
 }
 
-/// The agents of hosts that a person says are off for good leave: they count nowhere from now on. One that comes back wiped is
-/// admitted like any other.
-///
-/// # Errors
-/// The others do not agree in time.
+/// Removes the agents of hosts that are confirmed as permanently lost. A host that comes back wiped
+/// is added like a new one.
 pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), DismissTimeout> {
     let lost = |state: &ControlState| {
         let mut agents = state.group.agents.iter();
@@ -310,12 +311,13 @@ pub(crate) async fn dismiss(cluster: &Cluster, hosts: &[String]) -> Result<(), D
     Ok(())
 }
 
-/// While something is under way all agents stay: who follows it at one that left would not hear of its end.
+/// No agent is removed during a goal: a client that follows the goal through it would miss the
+/// result.
 fn is_idle(cluster: &Cluster) -> bool {
     cluster.control.state().goal.is_none()
 }
 
-/// An agent does not let itself go: whoever leads next does.
+/// Transfers leadership, because the leader does not remove itself.
 fn hand_over(cluster: &Cluster, state: &ControlState, wanted: &BTreeSet<&str>) {
     let heir = state.group.agents.iter().find(|(member, agent)| {
         wanted.contains(agent.host.as_str())
@@ -361,7 +363,8 @@ fn admit(cluster: &Cluster, greeting: &GreetResponse, address: String, number: u
     cluster.control.propose_change(addition(&contact, false));
 }
 
-/// It cannot say so itself: nobody answers it before they know where it is.
+/// Records an agent's new host name. It cannot do so itself, because the others cannot reach it
+/// before they know the name.
 async fn rename(cluster: &Cluster, greeting: GreetResponse, address: String) {
     let GreetResponse { member, host, version: build, entry_version, .. } = greeting;
     tracing::info!("renaming the host of agent {member:x} to {host}");
@@ -389,8 +392,9 @@ fn is_caught_up(cluster: &Cluster, state: &ControlState, member: u64) -> bool {
     matched + LAG_MAX >= state.applied
 }
 
-/// A host's agent leaves, and a node begins elsewhere, only after the host's voters are out of every configuration in force, and their
-/// data put away; of a host that has been silent for long enough that is not waited for.
+/// Whether `host` has no record left of the nodes selected by `concerns`. That requires their
+/// members to be removed and their data archived. If the host stays unreachable, this clears the
+/// records of removed members without waiting for the archive.
 async fn holds_no_member(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -415,7 +419,7 @@ async fn holds_no_member(
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
     let Fact::Known(members) = observation.members else { return false };
     let is_listed = |(name, record): (&String, &NodeRecord)| {
-        // One that has never started is on record by its id only.
+        // A member that has never started has an ID but no name.
         let own = record.member().or_else(|| state.lineage()?.member(name));
         let id = own.map(|(_, member)| member);
         let listed = |member: &Member| Some(member.id) == id || member.name == *name;

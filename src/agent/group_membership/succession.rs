@@ -1,5 +1,5 @@
-//! `control recover`: where most agents are gone for good, one of those that are left begins the next group with its log, and the
-//! others join that one. Nodes run on.
+//! Implements `control recover`. When most agents are permanently lost, the survivor with the
+//! newest control log starts a new group, and the others join it. The nodes keep running.
 
 use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     group_membership::{calls, form_group, superseded_check},
 };
 
-/// Longest wait for a host that is said to be off.
+/// Timeout for probing a host, and for checking that the group has a leader.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// The control group was not re-formed, or this agent did not leave it.
@@ -54,22 +54,22 @@ impl From<ReformError> for Status {
     }
 }
 
-/// The group as it is found.
+/// The result of polling all agents.
 #[derive(Debug)]
 pub(crate) struct Found {
     own: u64,
     group: u64,
-    /// HOST:PORT of the agents by their hosts, those included that this one does not know.
+    /// `HOST:PORT` by host name, including agents that only the client's spec lists.
     addresses: BTreeMap<String, String>,
     voters: BTreeMap<u64, (String, Voter)>,
     verdict: Verdict,
     awaited: Vec<String>,
 }
 
-/// Asks all agents that there are.
+/// Polls all agents and determines whether the group can be re-formed.
 ///
 /// # Errors
-/// This agent is in no group, or no agent is on a host that is named.
+/// This agent is in no group, or the request names an unknown host.
 pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<Found, Status> {
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     if let Some(refusal) = group.clones.refusal() {
@@ -140,7 +140,8 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
     Ok(Found { own, group: number, addresses, voters, verdict, awaited })
 }
 
-/// An agent of the group `number`, by the member that it is known as; `lineage` is what is in force here: cluster and epoch.
+/// Classifies one agent. `number` is this group, `known` is the agent's recorded member ID, and
+/// `lineage` is the local cluster UUID and epoch.
 async fn ask(
     group: &AgentGroup,
     target: Target<'_>,
@@ -170,8 +171,8 @@ async fn ask(
     }
 }
 
-/// Whether the group still decides. Neither a leader that has just lost the others nor who follows it knows of that by itself:
-/// they find out when they ask for something.
+/// Whether the group has a quorum now. A leader and its followers notice its loss only when they
+/// make a request, so this makes one.
 async fn is_led(cluster: &Cluster) -> bool {
     if matches!(cluster.control.leadership(), Leadership::Nobody | Leadership::NoGroup) {
         return false;
@@ -180,8 +181,12 @@ async fn is_led(cluster: &Cluster) -> bool {
     matches!(asked, Ok(Ok(())))
 }
 
-/// Refuses a person's word for a host whose machine answers: a refused connection is an answer too.
-pub(crate) async fn doubt(found: &Found, asked: &MajorityRequest) -> Result<(), ReformError> {
+/// Rejects a host that was confirmed as lost but responds. A refused connection counts as a
+/// response.
+pub(crate) async fn check_lost_hosts(
+    found: &Found,
+    asked: &MajorityRequest,
+) -> Result<(), ReformError> {
     let is_silent = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
     let answers = |host: &String| found.voters.values().any(|it| it.0 == *host && !is_silent(it));
     if let Some(host) = asked.confirm_lost.iter().find(|host| answers(host)) {
@@ -196,7 +201,7 @@ pub(crate) async fn doubt(found: &Found, asked: &MajorityRequest) -> Result<(), 
     join_all(looks).await.into_iter().flatten().next().map_or(Ok(()), Err)
 }
 
-/// Whether a machine answers at this address, be it by refusing the connection.
+/// Whether a machine responds at this address, even by refusing the connection.
 pub(crate) async fn is_up(address: &str) -> bool {
     match tokio::time::timeout(ANSWER_MAX, TcpStream::connect(address)).await {
         Ok(Ok(_)) => true,
@@ -206,10 +211,10 @@ pub(crate) async fn is_up(address: &str) -> bool {
 }
 
 impl Found {
-    /// For the command line.
+    /// The response for the command line.
     ///
     /// # Errors
-    /// It cannot be written down: a bug.
+    /// JSON serialization failed, which is a bug.
     pub(crate) fn answer(&self, refused: String) -> Result<MajorityResponse, Status> {
         let view = self.view();
         let json =
@@ -277,7 +282,7 @@ impl Found {
     }
 }
 
-/// The document: docs/recovery.md
+/// The JSON document of `control recover`.
 #[derive(Debug, Serialize)]
 struct View {
     schema: u32,
@@ -322,22 +327,23 @@ impl View {
     }
 }
 
-/// Gives the group up and has this agent, which must be the one with the newest log, begin the next one. Returns its number, or 0 if it
-/// joins one that is there already; the agent starts again right after. Agents that are left in the old group are told by the new one
-/// (`keep_group`).
+/// Abandons the group and has this agent, which must have the newest log, start the next one.
+/// Returns the new group's ID, or 0 if the agent joins an existing group instead. The agent then
+/// restarts. The new leader notifies the remaining agents (`keep_group`).
 ///
 /// # Errors
-/// Why not; nothing was done.
+/// The reason for the refusal.
 pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Result<u64, Status> {
     let found = look(cluster, asked).await?;
-    doubt(&found, asked).await?;
+    check_lost_hosts(&found, asked).await?;
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
         Verdict::Join(_) => {
             let reason = "an operator chose the side that was recovered without it".to_owned();
             let others = calls::members(cluster, group);
             let others = others.iter().filter(|other| other.member != found.own);
-            // One that does not hear of it now is asked for a choice of its own; those that went on are in another group.
+            // An agent that misses this call needs its own `control recover`. Agents in another
+            // group are skipped.
             let told = others.map(|other| async {
                 let target = Target::of(other);
                 match group.peers.greet(target).await {
@@ -366,10 +372,11 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
     decide(cluster, group, found.group, true, reason).map_err(Status::from)
 }
 
-/// Another agent's word that this one's group is given up.
+/// Abandons this agent's group at the request of another agent. `is_chosen` means that an operator
+/// has decided so.
 ///
 /// # Errors
-/// Somebody leads it, so there is a majority, and it has something to lose.
+/// The group still has a quorum, or this side has changes that would be lost.
 pub(crate) async fn leave(
     cluster: &Arc<Cluster>,
     group: &AgentGroup,
@@ -378,7 +385,8 @@ pub(crate) async fn leave(
     is_chosen: bool,
 ) -> Result<(), ReformError> {
     superseded_check::look_again(cluster, group).await;
-    // Its nodes may go on serving if it is cut off again, and without a group nobody would note that: a person says which side ends.
+    // If this host were cut off again, its nodes could keep serving with no group to record it. An
+    // operator must choose a side.
     if !is_chosen && group.superseded.has_served_alone() && is_led(cluster).await {
         group.superseded.leave_choice();
     }
@@ -391,8 +399,8 @@ pub(crate) async fn leave(
     decide(cluster, group, number, false, reason).map(drop)
 }
 
-/// Durable first: whatever happens, this agent takes no further part in the group once it starts again. Returns the next group's
-/// number, if this agent begins it. What was decided before stays.
+/// Durably records that the group is abandoned, then triggers a restart. An existing record for
+/// this group is kept. Returns the ID of the next group if this agent starts it, or 0.
 fn decide(
     cluster: &Cluster,
     group: &AgentGroup,

@@ -1,4 +1,5 @@
-//! Asks the other hosts before this one starts a node, and goes on asking: the nodes here stop if the cluster went on without them.
+//! Polls the other hosts, before this host starts any node and periodically afterwards. Stops the
+//! local nodes if the cluster was recovered without them. The state is in `group::superseded`.
 
 use std::{
     collections::BTreeSet,
@@ -22,15 +23,16 @@ use crate::{
     group_membership::calls,
 };
 
-/// Pause between two looks.
+/// Poll interval.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Longest wait for an answer before nodes are started, and pause before the next try.
+/// Timeout and retry delay of the first poll, which delays the start of nodes.
 const FIRST_MAX: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// After a boot the network may come up later than the agent: silent hosts are asked again for so long.
+/// After a boot, unreachable hosts are retried for this long, because the network may come up after
+/// the agent.
 const BOOT_MAX: Duration = Duration::from_secs(3);
 
-/// Asks the others, for the agent's life, and stops the nodes of this host if the cluster went on without them.
+/// Polls and acts on the result. Never returns.
 pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     let own = &group.superseded;
     own.runs_on.store(cluster.host.runs_a_node(), Ordering::Release);
@@ -59,13 +61,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     }
 }
 
-/// The same now, for one who cannot wait for the next look.
+/// Polls and acts immediately.
 pub(crate) async fn look_again(cluster: &Arc<Cluster>, group: &AgentGroup) {
     look(cluster, group, None).await;
     judge(cluster, group).await;
 }
 
-/// What follows from the last look; returns what was found.
+/// Acts on the latest poll, and returns the successor that it found.
 async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> {
     let own = &group.superseded;
     let runs = cluster.host.runs_a_node();
@@ -93,7 +95,7 @@ async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> 
     Some(successor)
 }
 
-/// Agents that join later, and know nothing of a lineage that was given up, must not use its epoch again.
+/// Records an epoch that was used elsewhere, so that agents that join later do not reuse it.
 async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
     let (epoch, state) = (own.epoch_elsewhere(), cluster.control.state());
     if epoch >= state.next_epoch().get()
@@ -105,7 +107,7 @@ async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
 }
 
 async fn stop_nodes(cluster: &Arc<Cluster>) {
-    // Those that an earlier agent left running may have no supervisor yet.
+    // Nodes that a previous agent left running may have no supervisor yet.
     cluster.host.supervise_nodes(cluster.spec().ok().flatten().as_deref()).await;
     let stops = cluster.host.nodes().into_iter().map(|(name, node)| async move {
         if let Err(reason) = node.supervisor.stop().await {
@@ -115,7 +117,7 @@ async fn stop_nodes(cluster: &Arc<Cluster>) {
     join_all(stops).await;
 }
 
-/// Before any node is started; soon over, but for the first time after a boot.
+/// The poll before any node starts. It is retried only on the first run after a boot.
 async fn first_look(cluster: &Cluster, group: &AgentGroup) {
     let begun = Instant::now();
     let has_time = cluster.host.has_run_since_boot() == Some(false);
@@ -127,7 +129,7 @@ async fn first_look(cluster: &Cluster, group: &AgentGroup) {
     }
 }
 
-/// Asks all others; returns who is silent.
+/// Greets all other hosts and returns the unreachable ones.
 async fn look(cluster: &Cluster, group: &AgentGroup, limit: Option<Duration>) -> BTreeSet<String> {
     let Some((own, number)) = cluster.control.membership() else { return BTreeSet::new() };
     let mut others = calls::members(cluster, group);
@@ -165,7 +167,7 @@ async fn look(cluster: &Cluster, group: &AgentGroup, limit: Option<Duration>) ->
     let is_alone = own.successor().is_none();
     own.keep(|findings| {
         if is_alone {
-            // Who answers again has what was written meanwhile.
+            // A host that is reachable again receives the writes that it missed.
             findings.served_without.retain(|host| silent.contains(host));
             findings.decided_without.retain(|host| silent.contains(host) || lagging.contains(host));
         }

@@ -1,5 +1,5 @@
-//! Agents that this one does not know (yet): it may lag behind a log that has admitted them. Those that it knows are asked,
-//! by a connection that has shown their certificate; what they say is kept for a while.
+//! Authorizes an agent that the local control log does not list, because the log may be behind.
+//! Known members are asked over authenticated connections, and their answer is cached briefly.
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use spec::tls::bare;
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl AgentGroup {
-    /// Whether an agent that is known to be in the group says that this one is.
+    /// Whether a known member confirms that the agent on `host` is in the group.
     pub(crate) async fn is_vouched(
         &self,
         cluster: &Cluster,
@@ -36,7 +36,7 @@ impl AgentGroup {
         let applied = cluster.control.state().applied;
         let mut greetings: FuturesUnordered<_> = greetings.collect();
         let mut word = false;
-        // One that is down is not waited for once another has said so.
+        // One confirmation is enough, so unreachable agents are not waited for.
         while !word && let Some(greeting) = greetings.next().await {
             word = greeting.is_some_and(|greeting| vouches(&greeting, number, applied, &subject));
         }
@@ -45,10 +45,11 @@ impl AgentGroup {
     }
 }
 
-/// Whether an agent says that the subject is in the group `number`, of which `applied` is known here, or in one after it.
+/// Whether a greeting lists `subject` in the group `number` or in a successor of it. `applied` is
+/// the local applied index.
 fn vouches(greeting: &GreetResponse, number: u64, applied: u64, subject: &VouchedAgent) -> bool {
     let (host, member) = subject;
-    // One that lags too knows no better. One that went on in a later group knows more.
+    // The greeting counts only if its agent is at least as advanced, or is in a later group.
     let knows = greeting.group == number && greeting.applied >= applied
         || greeting.former.contains(&number);
     knows

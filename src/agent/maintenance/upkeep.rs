@@ -1,5 +1,6 @@
-//! What somebody has to see to before it does harm: certificates that end, or cannot be used, and an `agent.toml` with which this agent
-//! would not start again. It is told in the log and in the status; nodes are started and kept all the same.
+//! Warns about problems that will cause an outage later: expiring or unusable certificates, and an
+//! `agent.toml` that would fail at the next start. The warnings go to the log and to `status`; they
+//! do not affect the nodes.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +22,14 @@ use crate::{
     },
 };
 
-/// Pause between two looks at the certificates.
+/// Interval between certificate checks.
 const PACE: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Whether an agent with this file could speak with others.
+/// Checks that the certificates in an `agent.toml` allow connections with other agents.
 ///
 /// # Errors
-/// What is wrong, with the file's name.
+/// The problem and the affected file.
 pub fn check_agent_file(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
     judge(file, now)?;
     if let Some(dialer) = Dialer::of(file) {
@@ -37,7 +38,7 @@ pub fn check_agent_file(file: &AgentFile, now: SystemTime) -> Result<(), AgentEr
     Ok(())
 }
 
-/// Whether the others will take its certificate for that of its host.
+/// Checks that the certificate is valid and belongs to this host's agent.
 fn judge(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
     let Some(tls) = &file.tls else { return Ok(()) };
     let found = tls::check(&pair(tls), &tls.trusted, Usage::Both, &[], now)?;
@@ -51,7 +52,7 @@ fn judge(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
     })
 }
 
-/// The agent's own certificate; none without TLS.
+/// The report on the agent's own certificate, or `None` without TLS.
 pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<CertificateReport> {
     let file = &group.file;
     let tls = file.tls.as_ref()?;
@@ -69,7 +70,7 @@ pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<Certifi
     Some(CertificateReport { warning: warning.or(report.warning), ..report })
 }
 
-/// What else is wrong with the agent, though it runs.
+/// The agent's other current warnings.
 pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
     let unused = group.peers.fault();
     let unused = unused
@@ -84,7 +85,7 @@ pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
     [unused, unserved, lost, refused].into_iter().flatten().chain(returned).chain(clones).collect()
 }
 
-/// Tells the log of certificates that end soon, each day anew; for the agent's life.
+/// Logs certificate warnings when they change, and again once a day. Never returns.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut told = BTreeMap::new();
     let mut day = 0;
@@ -105,7 +106,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Of this agent and its nodes, each by its name.
+/// The certificate warnings of this agent and its running nodes, by name.
 fn warnings(cluster: &Cluster) -> BTreeMap<String, String> {
     let now = cluster.host.settings.clock.wall();
     let own = cluster.group.as_ref().and_then(|group| certificate(group, now));

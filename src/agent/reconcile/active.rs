@@ -1,4 +1,4 @@
-//! What the loop remembers of the request that it carries out.
+//! The leader's in-memory state for the goal that it is pursuing.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use tokio::time::{Duration, Instant};
 
 use crate::{cluster::Cluster, progress::ProgressSender};
 
-/// A node that was started so often for one request, and has ended again, is not started once more for it.
+/// The most starts of one node for one request.
 const STARTS_MAX: u32 = 3;
-/// By then every member was asked again what the manager may do.
+/// Within this time, the manager's etcd permissions have been checked again on every member.
 const RIGHTS_SEEN: Duration = Duration::from_secs(3);
 
 /// A node has exited after every start for this request.
@@ -22,19 +22,19 @@ pub(crate) struct KeepsExiting {
     last_exit: String,
 }
 
-/// The request under way.
+/// The request in progress.
 #[derive(Debug)]
 pub(crate) struct Active {
     pub(crate) progress: ProgressSender,
     pub(crate) deadline: Instant,
     begun: Instant,
-    /// Whether the listener knows that something is waited for.
+    /// Whether the client has been told that the request is waiting.
     pub(crate) has_told: bool,
-    /// Whether it was told of clocks that differ.
+    /// Whether the client has been warned about clock skew.
     has_told_of_clocks: bool,
-    /// How often each node was started for it.
+    /// The number of starts of each node for this request.
     starts: BTreeMap<String, u32>,
-    /// Whether a backup was taken for it; none if that was not tried.
+    /// Whether the backup before the request succeeded; `None` if none was attempted.
     pub(crate) backed_up: Option<bool>,
 }
 
@@ -51,13 +51,14 @@ impl Active {
         }
     }
 
-    /// Whether rights are missing that somebody may have given just before the request.
+    /// Whether to wait for missing etcd permissions that may have been granted just before the
+    /// request.
     pub(crate) fn awaits_rights(&self, observation: &Observation) -> bool {
         self.begun.elapsed() < RIGHTS_SEEN
             && observation.nodes.iter().any(|node| node.missing_rights.is_some())
     }
 
-    /// Says once whose clock is wrong, after the first look.
+    /// Warns about clock skew, once per request.
     pub(crate) async fn tell_of_clocks(&mut self, cluster: &Cluster) {
         if !std::mem::replace(&mut self.has_told_of_clocks, true) {
             for complaint in cluster.clock_complaints() {
@@ -66,11 +67,11 @@ impl Active {
         }
     }
 
-    /// Counts the step if it is a start.
+    /// Counts the action if it starts a node.
     ///
     /// # Errors
-    /// Why there is none any more: a plan is made of what is seen, and a node that ends at once looks as one that
-    /// was never started.
+    /// The node was started too often. To the planner, a node that exits immediately looks like one
+    /// that was never started, so it would retry forever.
     pub(crate) fn count(
         &mut self,
         action: &Action,
@@ -96,7 +97,7 @@ mod tests {
     use crate::fixture::Scene;
 
     #[tokio::test]
-    async fn a_node_that_ends_at_once_is_not_started_for_ever() {
+    async fn starts_of_a_node_that_exits_immediately_are_limited() {
         let mut active = Active::new(ProgressSender::to_log(), Instant::now());
         let mut scene = Scene::prepared(2);
         scene.down("n1", "exit code 9");

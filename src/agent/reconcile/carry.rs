@@ -1,4 +1,5 @@
-//! Carries out one step between its hooks and its lines of the journal; goes on with a trial first; and how a turn ends.
+//! Runs one step with its hooks and journal entries. Also takes the backup before a risky step, and
+//! resumes unconfirmed restarts.
 
 use base::ErrorChain;
 use control::{ControlError, Entry, GoalOutcome, TrialEnd};
@@ -16,30 +17,31 @@ use crate::{
     reconcile::{Reconciler, Turn, active::Active},
 };
 
-/// What `destroy` ends with.
+/// The final line of `destroy`.
 pub(crate) const DESTROYED: &str =
     "destroyed; all data is archived (see `etcd-manager archives list --all-hosts`)";
 
-/// Journals the intent, does it, journals the outcome.
+/// Commits the intent, runs the step between its hooks, and commits the outcome. The inner result
+/// is the step's.
 pub(crate) async fn carry_out(
     step: &Step<'_>,
     action: &Action,
-    said: &str,
+    description: &str,
     reason: &str,
 ) -> Result<Result<String, StepError>, ControlError> {
     let cluster = step.cluster;
-    step.progress.step(format!("{said}: {reason}")).await;
+    step.progress.step(format!("{description}: {reason}")).await;
     let intent = Entry::Intent {
-        step: said.to_owned(),
+        step: description.to_owned(),
         reason: reason.to_owned(),
         direct: action.is_direct(),
     };
     cluster.commit_as_leader(intent).await?;
     let host = step.hook_host(action);
-    let permitted = step.before(action, said, reason).await;
+    let permitted = step.before(action, description, reason).await;
     let is_forbidden = permitted.is_err();
     let result = match permitted {
-        // While a hook ran.
+        // The interrupt arrived while the hook was running.
         Ok(()) if step.is_interrupted() => Err(StepError::Interrupted),
         Ok(()) => execute(step, action).await,
         Err(error) => Err(error),
@@ -47,9 +49,11 @@ pub(crate) async fn carry_out(
     let (has_worked, text) = (result.is_ok(), result_text(&result));
     cluster.commit_as_leader(Entry::Outcome { done: has_worked, text: text.clone() }).await?;
     let verb = if has_worked { "" } else { "failed: " };
-    step.progress.step_done(format!("{said}: {verb}{text}")).await;
-    if !is_forbidden && let Err(error) = step.after(action, said, reason, host, &result).await {
-        let text = format!("the `after` hook failed for {said}: {}", ErrorChain(&error));
+    step.progress.step_done(format!("{description}: {verb}{text}")).await;
+    if !is_forbidden
+        && let Err(error) = step.after(action, description, reason, host, &result).await
+    {
+        let text = format!("the `after` hook failed for {description}: {}", ErrorChain(&error));
         step.progress.note(text.clone()).await;
         let (node, restarts, ended_run) = (String::new(), 0, None);
         cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
@@ -78,18 +82,19 @@ pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
     Turn::Wait(waiting)
 }
 
-/// A rejected entry concerns its proposer only; a log that cannot be written ends the agent.
+/// Ignores all errors except those that make the agent exit.
 pub(crate) fn only_fatal(error: ControlError) -> Result<(), ControlError> {
     match error {
-        // Its proposer was told; the loop goes on and sees for itself who leads.
+        // The client has been told, and the next round checks who leads.
         error if !error.is_fatal() => Ok(()),
         fatal => Err(fatal),
     }
 }
 
 impl Reconciler {
-    /// Takes a backup before the first step of an upgrade, before the end of the cluster, and, where no deltas are recorded, before a member
-    /// leaves or moves; none if that is not due, or was done. Only an upgrade does not begin without one: the rest may be a repair.
+    /// Takes a backup before an upgrade or a destroy and, if no deltas are recorded, before a
+    /// member is removed or moved. Returns `None` if no backup is due. A failed backup blocks only
+    /// an upgrade, because the other steps may be repairs.
     pub(crate) async fn back_up_first(
         &self,
         active: &mut Active,
@@ -116,7 +121,7 @@ impl Reconciler {
         if ends && taken.is_ok() {
             Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;
         }
-        // The time is for what was asked for.
+        // The backup does not count against the request's timeout.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {
             if is_upgrade {
@@ -128,12 +133,12 @@ impl Reconciler {
             }
             active.progress.note(format!("no backup was taken before this step: {why}")).await;
         }
-        // That takes its time.
+        // The backup took time, so plan again.
         Some(Turn::Again)
     }
 
-    /// Goes on with a trial that has no end on record; none if there is none.
-    pub(crate) async fn go_on_with_trial(
+    /// Resumes an unconfirmed restart. Returns `None` if there is none.
+    pub(crate) async fn resume_unconfirmed_restart(
         &self,
         active: &Active,
     ) -> Result<Option<Turn>, ControlError> {
@@ -158,13 +163,13 @@ impl Reconciler {
             );
             return Ok(Some(self.defer(goal, turn).await));
         }
-        let said = format!("resume the restart of {node}");
+        let description = format!("resume the restart of {node}");
         let reason = trial.failure.clone().map_or_else(
             || "its new configuration has not been confirmed yet".to_owned(),
             |failure| format!("rolling back to the previous configuration: {failure}"),
         );
-        active.progress.step(format!("{said}: {reason}")).await;
-        let intent = Entry::Intent { step: said.clone(), reason, direct: false };
+        active.progress.step(format!("{description}: {reason}")).await;
+        let intent = Entry::Intent { step: description.clone(), reason, direct: false };
         self.cluster.commit_as_leader(intent).await?;
         let is_superseded = || !self.requests.is_empty();
         let step = Step {
@@ -174,14 +179,14 @@ impl Reconciler {
             deadline: active.deadline,
             is_superseded: &is_superseded,
         };
-        let result = step.go_on(node, trial).await;
+        let result = step.resume_restart(node, trial).await;
         let (done, text) = (result.is_ok(), result_text(&result));
         self.cluster.commit_as_leader(Entry::Outcome { done, text: text.clone() }).await?;
-        active.progress.step_done(format!("{said}: {text}")).await;
+        active.progress.step_done(format!("{description}: {text}")).await;
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(Some(match result {
             Err(_) if !is_left => {
-                let turn = Turn::Over(GoalOutcome::Failed, format!("{said}: {text}"));
+                let turn = Turn::Over(GoalOutcome::Failed, format!("{description}: {text}"));
                 self.defer(goal, turn).await
             }
             _ => Turn::Again,

@@ -1,6 +1,6 @@
-//! Who leads: an agent that raft has elected decides from its committed entry on, and no longer than it leads. All agents
-//! follow what is committed. After a change of leaders nothing is decided before a change of membership that the last one had asked for is in
-//! the member list, or never will be (R5, R15).
+//! Follows the control group's elections. An agent acts as leader from its committed
+//! `LeaderElected` entry until it loses the Raft leadership. A new leader first waits until any
+//! membership change of its predecessor has taken effect or no longer can (R5, R15).
 
 use control::{ControlError, ControlState, Entry, Leadership};
 use spec::Goal;
@@ -12,33 +12,33 @@ use crate::{
     reconcile::{Reconciler, active::Active, allowance},
 };
 
-/// Longest time that a change of membership which the last leader asked for may take, if its agent may still run: the call's limit and
-/// etcd's own for a request.
+/// How long a membership change of the previous leader can stay in flight: the call's timeout plus
+/// etcd's request timeout.
 const CALL_MAX: Duration = Duration::from_secs(17);
-/// The same once that agent's process has ended: its connection is closed, and etcd drops the request or has
-/// proposed it already.
+/// The same limit once that agent's process has exited. Its connection is closed, so etcd has
+/// either proposed or dropped the request.
 const ENDED_CALL_MAX: Duration = Duration::from_secs(1);
-/// Pause between two looks at whether it has ended.
+/// Interval for checking whether that process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A wait after an election.
+/// The wait after an election for the previous leader's membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HandoverWait {
     until: Instant,
-    /// The agent whose call it was, and the random number of its process then.
+    /// The member ID and the process nonce of the agent that made the call.
     by: (u64, u64),
     has_ended: bool,
 }
 
 impl HandoverWait {
-    /// What the committed state makes necessary.
+    /// The wait that an unfinished membership change in `state` requires, if any.
     pub(crate) fn of(state: &ControlState, now: Instant) -> Option<Self> {
         let is_open = state.intent.is_some() && state.intent_is_direct;
         let by = (state.intent_by, state.intent_process);
         is_open.then(|| Self { until: now + CALL_MAX, by, has_ended: false })
     }
 
-    /// That agent's process has this number now; 0 is not known.
+    /// Shortens the wait if that agent now has another process nonce. 0 means unknown.
     fn note_process(&mut self, process: u64, now: Instant) {
         let (_, then) = self.by;
         if !self.has_ended && process != 0 && then != 0 && process != then {
@@ -49,8 +49,8 @@ impl HandoverWait {
 }
 
 impl Reconciler {
-    /// Follows what is committed: supervisors for the nodes of this host, and an end to their pauses when
-    /// an operator has come and may have mended what was wrong.
+    /// Applies the committed state to the local supervisors. A new goal resets their back-off,
+    /// because the operator may have fixed the cause of a crash.
     pub(crate) async fn follow_committed(&mut self) {
         let state = self.cluster.control.state();
         let spec = self.cluster.spec().ok().flatten();
@@ -69,7 +69,7 @@ impl Reconciler {
         }
     }
 
-    /// Leads, by a committed entry, when raft has elected this agent, and no more when it elects another.
+    /// Starts acting as leader when Raft elects this agent, and stops when it elects another.
     pub(crate) async fn follow_election(&mut self) -> Result<(), ControlError> {
         let control = self.cluster.control.clone();
         let Leadership::Own(term) = control.leadership() else {
@@ -98,7 +98,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Whoever leads next goes on with the goal; who asked for it follows the committed state.
+    /// Drops the leader's state. The next leader resumes the goal, and its client follows the
+    /// committed state.
     pub(crate) fn step_down(&mut self) {
         if self.cluster.leader_term().is_some() {
             tracing::info!("this agent is no longer the leader");
@@ -108,7 +109,7 @@ impl Reconciler {
         self.recovery.reset();
     }
 
-    /// How long to wait before the next look, if nothing may be decided yet.
+    /// The delay before the next round, while the handover wait lasts.
     pub(crate) async fn handover_left(&mut self) -> Option<Duration> {
         let mut wait = self.handover?;
         if !wait.has_ended {
@@ -119,7 +120,7 @@ impl Reconciler {
         left.map(|left| left.min(POLL_INTERVAL))
     }
 
-    /// The random number of an agent's process, by its own word; 0 if it does not answer.
+    /// The process nonce of an agent, or 0 if it is unreachable.
     async fn process_of(&self, member: u64) -> u64 {
         let control = &self.cluster.control;
         if control.membership().is_some_and(|(own, _)| own == member) {
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_open_call_is_waited_for() {
+    fn a_new_leader_waits_only_for_an_unfinished_membership_change() {
         let now = Instant::now();
         assert_eq!(HandoverWait::of(&ControlState::default(), now), None);
         assert_eq!(HandoverWait::of(&open(false), now), None);
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_of_the_agent_shortens_the_wait_and_a_silent_one_does_not() {
+    fn only_a_restart_of_the_previous_leader_shortens_the_wait() {
         let now = Instant::now();
         let mut wait = HandoverWait::of(&open(true), now).unwrap();
         let long = wait.until;
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(wait.until, now + ENDED_CALL_MAX);
     }
 
-    /// Records of a build that did not note processes.
+    /// Older versions did not record the process nonce.
     #[test]
     fn an_unknown_process_is_waited_for() {
         let now = Instant::now();

@@ -1,5 +1,5 @@
-//! What is done without a request: what is to run and is merely down is started, and what was put
-//! off goes on.
+//! The leader's work while it has no goal: starting nodes that should be running, and resuming
+//! deferred goals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::{
     reconcile::{Reconciler, TICK, TICK_MANY, Turn, active::Active, allowance, carry::carry_out},
 };
 
-/// Pause after a start that failed; it doubles with each.
+/// Initial delay between starts. It doubles each time.
 const PAUSE_AFTER_START: Duration = Duration::from_secs(1);
 
 /// The longest pause between two starts of one node.
@@ -39,10 +39,10 @@ impl Restarts {
 }
 
 impl Reconciler {
-    /// What fails while a host does not answer is put off: it goes on by itself when it does.
+    /// Defers an apply that failed while a host is unreachable. It resumes automatically.
     pub(crate) async fn defer(&self, goal: &Goal, turn: Turn) -> Turn {
         let Turn::Over(GoalOutcome::Failed, reason) = turn else { return turn };
-        // A node that was taken back has failed its goal already: tried again it would fail again.
+        // A rollback has already failed the goal, and a retry would fail again.
         if self.cluster.control.state().goal.is_none() {
             return Turn::Over(GoalOutcome::Failed, reason);
         }
@@ -67,19 +67,19 @@ impl Reconciler {
         Turn::Over(GoalOutcome::Deferred, text)
     }
 
-    /// Without a goal: what is wanted to run and is merely down is started, as after a reboot.
-    /// Nothing else is changed: drift waits for an `apply`.
+    /// Starts nodes that should be running but are stopped, for example after a reboot. All other
+    /// drift waits for an `apply`.
     pub(crate) async fn start_what_is_down(&mut self) -> Result<Option<Duration>, ControlError> {
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(Some(TICK)) };
         let tick = if self.cluster.group.is_some() { TICK_MANY } else { TICK };
         let state = self.cluster.control.state();
         match (&state.deferred, &state.paused) {
-            // A node started now would not be as it was, but as what waits says.
+            // A node started now would use the spec that is paused, not its previous configuration.
             (Some(_), Some(_)) => return Ok(Some(tick)),
             (Some(_), None) => return self.resume(&spec).await,
             (None, _) => {}
         }
-        // A failed start is an entry of the log, and each entry wakes this loop.
+        // Each failed start commits an entry, which wakes this loop, so back off explicitly.
         if let Some((failed, pause)) = self.start_failed
             && failed.elapsed() < pause
         {
@@ -116,8 +116,8 @@ impl Reconciler {
             deadline,
             is_superseded: &is_superseded,
         };
-        let said = first.action.to_string();
-        let done = carry_out(&step, &first.action, &said, &first.reason).await?;
+        let description = first.action.to_string();
+        let done = carry_out(&step, &first.action, &description, &first.reason).await?;
         if let (Action::StartNode { node }, Ok(_)) = (&first.action, &done) {
             self.restarts.started(node, Instant::now());
         }
@@ -126,7 +126,7 @@ impl Reconciler {
         Ok(self.start_failed.map(|(_, pause)| tick.min(pause)))
     }
 
-    /// What was put off goes on as soon as there is something to do, or nothing in the way any more.
+    /// Resumes the deferred goal once its plan has steps or has converged.
     async fn resume(&mut self, spec: &ClusterSpec) -> Result<Option<Duration>, ControlError> {
         let Some(goal) = self.cluster.control.state().deferred.clone() else { return Ok(None) };
         let (plan, observation) = self.observe_and_plan(spec, &goal).await;
@@ -143,7 +143,7 @@ impl Reconciler {
         Ok(None)
     }
 
-    /// Nodes that are to run and do not, as far as their agents answer.
+    /// The stopped nodes that should be running, on reachable hosts.
     async fn down_and_wanted(&self, spec: &ClusterSpec) -> BTreeSet<String> {
         let state = self.cluster.control.state();
         let wanted = |name: &String| state.is_wanted(name) && state.divergence(name).is_none();

@@ -1,5 +1,6 @@
-//! What joins without an apply, while a quorum serves: nodes that a recovery had to leave out, once their hosts are back, and under
-//! `[recovery] mode = "auto"` also members that lost their data. Nothing else is changed without one.
+//! Adds members without an apply, while the cluster has a quorum. This covers nodes that a recovery
+//! left out, once their hosts are back. With `[recovery] mode = "auto"`, it also replaces members
+//! that lost their data.
 
 use std::collections::BTreeSet;
 
@@ -20,26 +21,26 @@ use crate::{
     },
 };
 
-/// Between two looks while nothing is wrong.
+/// Poll interval while no data is lost.
 const IDLE: Duration = Duration::from_secs(5);
-/// The same while somebody's data is lost.
+/// Poll interval while a member's data is lost.
 const SOON: Duration = Duration::from_secs(1);
-/// Pause after a try that came to nothing; it doubles with each.
+/// Initial delay between attempts. It doubles each time.
 const PAUSE: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// What this leader remembers of members that are missing.
+/// The leader's in-memory state about missing members.
 #[derive(Debug, Default)]
 pub(crate) struct MissingMembers {
     looked: Option<Instant>,
-    /// Whose data is lost, and since when.
+    /// The nodes whose data is lost, and since when.
     lost: Option<(Instant, BTreeSet<String>)>,
-    /// The last try, and the pause after it.
+    /// The time of the last attempt, and the delay before the next.
     tried: Option<(Instant, Duration)>,
 }
 
 impl Reconciler {
-    /// One look, if it is time; wants the cluster whole if it must be.
+    /// Checks for missing members if a check is due, and starts a goal to add them.
     pub(crate) async fn complete_members(&mut self) -> Result<(), ControlError> {
         let state = self.cluster.control.state();
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(()) };
@@ -51,7 +52,7 @@ impl Reconciler {
         if !is_due || !is_at_rest(&state) || unfinished.is_empty() && !is_auto {
             return Ok(());
         }
-        // What was seen before something else took the time may be over since.
+        // After a gap in the checks, the loss is not known to have lasted.
         if looked.is_none_or(|looked| looked > LOOK_GAP_MAX) {
             self.missing.lost = None;
         }
@@ -86,7 +87,7 @@ impl Reconciler {
         self.take_in(&spec, only, replaced).await
     }
 
-    /// Wants these nodes to be members, if there is something to do for that now.
+    /// Starts a goal to add the nodes in `only`, if the plan has steps for it.
     async fn take_in(
         &mut self,
         spec: &ClusterSpec,
@@ -115,7 +116,8 @@ impl Reconciler {
     }
 }
 
-/// Nodes that are to be members and are not yet: left out by a recovery, without a vote, or not brought to an end the last time.
+/// Nodes that should be voters but are not: left out by a recovery, still learners, or part of an
+/// unfinished attempt.
 fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
     let Some(lineage) = state.lineage() else { return BTreeSet::new() };
     let begun = match &state.settled {
@@ -136,7 +138,7 @@ fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
     names.filter(|name| is_missing(name) && !stopped.contains(*name)).cloned().collect()
 }
 
-/// Whether the last apply has come to its end, and nobody wants anything else.
+/// Whether the last apply has finished and no other operation is pending.
 fn is_at_rest(state: &ControlState) -> bool {
     let is_held = state.settled.as_ref().is_some_and(|last| {
         last.outcome == GoalOutcome::Interrupted && matches!(last.goal, Goal::Converge(_))

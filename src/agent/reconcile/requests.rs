@@ -1,5 +1,5 @@
-//! Takes a request in: refuses it, or makes it the goal by committed entries; and says when its steps may begin: before its deadline,
-//! and if they are disruptive, in a maintenance window.
+//! Accepts a request by committing it as the goal, or refuses it. Also decides when a step may
+//! start: before the apply's deadline and, if it is disruptive, inside a maintenance window.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{
     requests::moved_nodes,
 };
 
-/// What a turn has seen and means to do.
+/// The step that a turn is about to run, with its plan and observation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Prospect<'a> {
     pub(crate) plan: &'a Plan,
@@ -25,7 +25,7 @@ pub(crate) struct Prospect<'a> {
 }
 
 impl Reconciler {
-    /// Makes a request the goal, by committed entries.
+    /// Commits a request as the goal, or sends its client the refusal.
     pub(crate) async fn accept(&mut self, request: GoalRequest) -> Result<(), ControlError> {
         if self.cluster.leader_term().is_none() {
             let text = "this agent is no longer the leader; try again".to_owned();
@@ -72,7 +72,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Why a request is not even put on record.
+    /// The reason to refuse a request before planning it.
     fn refusal(&self, request: &GoalRequest) -> Option<String> {
         if let Some(why) = self.cluster.superseded() {
             return Some(why);
@@ -94,12 +94,13 @@ impl Reconciler {
         }
     }
 
-    /// Why a new spec could not be carried out at all. On record it would stay in force, and in the way of others' edits.
+    /// The reason why the planner refuses a new spec. Once committed, such a spec would stay
+    /// current and obstruct other edits.
     async fn refused_plan(&self, request: &GoalRequest) -> Option<String> {
         let loaded = request.spec.as_ref()?;
         let state = self.cluster.control.state();
         let is_known = state.spec.as_ref().is_some_and(|known| known.digest == loaded.digest);
-        // What is carried out later is judged then.
+        // A spec that cannot be applied now is checked when it is applied.
         let is_later =
             self.handover.is_some() || state.paused.is_some() || state.recovery.is_some();
         if is_known || is_later {
@@ -107,20 +108,20 @@ impl Reconciler {
         }
         let observation = hosts::observe_draft(&self.cluster, loaded, true).await;
         let mut history = host::history_for(&state, loaded);
-        // An apply takes back that nodes were stopped.
+        // An apply also starts nodes that an operator has stopped.
         history.stopped.clear();
         let plan = plan::plan(&request.goal, &loaded.spec, &observation, &history);
         plan.is_refused().then(|| plan.notes_of(NoteKind::Refused))
     }
 
-    /// The spec, if it is another one, then the goal.
+    /// Commits the spec, if it has changed, and then the goal.
     async fn put_on_record(
         &self,
         goal: Goal,
         spec: Option<Loaded>,
         for_restore: bool,
     ) -> Result<Arc<ControlState>, ControlError> {
-        // Before the spec: whoever leads next carries that out unasked.
+        // Commit this before the spec, which a new leader would apply on its own.
         if for_restore {
             self.cluster.commit_as_leader(Entry::RestoreAwaited).await?;
         }
@@ -149,8 +150,8 @@ impl Reconciler {
         self.cluster.commit_as_leader(Entry::Goal(goal)).await
     }
 
-    /// Whether what is under way may not go on: it is paused, the cluster went on elsewhere, or the spec that it works towards is
-    /// not the wanted one any more. It is never turned to another one.
+    /// Ends the goal if changes are paused, this agent is superseded, or the goal's spec revision
+    /// was replaced. A goal never switches to a newer revision.
     pub(crate) fn must_stop(&self, state: &ControlState, goal: &Goal) -> Option<Turn> {
         if let Some(why) = self.cluster.superseded() {
             return Some(Turn::Over(GoalOutcome::Interrupted, why));
@@ -181,7 +182,7 @@ impl Reconciler {
         })
     }
 
-    /// How the turn ends if the chosen step may not begin now.
+    /// The result of the turn if the chosen step must not start now.
     pub(crate) fn not_now(
         &self,
         goal: &Goal,
@@ -190,7 +191,7 @@ impl Reconciler {
         active: &Active,
     ) -> Option<Turn> {
         let defragmenting = self.cluster.space.defragmenting.lock().clone();
-        // One that stands still for that looks ill, and may be restarted for it otherwise.
+        // A member looks unhealthy during defragmentation, and might be restarted for that.
         let concerns = |node: &str| prospect.chosen.subject().is_some_and(|(_, it)| it == node);
         if !matches!(goal, Goal::Stop { .. } | Goal::Destroy { .. })
             && let Some(node) = defragmenting
@@ -218,7 +219,7 @@ impl Reconciler {
         Some(Turn::Over(GoalOutcome::Postponed, reason))
     }
 
-    /// Whether what was put off has to wait for a window still.
+    /// Whether a deferred goal must still wait for a maintenance window.
     pub(crate) fn is_to_wait(
         &self,
         goal: &Goal,
@@ -236,7 +237,8 @@ impl Reconciler {
             && closed_until(&spec.running.windows, now).is_some()
     }
 
-    /// A wait that has outlasted the apply's deadline is over; others of build and host are told of what they know.
+    /// Ends a wait that has outlasted the apply's deadline. Also replaces `Postponed` with
+    /// `Deferred` for agents that are too old to know it.
     pub(crate) fn end_if_past_deadline(&self, turn: Turn) -> Turn {
         let state = self.cluster.control.state();
         match (turn, &state.goal) {
@@ -259,7 +261,8 @@ impl Reconciler {
     }
 }
 
-/// Whether this very spec followed the expected one: the agent that led before put it on record, and was lost.
+/// Whether the request's own spec is the revision after `expected`. That happens when the previous
+/// leader committed it and then failed.
 fn is_record_of(request: &GoalRequest, state: &ControlState, expected: u64) -> bool {
     let (Some(loaded), Some(known)) = (&request.spec, &state.spec) else { return false };
     let is_same = known.digest == loaded.digest
@@ -267,7 +270,7 @@ fn is_record_of(request: &GoalRequest, state: &ControlState, expected: u64) -> b
     is_same && state.spec_revision() == expected + 1
 }
 
-/// What who asked before is told.
+/// The final line for the request that `by` replaces.
 fn superseded(by: &Goal, state: &ControlState) -> String {
     match by {
         Goal::Converge(_) => superseded_by(state.spec_revision()),

@@ -1,4 +1,5 @@
-//! Asks the other agents after a boot whether this host has missed a recovery (`[recovery] boot-check`).
+//! After a boot, asks the other agents whether this host has missed a recovery, and keeps its nodes
+//! stopped until that is ruled out (`[recovery] boot-check`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,7 @@ use futures::future::join_all;
 
 use crate::{cluster::Cluster, hosts, recovery::suspicion::misses_nothing};
 
-/// Pause between two tries.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The check cannot rule out a missed recovery yet, and is repeated.
@@ -28,7 +29,7 @@ enum Undecided {
     Unreachable(String),
 }
 
-/// Asks the others until it is sure.
+/// Repeats the check until it passes.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     while cluster.host.held_back().is_some() {
         match ask(&cluster).await {
@@ -55,7 +56,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 async fn ask(cluster: &Arc<Cluster>) -> Result<(), Undecided> {
     let spec = cluster.spec().map_err(Undecided::Spec)?.ok_or(Undecided::NoSpec)?;
     let Ok(question) = host::recovery_question(&cluster.host, &spec) else {
-        // A bootstrap that was cut off has no recovery behind it, unless this host does not know of that yet.
+        // An unfinished bootstrap cannot have been recovered, unless this agent's log is behind.
         cluster.control.catch_up().await?;
         return match host::recovery_question(&cluster.host, &spec) {
             Ok(_) => Err(Undecided::JustFormed),
@@ -77,7 +78,7 @@ async fn ask(cluster: &Arc<Cluster>) -> Result<(), Undecided> {
     if silent.is_empty() || hosts::observe(cluster, &spec).await.members.known().is_some() {
         return Ok(());
     }
-    // Another one that was just booted may have been put back too.
+    // Another host that has just booted may also have been restored from an old image.
     let vouches = told.iter().flatten().filter(|told| told.has_run_since_boot).count();
     if misses_nothing(question.voters.len(), here, others.len() - vouches) {
         return Ok(());

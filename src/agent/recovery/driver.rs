@@ -1,10 +1,12 @@
-//! The leader's part of a recovery: each turn does what the committed phase asks for, so that any next leader goes on
-//! (docs/decisions/0025-recovery-is-driven-by-the-control-group.md).
+//! The leader agent's part of a recovery. Each turn acts on the committed phase, so a new leader
+//! can continue (docs/decisions/0025-recovery-is-driven-by-the-control-group.md).
 //!
-//! ```text
-//!  leader: suspicion or a person ──> BEGIN ──> FENCE orders ──> decide ──> ACCEPT orders ──> image, stage ──> OPEN ──> install, start
-//!  agents:                       promise, attest ─┘              └─ accept, durably                └─ or ABORT: let go
-//! ```
+//! 1. `monitor`, or an operator, commits the start.
+//! 2. `gather` fences the voters and chooses the seed: the member whose log is kept.
+//! 3. `build` has the hosts accept that choice and builds new data directories from the seed.
+//! 4. `open` installs them and starts the nodes.
+//!
+//! Until the end of step 3 the attempt can be aborted, which lets the old nodes run again.
 
 mod build;
 mod gather;
@@ -30,33 +32,32 @@ use crate::{
     recovery::driver::monitor::Monitor,
 };
 
-/// Pause before a turn that went on.
+/// Delay after a turn that made progress.
 const AT_ONCE: Duration = Duration::from_millis(5);
-/// Pause before a turn that waits for nodes that were just started.
+/// Delay while waiting for nodes that were just started.
 const SOON: Duration = Duration::from_millis(100);
-/// Pause before a turn that waits for something.
+/// Delay for any other wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the leader remembers of the recovery under way; the next one begins it anew.
+/// The leader's in-memory state for the current recovery. A new leader starts it afresh.
 #[derive(Debug)]
 pub(crate) struct RecoveryProgress {
-    /// Which.
     id: u64,
-    /// In which phase since when.
+    /// The current phase, and when this leader first saw it.
     phase: (Phase, Instant),
-    /// How often each of its steps failed.
+    /// The number of failures of each step.
     failures: BTreeMap<String, u32>,
 }
 
-/// How a turn ended.
+/// When to take the next turn.
 pub(crate) enum Next {
-    /// The committed state has moved on.
+    /// Immediately: the committed state has changed.
     Again,
-    /// Something is expected at any moment.
+    /// After [`SOON`].
     Soon,
-    /// Something is waited for.
+    /// After [`POLL_INTERVAL`].
     Wait,
-    /// What else there is to do can be done beside it.
+    /// In the next round, after the reconcile loop has done its other work.
     Beside,
 }
 
@@ -85,7 +86,8 @@ impl RecoveryDriver {
         self.monitor.sooner(pause)
     }
 
-    /// One turn of the recovery under way; returns how long to wait, or nothing if other things may be done now.
+    /// Takes one turn of the current recovery. Returns the delay before the next, or `None` if the
+    /// loop may do other work. `waiting` is the client of a goal that the recovery delays.
     pub(crate) async fn advance(
         &mut self,
         waiting: Option<&ProgressSender>,
@@ -125,12 +127,12 @@ impl RecoveryDriver {
         }
     }
 
-    /// For how long it has been in this phase under this leader (R15: it only ends waiting).
+    /// The time in the current phase under this leader. R15: it is used only to end waits.
     fn lasted(&self) -> Duration {
         self.course.as_ref().map_or(Duration::ZERO, |course| course.phase.1.elapsed())
     }
 
-    /// Counts a failure of a step.
+    /// Counts a failure of a step, and returns the new count.
     fn failed(&mut self, step: &str) -> u32 {
         let Some(course) = &mut self.course else { return 0 };
         let failures = course.failures.entry(step.to_owned()).or_default();
@@ -145,7 +147,7 @@ impl RecoveryDriver {
 
     async fn commit_recovery(&self, entry: RecoveryEntry) -> Result<(), ControlError> {
         match self.cluster.commit_as_leader(Entry::Recovery(entry)).await {
-            // It is over, or further on: the next turn looks.
+            // A rejection means that the recovery has ended or advanced. The next turn sees that.
             Ok(_) | Err(ControlError::Rejected(_)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -158,7 +160,7 @@ impl RecoveryDriver {
         Ok(Next::Again)
     }
 
-    /// Something worth a line of the report, each once.
+    /// Adds a line to the recovery's timeline, unless it is already there.
     async fn tell(&mut self, recovery: &Recovery, text: String) -> Result<(), ControlError> {
         if self.failed(&text) > 1 || recovery.timeline.iter().any(|told| told.text == text) {
             return Ok(());
@@ -166,7 +168,7 @@ impl RecoveryDriver {
         self.commit_recovery(RecoveryEntry::Told { attempt: recovery.attempt, text }).await
     }
 
-    /// One order, bounded as each task is.
+    /// Runs a task on a node's host, within the task's own time limit.
     async fn order(&self, spec: &ClusterSpec, node: &str, task: Task) -> Result<String, TaskError> {
         let progress = ProgressSender::to_log();
         let step = Step {
@@ -179,9 +181,9 @@ impl RecoveryDriver {
         step.order(node, task).await
     }
 
-    /// Hosts whose agents answer now, and of the others why not.
+    /// For each host, whether its agent is reachable, or the reason why not.
     async fn answering(&self, spec: &ClusterSpec) -> BTreeMap<String, Result<(), String>> {
-        // An observation waits for a member list, which times out without a quorum.
+        // Skip polling: it would wait for a member list, which times out without a quorum.
         if self.cluster.group.is_none() {
             return [(self.cluster.host.name().unwrap_or_default().to_owned(), Ok(()))].into();
         }
@@ -190,7 +192,7 @@ impl RecoveryDriver {
         answers.into_iter().map(answer).collect()
     }
 
-    /// The voters among these whose hosts answer: member and node.
+    /// The member IDs and node names of the `wanted` voters on reachable hosts.
     fn reachable<'a>(
         recovery: &'a Recovery,
         answering: &BTreeMap<String, Result<(), String>>,
@@ -202,7 +204,7 @@ impl RecoveryDriver {
         voters.map(|(member, asked)| (*member, asked.node.as_str())).collect()
     }
 
-    /// The same attempt as it is on record now; nothing if it is over.
+    /// The latest committed state of the same attempt, or `None` if it has ended.
     fn renewed(&self, recovery: &Recovery) -> Option<Recovery> {
         let state = self.cluster.control.state();
         state.recovery.clone().filter(|it| it.attempt == recovery.attempt)

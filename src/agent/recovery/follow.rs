@@ -8,12 +8,13 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{cluster::Cluster, hosts, progress::ProgressSender};
 
-/// Between two looks at how far it is.
+/// Poll interval.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// So many times in a row the agent of a host must have been silent before it is not waited for.
+/// After this many consecutive polls, the client stops waiting for an unreachable host.
 const LOOKS: u32 = 20;
 
-/// Tells each line of the timeline once, until every node is healthy or only hosts that do not answer are missing.
+/// Sends each line of the timeline once. Returns when all nodes on reachable hosts are healthy, the
+/// recovery is aborted, or the timeout expires.
 pub(super) async fn follow(
     cluster: &Cluster,
     id: u64,
@@ -56,19 +57,19 @@ pub(super) async fn follow(
     }
 }
 
-/// How far the new lineage serves.
+/// The health of the recovered cluster, with the final line for the client.
 enum Served {
     NotYet,
-    /// Every node of the spec is healthy.
+    /// Every node that should be running is a healthy voter.
     ByAll(String),
-    /// All are whose hosts answer.
+    /// Only nodes on unreachable hosts are missing.
     Without(String),
 }
 
 async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     let Ok(Some(spec)) = cluster.spec() else { return Served::NotYet };
     let observation = hosts::observe(cluster, &spec).await;
-    // Not by the list of members: a backup may bring users with it, of whom the manager is none.
+    // Do not rely on the member list: a restored backup may have users that exclude the manager.
     if !observation.nodes.iter().any(plan::NodeObservation::is_healthy) {
         return Served::NotYet;
     }

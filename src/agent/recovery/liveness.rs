@@ -16,17 +16,18 @@ use crate::{
     recovery::{error::RecoveryError, preview::Preview},
 };
 
-/// Longest wait for a host that is said to be off.
+/// Request timeout for probing a member.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Takes the word of a person, or of the fence program, that these hosts are off for good: refused for one that answers.
+/// Accepts the claim of an operator or of the fence program that `hosts` are permanently off,
+/// unless one of them responds.
 pub(crate) async fn confirm(
     cluster: &Cluster,
     spec: &ClusterSpec,
     preview: Preview,
     hosts: &[String],
 ) -> Result<Preview, RecoveryError> {
-    // All at once: each look waits for an answer that does not come.
+    // Probe concurrently, because each probe of a dead host runs into its timeout.
     let looks = hosts.iter().map(|host| sign_of_life(cluster, spec, &preview, host));
     if let Some(answers) = join_all(looks).await.into_iter().flatten().next() {
         return Err(RecoveryError::HostIsUp(answers));
@@ -34,7 +35,7 @@ pub(crate) async fn confirm(
     Ok(hosts.iter().fold(preview, |preview, host| preview.without(host)))
 }
 
-/// How a host that is said to be off answers, if it does.
+/// Describes how a host responds, if it does.
 async fn sign_of_life(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -44,7 +45,7 @@ async fn sign_of_life(
     if cluster.group.is_none() {
         return Some(format!("{host} is this machine"));
     }
-    // Its agent leaves the others, so it must be off even if no voter is there.
+    // The host's agent will be removed from the group, so it must be off even if it has no voter.
     if cluster.host.name() == Some(host) {
         return Some(format!("the agent that handles this request runs on {host}"));
     }
@@ -70,8 +71,8 @@ async fn sign_of_life(
     at_agent.or_else(|| at_voters.into_iter().flatten().next())
 }
 
-/// The first peer URL of a voter at which a machine answers (R1): a node serves it without a quorum too. A refused connection is an
-/// answer: whoever refuses it is not off.
+/// The first peer address of a voter at which a machine responds (R1). A node serves its peer port
+/// even without a quorum. A refused connection also shows that the machine is on.
 async fn answering(asked: &Asked) -> Option<String> {
     let authority = |url: &String| Some(url.parse::<Uri>().ok()?.authority()?.to_string());
     let addresses = asked.peer_urls.iter().filter_map(authority);
@@ -79,7 +80,7 @@ async fn answering(asked: &Asked) -> Option<String> {
     join_all(tries).await.into_iter().flatten().next()
 }
 
-/// Whether that very member answers where clients are told to go, which may be another network.
+/// Whether this member answers at its client URLs, which may be on another network.
 async fn serves(cluster: &Cluster, spec: &ClusterSpec, node: &str, member: MemberId) -> bool {
     let state = cluster.control.state();
     let (Some(node), Some(lineage)) = (spec.node(node), state.lineage()) else { return false };

@@ -9,10 +9,10 @@ use control::{
 use lineage::Loss;
 use serde::Serialize;
 
-/// The writes of the old lineage, by what became of them.
+/// The fate of the old cluster's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct Outcome {
-    /// The new lineage has every write up to this revision.
+    /// The recovered cluster has every write up to this revision.
     pub(crate) recovered_revision: i64,
     /// The latest of these revisions whose time is known.
     pub(crate) recovered_time: Option<Dated>,
@@ -30,7 +30,8 @@ pub(crate) struct Revisions {
 }
 
 impl Outcome {
-    /// `None` before the new lineage is opened, and for a recovery from a snapshot file, whose revisions may be of any epoch.
+    /// `None` before the new generation is committed, and for a recovery from a snapshot file,
+    /// whose revisions may be of any epoch.
     pub(crate) fn of(recovery: &Recovery) -> Option<Self> {
         if !matches!(recovery.phase, Phase::Opened | Phase::Closed) {
             return None;

@@ -37,7 +37,8 @@ pub(crate) struct Outlook {
 }
 
 impl Outlook {
-    /// From listings and from the seed's high-water mark, which may be a second old. Only the recovery itself reads the files.
+    /// Estimates from the listings and from the seed's high-water mark, which may be a second old.
+    /// Only the recovery itself reads the files.
     pub(crate) async fn of_look(
         cluster: &Cluster,
         preview: &Preview,
@@ -72,7 +73,7 @@ impl Outlook {
         }
     }
 
-    /// As a recovery has found it.
+    /// The findings that a recovery has recorded.
     pub(crate) fn of(recovery: &Recovery) -> Self {
         let Some(salvage) = &recovery.salvage else { return Self::default() };
         Self {

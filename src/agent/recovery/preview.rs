@@ -1,5 +1,6 @@
-//! What the hosts would tell if they were fenced now, and whether their disks have room for a recovery. Nothing is stopped, promised or
-//! written: it is for a person, and to see whether a recovery is worth its fences. It decides nothing.
+//! Collects the reports that the voters would give if they were fenced now, and checks the hosts'
+//! disk space. Nothing is stopped or written. The preview only decides whether to start a recovery;
+//! the recovery collects its own evidence.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,22 +20,22 @@ use crate::{
 
 const MIB: u64 = 1024 * 1024;
 
-/// What all hosts would tell.
+/// The provisional evidence of all voters.
 #[derive(Debug, Clone)]
 pub(crate) struct Preview {
     pub(crate) question: RecoveryRequest,
     pub(crate) attempt: Attempt,
     pub(crate) words: BTreeMap<MemberId, VoterReport>,
-    /// Voters whose process runs.
+    /// The voters whose process is running.
     pub(crate) running: Vec<MemberId>,
-    /// What the largest store takes, or the backup if that is larger.
+    /// The size of the largest database, or of the backup if that is larger.
     pub(crate) store_bytes: u64,
-    /// Above all epochs that anybody told of, and all that are on record.
+    /// An epoch above every reported or recorded one.
     pub(crate) next_epoch: Epoch,
 }
 
 impl Preview {
-    /// With the voters of a host counted as gone: it is off for good.
+    /// Counts the voters on `host` as permanently lost.
     pub(crate) fn without(mut self, host: &str) -> Self {
         let voters = self.question.voters.iter().filter(|(_, asked)| asked.host == host);
         for member in voters.map(|(member, _)| *member) {
@@ -47,10 +48,10 @@ impl Preview {
         self
     }
 
-    /// With a backup on a host, if one is named or any is wanted.
+    /// Adds the snapshot, if the request names one or is a restore.
     ///
     /// # Errors
-    /// No voter is there, so none can be made of it.
+    /// The snapshot's host has no voter.
     pub(crate) fn with_snapshot(mut self, snapshot: Snapshot<'_>) -> Result<Self, RecoveryError> {
         let Snapshot { host, path, restores, bytes } = snapshot;
         if path.is_empty() && !restores {
@@ -73,23 +74,22 @@ impl Preview {
     }
 }
 
-/// A backup on a voter's host, for the place of the logs.
+/// A snapshot file on a voter's host, to recover from instead of a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Snapshot<'a> {
-    /// The host.
     pub(crate) host: &'a str,
-    /// Its file there; empty if it is not unpacked yet.
+    /// The path on that host; empty if the backup is not unpacked yet.
     pub(crate) path: &'a str,
-    /// Whether it is wanted however whole the logs are.
+    /// Whether to use the snapshot even if intact logs exist.
     pub(crate) restores: bool,
-    /// What it takes, if that is known.
+    /// The size, or 0 if it is unknown.
     pub(crate) bytes: u64,
 }
 
-/// Asks the agents of all voters' hosts at once; each answer is bounded.
+/// Polls the agents on all voters' hosts concurrently, each with a timeout.
 ///
 /// # Errors
-/// If there is nothing to recover.
+/// There is no cluster to recover.
 pub(crate) async fn ask_all_hosts(
     cluster: &Arc<Cluster>,
     spec: &ClusterSpec,
@@ -155,8 +155,8 @@ async fn ask_host(
     group.peers.witness(Target { host, address: &address }, number).await
 }
 
-/// Voters whose hosts answer and cannot put the old data away or build the new, and why. `image_bytes`: no less than the
-/// image will have.
+/// The voters whose hosts cannot archive the old data or build the new directory, with the reasons.
+/// `image_bytes` is an upper bound for the image's size.
 pub(crate) fn obstacles(
     question: &RecoveryRequest,
     image_bytes: u64,
@@ -167,7 +167,7 @@ pub(crate) fn obstacles(
         let away =
             storage.hindrance.as_ref().map(|why| format!("its data cannot be archived: {why}"));
         let full = || {
-            // All members of a host are built at once, most often on one disk.
+            // All members of a host are built concurrently, usually on one disk.
             let beside = question.voters.values().filter(|it| it.host == asked.host).count();
             let bytes = image_bytes.saturating_mul(u64::try_from(beside).unwrap_or(u64::MAX));
             let needed = rebuild_bytes(bytes);

@@ -1,4 +1,5 @@
-//! Whether the cluster can go back to a backup now: asked before a node is stopped, and before a backup is unpacked.
+//! Checks whether the whole cluster can be restored from a backup now. The checks run before the
+//! backup is unpacked and before any node is stopped.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,15 +18,15 @@ use crate::{
     },
 };
 
-/// How long a change that is under way is waited for.
+/// How long to wait for a change in progress.
 const SETTLED_MAX: Duration = Duration::from_secs(30);
 
-/// The version that every agent must understand.
+/// The control entry version that every agent must support.
 pub(crate) const fn entry_version(restores: bool) -> u32 {
     if restores { RESTORE_VERSION } else { RECOVERY_VERSION }
 }
 
-/// Why not, as far as a look without fences tells.
+/// The reason why the preview rules out a restore, if it does.
 pub(crate) fn refusal(view: &View) -> Option<String> {
     if view.verdict == Conclusion::Choose {
         return None;
@@ -52,10 +53,11 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     Some(Vec::from_iter(reasons).join("; "))
 }
 
-/// Waits for a change of the cluster that is under way: the new lineage begins with the members that are on record.
+/// Waits for a change in progress to finish, because the restored cluster starts with the recorded
+/// members. A cluster without a quorum is not waited for.
 ///
 /// # Errors
-/// It is not over. A cluster that does not serve is not waited for.
+/// The change did not finish in time.
 pub(crate) async fn await_settled(
     cluster: &Cluster,
     observation: &Observation,
@@ -79,7 +81,7 @@ mod tests {
     use crate::recovery::view::VoterView;
 
     #[test]
-    fn what_is_in_the_way_of_a_restore_is_told_with_its_remedy() {
+    fn a_refused_restore_names_the_cause_and_the_remedy() {
         let voter = |class| VoterView {
             node: "n1".to_owned(),
             host: "h1".to_owned(),

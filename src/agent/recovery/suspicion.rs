@@ -1,5 +1,5 @@
-//! Whether the cluster is beyond its own cure, as far as a look without fences can tell, and whether it may recover itself.
-//! Pure: facts in, words out.
+//! Pure functions that decide, from an ordinary observation, whether the quorum appears permanently
+//! lost, and whether the spec allows an automatic repair now.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use plan::{DataDir, Fact, Observation, Process};
 use spec::{RecoveryMode, RecoverySpec};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Pause after an attempt of the cluster's own that came to nothing; it doubles with each.
+/// Initial delay after an aborted automatic recovery. It doubles each time.
 const ABORTED_PAUSE: Duration = Duration::from_secs(30);
 
 const BY_HAND: &str = "run `etcd-manager recover` to recover manually";
@@ -40,21 +40,22 @@ pub(crate) enum PolicyRefusal {
     BackingOff { id: u64, reason: String },
 }
 
-/// Why a quorum cannot come back by restarts.
+/// The reason why restarts cannot restore the quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Grounds {
-    /// Voters whose data is gone or damaged, and which do not run.
+    /// The voters that are not running and whose data is missing or damaged.
     pub(crate) lost: Vec<String>,
-    /// Voters whose hosts do not answer: nothing is known of them.
+    /// The voters on unreachable hosts.
     pub(crate) silent: Vec<String>,
-    /// All voters.
+    /// The total number of voters.
     pub(crate) voters: usize,
-    /// Whether the silent ones could still make a quorum with the rest: then it depends on what becomes of their hosts.
+    /// Whether the unreachable voters could still form a quorum with the intact ones.
     pub(crate) depends_on_silent: bool,
 }
 
-/// The grounds, if the intact logs of all others would be no quorum (even if each of them came back, or unless silent hosts do),
-/// and most voters' agents answer. A voter that runs, or may, is not lost whatever lies in its dir.
+/// Returns the grounds if some voter has lost its data, the reachable intact voters are no quorum,
+/// and the agents of a majority are reachable. A voter that may be running never counts as lost,
+/// whatever its directory holds.
 pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Grounds> {
     if observation.members.known().is_some() {
         return None;
@@ -76,14 +77,15 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
     let quorum = voters.len() / 2 + 1;
     let rest = voters.len() - lost.len();
     let depends_on_silent = rest >= quorum;
-    // What is only silent is an outage, and no loss.
+    // Unreachable hosts alone are an outage, not a loss.
     let is_beyond = !lost.is_empty() && rest - silent.len() < quorum;
     let most_answer = voters.len() - silent.len() >= quorum;
     let voters = voters.len();
     (is_beyond && most_answer).then_some(Grounds { lost, silent, voters, depends_on_silent })
 }
 
-/// The nodes whose data is lost or damaged and which do not run, while a quorum serves: members that can be replaced.
+/// The members that can be replaced: they are not running, their data is lost or damaged, and the
+/// cluster has a quorum.
 pub(crate) fn lost_beside_a_quorum(observation: &Observation) -> BTreeSet<String> {
     if observation.members.known().is_none() {
         return BTreeSet::new();
@@ -95,10 +97,8 @@ pub(crate) fn lost_beside_a_quorum(observation: &Observation) -> BTreeSet<String
     lost.map(|node| node.name.clone()).collect()
 }
 
-/// Whether this member may be replaced by itself now (R16): a disk that takes its data again and again is a person's case.
-///
-/// # Errors
-/// Why not.
+/// Checks the daily limit for replacing a member automatically (R16). A disk that keeps losing data
+/// needs an operator.
 pub(crate) fn may_replace(
     spec: &RecoverySpec,
     past: &[Replacement],
@@ -113,8 +113,9 @@ pub(crate) fn may_replace(
     Err(PolicyRefusal::DailyReplacements { node: node.to_owned(), count: recent })
 }
 
-/// Whether a host with `here` of the voters can have missed no recovery, though `silent` voters elsewhere were not heard: each quorum that
-/// it could make an old lineage go on with has one that was.
+/// Whether a host with `here` voters may start them although `silent` other voters are unconfirmed.
+/// It may if the two together are no quorum: every quorum of the old cluster then includes a host
+/// that would know of a recovery.
 pub(crate) const fn misses_nothing(voters: usize, here: usize, silent: usize) -> bool {
     silent == 0 || here + silent < voters / 2 + 1
 }
@@ -145,10 +146,7 @@ impl std::fmt::Display for Grounds {
     }
 }
 
-/// Whether the cluster may recover itself now (R16).
-///
-/// # Errors
-/// Why not, and who may.
+/// Checks the mode and the rate limits for starting an automatic recovery (R16).
 pub(crate) fn may_begin(
     spec: &RecoverySpec,
     past: &[Recovery],

@@ -1,4 +1,5 @@
-//! When the cluster suspects that it is beyond its own cure, and when it may recover itself.
+//! Tests of the detection of a lost quorum, the limits on automatic recovery, and the reported
+//! loss.
 
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ fn silence(scene: &mut Scene, node: &str) {
 }
 
 #[test]
-fn only_lost_data_of_so_many_that_no_quorum_is_left_is_a_disaster() {
+fn recovery_is_suspected_only_when_the_intact_logs_are_no_quorum() {
     let mut scene = without_quorum(3);
     scene.down("n1", "it was killed");
     scene.down("n2", "it was killed");
@@ -63,9 +64,9 @@ fn only_lost_data_of_so_many_that_no_quorum_is_left_is_a_disaster() {
     assert_eq!(grounds(&names(3), &scene.observation), None, "a quorum answers");
 }
 
-/// R1, R8: a host that is silent may be running.
+/// R1, R8: an unreachable host may be running.
 #[test]
-fn silence_is_no_loss_and_most_agents_must_answer() {
+fn unreachable_voters_are_not_lost_and_most_agents_must_be_reachable() {
     let mut scene = without_quorum(3);
     silence(&mut scene, "n1");
     silence(&mut scene, "n2");
@@ -82,7 +83,7 @@ fn silence_is_no_loss_and_most_agents_must_answer() {
 }
 
 #[test]
-fn a_lost_disk_beside_a_silent_host_hangs_on_that_host() {
+fn a_lost_disk_and_an_unreachable_host_leave_the_quorum_to_that_host() {
     let mut scene = without_quorum(3);
     silence(&mut scene, "n1");
     assert_eq!(grounds(&names(3), &scene.observation), None, "two logs are a quorum");
@@ -93,7 +94,7 @@ fn a_lost_disk_beside_a_silent_host_hangs_on_that_host() {
 }
 
 #[test]
-fn a_member_that_runs_is_not_lost_whatever_lies_in_its_dir() {
+fn a_running_member_is_never_counted_as_lost() {
     let mut scene = without_quorum(3);
     for node in &mut scene.observation.nodes {
         node.data_dir = Fact::Known(DataDir::Emptied);
@@ -113,9 +114,9 @@ fn spec(mode: RecoveryMode) -> RecoverySpec {
     }
 }
 
-/// Decision 8: of three all must have been heard, of five three others.
+/// Decision 8: with three voters both others must confirm; with five, three others.
 #[test]
-fn after_a_boot_so_many_others_rule_a_missed_recovery_out() {
+fn the_boot_check_needs_a_confirmation_in_every_quorum() {
     let heard = |voters, others| misses_nothing(voters, 1, voters - 1 - others);
     assert!(heard(3, 2) && !heard(3, 1));
     assert!(heard(5, 3) && !heard(5, 2));
@@ -123,7 +124,7 @@ fn after_a_boot_so_many_others_rule_a_missed_recovery_out() {
 }
 
 #[test]
-fn a_member_that_loses_its_data_again_and_again_is_a_persons_case_r16() {
+fn automatic_replacements_have_a_daily_limit_r16() {
     let spec = spec(RecoveryMode::Auto);
     let day = 24 * 60 * 60 * 1000;
     let replaced = |node: &str, at_ms| Replacement { node: node.to_owned(), at_ms };
@@ -167,7 +168,7 @@ const HOUR: u64 = 3_600_000;
 
 /// R16
 #[test]
-fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
+fn automatic_recovery_obeys_the_mode_and_the_rate_limits() {
     let auto = spec(RecoveryMode::Auto);
     assert_eq!(may_begin(&auto, &[], HOUR), Ok(()));
     for policy in [RecoveryMode::Ask, RecoveryMode::Off] {
@@ -186,7 +187,7 @@ fn a_cluster_recovers_itself_only_where_it_may_and_not_again_and_again() {
 }
 
 #[test]
-fn attempts_that_came_to_nothing_are_made_again_ever_more_rarely() {
+fn aborted_recoveries_are_retried_with_back_off() {
     let auto = spec(RecoveryMode::Auto);
     let vain = |id: u64| past(id, Phase::Aborted, HOUR, false);
     let waits = |count: u64, later_s: u64| {
@@ -333,9 +334,9 @@ fn a_cluster_of_stock_etcd_gets_no_advice_that_cannot_work() {
     assert!(view.unblocked_by.is_empty());
 }
 
-/// Before a node is stopped, and with the node whose disk it is.
+/// The preview names each affected node before any node is stopped.
 #[test]
-fn a_disk_without_room_or_whose_data_cannot_be_put_away_is_named() {
+fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
     const BYTES: u64 = 50 << 20;
     let mut scene = without_quorum(5);
     let asked = |host: &str, number: u64| {

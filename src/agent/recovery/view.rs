@@ -1,4 +1,5 @@
-//! What a person is shown of evidence and of what follows from it: `recover --dry-run` and `report`. docs/recovery.md
+//! The recovery plan: the evidence and the conclusion from it. It is also the JSON document of
+//! `recover --dry-run`. `render` turns it into text.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -23,35 +24,32 @@ const SCHEMA: u32 = 1;
 pub(crate) const STOCK_ETCD: &str = "`recover` does not support stock etcd. Follow the manual \
     procedure in docs/recovery.md, section \"Stock etcd\"";
 
-/// The evidence and its consequence.
+/// The evidence and the conclusion.
 #[derive(Debug, Serialize)]
 pub(crate) struct View {
     /// Version of this document.
     pub(crate) schema: u32,
     /// UUID of the cluster.
     pub(crate) cluster: String,
-    /// Epoch of the lineage that would be replaced.
+    /// The epoch that the recovery would replace.
     pub(crate) replaces: u64,
-    /// Each voter.
     pub(crate) voters: Vec<VoterView>,
-    /// Every configuration that may be in force.
+    /// Every voter set that may be the current one.
     pub(crate) configurations: Vec<ConfigurationView>,
     pub(crate) verdict: Conclusion,
-    /// Node whose log the new lineage would begin with.
+    /// The node whose log the recovery would keep.
     pub(crate) seed: Option<String>,
-    /// The snapshot file in the place of a log.
+    /// The snapshot file that the recovery would use instead of a log.
     pub(crate) snapshot: Option<String>,
-    /// The index at which that log ends.
+    /// The last index of the seed's log.
     pub(crate) seed_end: Option<u64>,
-    /// What may be lost.
     pub(crate) loss: Option<LossView>,
-    /// What forbids it.
+    /// The conditions that block a recovery.
     pub(crate) missing: Vec<String>,
-    /// Nodes that answer and could not be built anew, and why: they join later.
+    /// Reachable nodes that cannot be rebuilt, with the reasons. They join later as new members.
     pub(crate) left_out: Vec<String>,
-    /// Each line by itself would end the waiting.
+    /// Alternative actions, each of which would allow a recovery.
     pub(crate) unblocked_by: Vec<String>,
-    /// Backups and deltas.
     #[serde(flatten)]
     pub(crate) outlook: Outlook,
 }
@@ -108,42 +106,34 @@ impl VoterClass {
     }
 }
 
-/// One voter.
 #[derive(Debug, Serialize)]
 pub(crate) struct VoterView {
-    /// Its node.
     pub(crate) node: String,
-    /// Its host.
     pub(crate) host: String,
-    /// Its id.
+    /// The member ID.
     pub(crate) member: String,
     pub(crate) class: VoterClass,
-    /// Why.
+    /// The reason for the class.
     pub(crate) reason: String,
-    /// Whether its process runs.
     pub(crate) runs: bool,
-    /// How far it may have acknowledged, by its record.
+    /// The highest index that the voter may have acknowledged, according to its member record.
     pub(crate) reserved: Option<u64>,
 }
 
-/// What may be lost of what was acknowledged.
+/// The possible loss of acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossView {
-    /// How well it is known.
     pub(crate) kind: LossKind,
-    /// The most log entries; none if no bound is known.
+    /// An upper bound in log entries, or `None` if there is none.
     pub entries: Option<u64>,
 }
 
-/// How well a loss is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LossKind {
-    /// Nothing is lost.
     None,
-    /// A bound, not a count.
+    /// An upper bound, not a count.
     AtMost,
-    /// No bound.
     Unknown,
 }
 
@@ -168,23 +158,24 @@ impl fmt::Display for LossView {
     }
 }
 
-/// One configuration that may be in force.
+/// A voter set that may be the current one.
 #[derive(Debug, Serialize)]
 pub(crate) struct ConfigurationView {
-    /// The log entry that makes it.
+    /// The index of the log entry that established it.
     pub(crate) index: u64,
-    /// Its voters, by node where that is known.
+    /// Node names, or member IDs where the node is unknown.
     pub(crate) voters: Vec<String>,
-    /// Whether the voters that may run could form no quorum.
+    /// Whether the voters that may still run are too few for a quorum.
     pub(crate) blocked: bool,
-    /// Whether no newer configuration can have come unseen.
+    /// Whether no later voter set can have been missed.
     pub(crate) witnessed: bool,
-    /// By what right it may be decided: `majority`, `nobody-else`, or by none.
+    /// Which agents can approve a recovery: `majority`, `nobody-else` (all that are not lost), or
+    /// none.
     pub(crate) authority: Option<Authority>,
 }
 
 impl View {
-    /// Of a look without fences, at the evidence and at the nodes themselves.
+    /// Builds the plan from a preview and a current observation.
     pub(crate) fn of_look(preview: &Preview, observation: &Observation) -> Self {
         let Preview { question, attempt, words, running, .. } = preview;
         let mut view = Self::new(question, &evidence(question, *attempt, words.clone()), running);
@@ -197,7 +188,7 @@ impl View {
         }
         for (member, why) in preview::obstacles(question, preview.store_bytes, observation) {
             let text = format!("{}: {why}", name(question, member));
-            // Who wants an earlier state can wait until all hosts can take it.
+            // A restore is not urgent, so it waits until every host can take part.
             if question.restores() || view.seed == Some(name(question, member)) {
                 view.verdict = Conclusion::Wait;
                 view.missing.push(text);
@@ -208,7 +199,7 @@ impl View {
         view
     }
 
-    /// Of what a recovery has gathered.
+    /// Builds the view from the evidence that a recovery has recorded.
     pub(crate) fn of(recovery: &Recovery) -> Self {
         let view = Self::new(&recovery.question, &recovery.evidence(), &[]);
         Self { outlook: Outlook::of(recovery), ..view }
@@ -275,7 +266,7 @@ impl View {
         view
     }
 
-    /// What follows.
+    /// Sets the verdict and the fields that depend on it.
     fn conclude(&mut self, question: &RecoveryRequest, evidence: &Evidence) {
         let name = |member: MemberId| name(question, member);
         if let Some((snapshot, _)) = question.begins_with_snapshot(evidence) {
@@ -326,7 +317,7 @@ pub(super) fn name(question: &RecoveryRequest, member: MemberId) -> String {
     asked.map_or_else(|| format!("member {member}"), |asked| asked.node.clone())
 }
 
-/// With names in the place of ids.
+/// Replaces the member IDs in `text` with node names.
 fn named(question: &RecoveryRequest, text: &str) -> String {
     question.voters.iter().fold(text.to_owned(), |text, (member, asked)| {
         text.replace(&member.to_string(), &asked.node)

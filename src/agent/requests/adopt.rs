@@ -1,4 +1,5 @@
-//! Takes over a cluster that ran before there was a manager: its members stay what they are, and its processes go on.
+//! Adopts a running cluster that the manager did not create, or releases one. Its members and
+//! processes are unchanged.
 
 mod identity;
 
@@ -59,11 +60,8 @@ pub(crate) enum AdoptError {
     Commit(#[from] ControlError),
 }
 
-/// Records the cluster as this manager's, if the spec names its members as they are. Nothing is recorded if that was done before, or if
-/// this is only a look.
-///
-/// # Errors
-/// All that is in the way.
+/// Records the cluster as managed, provided that the spec lists exactly its members. Records
+/// nothing in a dry run, or if the cluster is already adopted.
 pub(crate) async fn record(
     cluster: &Cluster,
     loaded: &Loaded,
@@ -127,15 +125,13 @@ fn check_start(
     obstacle.map_or(Ok(()), |kind| Err(AdoptError::CannotStart(plan.notes_of(kind))))
 }
 
-/// The cluster is kept without this manager again: its processes run on, and each host puts back what started them at boot.
-///
-/// # Errors
-/// Why it must not be.
+/// Stops managing the cluster. Its processes keep running, and each host restores what started them
+/// at boot.
 pub(crate) async fn release(cluster: &Cluster) -> Result<(), AdoptError> {
     let state = cluster.control.state();
     let last = state.destroyed.as_ref().filter(|last| last.is_released && state.lineage.is_none());
     let entry = if let Some(last) = last {
-        // Each host tries again with what it could not put back.
+        // A repeated release makes each host retry what it could not restore.
         Entry::happened(format!("restoring the previous startup configuration of {}", last.cluster))
     } else {
         let spec = cluster.spec().map_err(AdoptError::Spec)?.ok_or(AdoptError::NothingToRelease)?;
@@ -145,13 +141,13 @@ pub(crate) async fn release(cluster: &Cluster) -> Result<(), AdoptError> {
     Ok(())
 }
 
-/// The highest epoch that was used here.
+/// The highest epoch that these agents have used.
 fn epoch_before(state: &ControlState) -> Epoch {
     let destroyed = state.destroyed.as_ref().map_or(0, |destroyed| destroyed.epoch);
     Epoch::new(destroyed.max(state.recovery_epoch))
 }
 
-/// What the nodes' data dirs hold.
+/// The cluster ID and the member IDs in the nodes' data directories.
 struct Held {
     id: ClusterId,
     nodes: BTreeMap<String, MemberId>,
@@ -202,7 +198,7 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptErro
     }
 }
 
-/// As a member of this host tells them.
+/// Fetches the member list from a member on this host.
 async fn members(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -219,7 +215,7 @@ async fn members(
     member.members.map_err(AdoptError::MemberList)
 }
 
-/// Whether the spec names exactly the members, each by its name.
+/// Checks that the spec and the member list agree on every name and ID.
 fn compare(held: &Held, members: &[Member]) -> Result<(), AdoptError> {
     let unnamed = members.iter().filter(|member| held.nodes.get(&member.name) != Some(&member.id));
     let unnamed = unnamed.map(|member| {

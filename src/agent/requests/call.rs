@@ -1,4 +1,4 @@
-//! The requests that change something, and where one comes from.
+//! The requests that change the cluster, and their origin.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use wire::agentpb::{
 
 use crate::progress::{FORWARDED, TELLS_INTERRUPTS};
 
-/// What a request may take if it does not say.
+/// The timeout of a request that sets none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
-/// A request that changes something.
+/// A request that changes the cluster.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
     Apply(ApplyRequest),
@@ -29,7 +29,7 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// Whether it does no harm if the agent that was lost had begun it.
+    /// Whether the request is safe to repeat after a failed leader may have started it.
     pub(crate) fn is_repeatable(&self) -> bool {
         matches!(
             self,
@@ -52,13 +52,13 @@ impl Call {
             Self::Restart(request) => request.timeout_ms,
             Self::Pause(request) => request.timeout_ms,
             Self::Recover(request) => request.timeout_ms,
-            // It takes as long as its calls do.
+            // Defragmentation is bounded by the timeouts of its own calls.
             Self::Defragment(_) => 0,
         };
         if timeout_ms == 0 { TIMEOUT_DEFAULT } else { Duration::from_millis(timeout_ms) }
     }
 
-    /// Source and text of the spec that comes with it.
+    /// The source path and the text of the request's spec, if it has one.
     pub(super) fn spec(&self) -> Option<(&str, &str)> {
         match self {
             Self::Apply(request) | Self::PrepareRestore(request) => {
@@ -70,13 +70,13 @@ impl Call {
     }
 }
 
-/// Where a request comes from.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Operator,
-    /// An agent has forwarded it, and tells when the operator interrupts.
+    /// A forwarding agent that reports an interrupt with a call.
     Agent,
-    /// An agent of an earlier build, which hangs up then.
+    /// An older forwarding agent, which reports an interrupt by disconnecting.
     EarlierAgent,
 }
 

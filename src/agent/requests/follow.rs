@@ -1,5 +1,5 @@
-//! Follows a request to its end, also when the agent that leads is gone before: the end is committed,
-//! and every agent sees it.
+//! Relays a request's progress to its client. If the leader agent fails first, the result is read
+//! from the committed state.
 
 use std::time::Duration;
 
@@ -17,48 +17,49 @@ use crate::{
     requests::{Call, Origin, RequestRouter},
 };
 
-/// Between two attempts to tell that a request is interrupted.
+/// Delay between attempts to report an interrupt.
 const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
-/// Before another agent is asked: agents that hold an election both say that the other leads.
+/// Delay before routing a request again. During an election, two agents may each name the other as
+/// leader.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
-/// What is told when nothing can be said of a request.
+/// The final line when the fate of a request is unknown.
 const LOST_BEFORE: &str = "lost contact with the leader agent before the request was recorded; check `etcd-manager \
      status`, then try again";
 
-/// A request that is forwarded.
+/// A request that is being relayed.
 #[derive(Debug)]
-pub(crate) struct Passage {
+pub(crate) struct Relayed {
     pub(crate) call: Call,
     pub(crate) from: Origin,
     pub(crate) deadline: Instant,
 }
 
-/// What became of the agent that leads.
+/// How the leader's stream ended.
 enum Passed {
-    /// It told the end.
+    /// The final line was relayed.
     Ended,
-    /// It does not lead any more, and put nothing on record: what it said.
+    /// The agent is no longer the leader and has committed nothing. Holds its final line.
     Astray(Progress),
-    /// It was lost; the number of the goal that it had begun, or 0.
+    /// The leader or the client disconnected. Holds the goal's number, or 0 if none was reported.
     Lost(u64),
 }
 
-/// Passes the lines of a request on to who asked, to the very last. Who hangs up interrupts it, unless it is another agent.
-/// While nothing is on record and another agent leads, that one is asked.
+/// Relays progress up to the final line. A client that disconnects interrupts the request, unless
+/// it is an agent. An uncommitted request is sent again to the next leader.
 pub(crate) async fn relay(
     router: RequestRouter,
     mut lines: ProgressStream,
     listener: mpsc::Sender<Progress>,
-    passage: Passage,
+    relayed: Relayed,
 ) {
-    let Passage { call, from, deadline } = passage;
+    let Relayed { call, from, deadline } = relayed;
     let goal = loop {
         let astray = match pass_lines(lines, &listener, from).await {
             Passed::Ended => return,
             Passed::Lost(0) if from == Origin::Operator && call.is_repeatable() => {
                 line(Kind::End, LOST_BEFORE.to_owned())
             }
-            Passed::Astray(said) => said,
+            Passed::Astray(last) => last,
             Passed::Lost(goal) => break goal,
         };
         if listener.is_closed() || Instant::now() >= deadline {
@@ -80,18 +81,18 @@ pub(crate) async fn relay(
         return interrupt(&router, goal, deadline).await;
     }
     let last = Progress { outcome: outcome.into(), goal, ..line(Kind::End, text) };
-    // Nobody listens any more: then nobody needs it.
+    // The send fails only if the client has disconnected.
     drop(listener.send(last).await);
 }
 
-/// Passes lines on until there are no more, or nobody listens.
+/// Relays lines until the stream ends or the client disconnects.
 async fn pass_lines(
     mut lines: ProgressStream,
     listener: &mpsc::Sender<Progress>,
     from: Origin,
 ) -> Passed {
     let (mut goal, mut is_heard) = (0, true);
-    // Before the goal has a number nobody could be told that it is interrupted.
+    // Keep reading until the goal's number is known, because an interrupt must name it.
     while is_heard || goal == 0 {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -114,7 +115,7 @@ async fn pass_lines(
     Passed::Lost(goal)
 }
 
-/// Tells whoever leads, until the goal is over.
+/// Reports an interrupt to the current leader, repeatedly, until the goal ends.
 async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
     let mut told = String::new();
     while Instant::now() < deadline {
@@ -135,7 +136,7 @@ async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
     }
 }
 
-/// What became of a goal whose agent is gone.
+/// Waits for the committed result of a goal whose leader has failed.
 async fn conclude(
     control: &Control,
     goal: u64,

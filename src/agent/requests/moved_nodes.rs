@@ -1,5 +1,5 @@
-//! Nodes that the spec wants elsewhere than where they were started: on another host, as new members there, or because their
-//! machine has got another name or address; or with their data in another place.
+//! Validates a spec that relocates nodes: to another machine as new members, to a new name of the
+//! same machine, or to other directories.
 
 use control::{ControlState, NodeRecord};
 use host::{Look, is_renewed};
@@ -16,9 +16,9 @@ use crate::{
     hosts::{Draft, observe_here},
 };
 
-/// The first version of control entries whose builds know a machine by its new name.
+/// The first control entry version that supports renaming a host.
 const NAMES_SINCE: u32 = 7;
-/// The first one whose builds move data.
+/// The first control entry version that supports moving data.
 const MOVES_SINCE: u32 = 5;
 
 /// A spec changes a node's host in a way that does not fit the machine there.
@@ -56,8 +56,7 @@ pub(crate) enum IdentifyError {
     Clone(CloneError),
 }
 
-/// The version of control entries whose builds know the keys of a spec and, where it wants a member's data in another place, can
-/// move it.
+/// The control entry version that a spec needs, for its keys and for any data move.
 pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
     let is_moved = |node: &NodeSpec| {
         let place = state.node(&node.name).and_then(NodeRecord::place);
@@ -67,11 +66,8 @@ pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
     if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
 }
 
-/// Whether each node that goes to another host begins there anew, or is on the same machine by another name: the member in its data dir
-/// cannot be in two places. Returns the version of control entries whose builds know of all that the spec asks for.
-///
-/// # Errors
-/// The first that is neither, and what to do.
+/// Checks that each node with a new host either becomes a new member or stays on the same machine.
+/// A member cannot exist on two machines. Returns the control entry version that the spec needs.
 pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, MoveError> {
     let state = cluster.control.state();
     let mut version = needed_version(&state, &loaded.spec);
@@ -84,7 +80,7 @@ pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, Mov
         match (is_new_member, is_same) {
             (false, Ok(true)) => version = version.max(NAMES_SINCE),
             (true, Ok(true)) => return Err(MoveError::SameMachine { node, host }),
-            // Whether a new member can begin there is the plan's to say.
+            // The planner checks whether a new member can be created there.
             (true, Ok(false) | Err(_)) => {}
             (false, Ok(false)) => return Err(MoveError::OtherMachine { node, before, host }),
             (false, Err(cause)) => {
@@ -95,7 +91,8 @@ pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, Mov
     Ok(version)
 }
 
-/// By the agent there, which is the one of the host before; where the group has noted its new name already, by the data of the node.
+/// Whether the node's new host is the machine `before`. Compares the agents' member IDs or, if the
+/// group has already recorded the new name, the node's data directory.
 async fn is_same_machine(
     cluster: &Cluster,
     before: &str,

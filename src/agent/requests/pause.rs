@@ -1,4 +1,5 @@
-//! `pause` and `resume`: decisions like others, so they hold on all hosts and outlive agents.
+//! Implements `pause` and `resume`. Both are control log entries, so they apply to all hosts and
+//! survive restarts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,11 +12,11 @@ use crate::{
     progress::{ProgressSender, ProgressStream, commit_failure, in_task},
 };
 
-/// How long an agent may take from raft's word that it leads to its first decision.
+/// How long a newly elected agent may take to start acting as leader.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
-/// Carries it out, here where the leading agent is, and tells how it goes.
+/// Pauses or resumes, and streams the progress. Runs on the leader agent.
 pub(crate) fn begin(
     cluster: &Arc<Cluster>,
     request: PauseRequest,
@@ -33,7 +34,7 @@ pub(crate) fn begin(
     })
 }
 
-/// Fails only if another agent leads.
+/// Fails only if this agent is no longer the leader.
 async fn carry_out(
     cluster: &Cluster,
     request: PauseRequest,
@@ -83,7 +84,7 @@ async fn carry_out(
     })
 }
 
-/// An agent that was started for this very call does not decide yet.
+/// Commits as leader, waiting briefly: an agent that was started for this request may not lead yet.
 pub(crate) async fn commit_soon(
     cluster: &Cluster,
     entry: Entry,

@@ -1,5 +1,5 @@
-//! The first apply without an operator: when the agents of all hosts of a spec have the same spec file
-//! (`spec` in their agent.toml) and no cluster yet, one of them applies it.
+//! Makes the first apply automatically, once the agents on all hosts have the same spec file
+//! (`spec` in `agent.toml`) and no spec was ever applied.
 
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use crate::{
     spec_watch::load_unwritten,
 };
 
-/// Pause between two looks at the other agents.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Another host is not known to have the same spec file.
@@ -30,11 +29,11 @@ enum Mismatch {
     Unreachable(String, PeerError),
 }
 
-/// Runs until a spec is on record, whoever put it there.
+/// Runs until any spec is committed.
 pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>) {
     let Some(path) = group.file.spec.clone() else { return };
     let mut told = String::new();
-    // What was destroyed is not formed anew by a file that was forgotten.
+    // The revision survives `destroy`, so a leftover file does not recreate the cluster.
     while router.cluster.control.state().spec_revision() == 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(Ok(loaded)) = load_unwritten(&path) else { continue };
@@ -60,8 +59,7 @@ pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>
     }
 }
 
-/// One agent acts, so that they do not hinder each other: the first host's, and once there is a group
-/// the one that leads.
+/// Only one agent acts: the one on the first host or, once the group exists, the leader.
 fn is_its_turn(router: &RequestRouter, group: &AgentGroup, loaded: &Loaded) -> bool {
     match router.cluster.control.leadership() {
         Leadership::NoGroup => {
@@ -89,14 +87,14 @@ async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), Mismatch
     join_all(calls).await.into_iter().collect()
 }
 
-/// To its end, and tells that: a request that nobody listens to is held. One that is refused is made again, for what is in the
-/// way may go.
+/// Applies the spec and returns the final line. Dropping the stream earlier would interrupt the
+/// request. The caller retries after a refusal.
 async fn apply(router: &RequestRouter, loaded: Loaded) -> String {
     let request = ApplyRequest {
         text: loaded.text,
         source: loaded.spec.source.to_string_lossy().into_owned(),
         timeout_ms: 0,
-        // Nothing was ever applied; whoever comes first wins.
+        // Succeeds only if no other apply came first.
         expect: Some(0),
         ..ApplyRequest::default()
     };

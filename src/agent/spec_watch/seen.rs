@@ -1,5 +1,5 @@
-//! What this agent saw of its host's spec file. Among several agents it is kept in the state dir, so that an edit made while
-//! the agent is down is one all the same.
+//! The last known state of this host's spec file. An agent in a group stores it in the state
+//! directory, to detect edits made while it was down.
 
 use std::path::{Path, PathBuf};
 
@@ -13,31 +13,31 @@ use crate::{
 };
 
 const VERSION: u32 = 1;
-/// A file that is open for writing for longer is worth a word in the status.
+/// A file that stays open for writing this long causes a warning in `status`.
 const OPEN_LONG: Duration = Duration::from_secs(10);
 
-/// What was seen.
+/// The last known state of the spec file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     version: u32,
     file: PathBuf,
-    /// Digest of its content. A touch that leaves it as it is, is no edit.
+    /// The digest of the content. A write that leaves it unchanged is not an edit.
     digest: Option<String>,
-    /// The last revision that it was the same as.
+    /// The last spec revision that the file matched.
     base: Option<Base>,
-    /// Since when somebody has it open for writing.
+    /// Since when the file has been open for writing.
     #[serde(skip)]
     open_since: Option<Instant>,
-    /// The last edit that takes members out, and since when it is there.
+    /// The digest of the pending edit that removes members, and when it was first seen.
     #[serde(skip)]
     removal: Option<(String, Instant)>,
-    /// The last edit whose plan is in the log.
+    /// The digest of the last edit whose plan was logged.
     #[serde(skip)]
     shown: Option<String>,
 }
 
-/// A revision of the spec. An edit of a file that was never brought up to the newest one would undo what was applied
-/// elsewhere.
+/// The spec revision on which edits are based. An edit of an older revision would undo changes that
+/// were applied elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Base {
     revision: u64,
@@ -45,8 +45,8 @@ struct Base {
 }
 
 impl Seen {
-    /// As it was left. Else an embedded agent's file is what was applied last, and an agent among others takes it as it
-    /// finds it: it may be an old one.
+    /// Loads the stored state. Without one, an embedded agent assumes that the file holds the
+    /// applied spec. An agent in a group reads the file, which may be outdated.
     pub(crate) fn begin(cluster: &Cluster, file: &Path) -> Self {
         let state = cluster.control.state();
         let digest = match &cluster.group {
@@ -68,21 +68,21 @@ impl Seen {
             found.keep(cluster);
             return found;
         };
-        // An edit that was not applied is looked at again.
+        // Process an unapplied edit again.
         if !seen.note_applied(cluster) && !seen.is_as_before() {
             seen.digest = None;
         }
         seen
     }
 
-    /// What the file says could not be taken: it is an edit again at the next look.
+    /// Makes the current content count as a new edit at the next check.
     pub(crate) fn forget(&mut self, cluster: &Cluster) {
         if self.digest.take().is_some() {
             self.keep(cluster);
         }
     }
 
-    /// Somebody has the file open for writing; what to say of it if that lasts.
+    /// Records that the file is open for writing. Returns a warning once that has lasted too long.
     pub(crate) fn note_open(&mut self, cluster: &Cluster) -> Option<String> {
         let file = self.file.display();
         let Some(since) = self.open_since else {
@@ -98,12 +98,12 @@ impl Seen {
              `fuser -v {file}` shows the process",
             since.elapsed().as_secs()
         );
-        // What is said of an edit in it is said again then.
+        // This warning replaces any about the edit, so process the edit again later.
         self.forget(cluster);
         Some(complaint)
     }
 
-    /// Whether an edit that takes members out was there for long enough.
+    /// Whether an edit that removes members has been unchanged for long enough.
     pub(crate) fn has_rested(&mut self, digest: &str) -> bool {
         match &self.removal {
             Some((known, since)) if known == digest => since.elapsed() >= REMOVAL_PAUSE,
@@ -114,12 +114,12 @@ impl Seen {
         }
     }
 
-    /// Another edit has come between, or the file cannot be read.
+    /// Restarts the wait before a removal, because the file has changed or cannot be read.
     pub(crate) fn forget_removal(&mut self) {
         self.removal = None;
     }
 
-    /// Whether the log does not have the plan of this edit yet.
+    /// Returns true once for each edit, so that its plan is logged once.
     pub(crate) fn is_unshown(&mut self, digest: &str) -> bool {
         self.shown.replace(digest.to_owned()).as_deref() != Some(digest)
     }
@@ -128,7 +128,8 @@ impl Seen {
         self.open_since = None;
     }
 
-    /// Whether the file was brought up to what is in force; a later edit counts as made from that revision.
+    /// Whether the file on disk now matches the committed spec. If so, later edits are based on
+    /// that revision.
     pub(crate) fn note_copy(&mut self, cluster: &Cluster) -> bool {
         let Some(Ok(loaded)) = load_unwritten(&self.file) else { return false };
         let is_copy = is_in_force(&cluster.control.state(), &loaded.digest);
@@ -139,9 +140,9 @@ impl Seen {
         is_copy
     }
 
-    /// Takes in what the file says now; whether that is something else than before.
+    /// Records the file's digest, and returns whether it has changed.
     pub(crate) fn note_content(&mut self, cluster: &Cluster, digest: &str) -> bool {
-        // What it said until now may have been applied meanwhile.
+        // The previous content may have been applied in the meantime.
         self.note_applied(cluster);
         if self.removal.as_ref().is_some_and(|(known, _)| known != digest) {
             self.forget_removal();
@@ -154,7 +155,8 @@ impl Seen {
         true
     }
 
-    /// Whether the file says what is in force; then its next edit is one of that revision.
+    /// Whether the recorded content is the committed spec. If so, later edits are based on that
+    /// revision.
     pub(crate) fn note_applied(&mut self, cluster: &Cluster) -> bool {
         let state = cluster.control.state();
         let Some(digest) = self.digest.as_ref().filter(|digest| is_in_force(&state, digest)) else {
@@ -168,12 +170,12 @@ impl Seen {
         true
     }
 
-    /// Whether an edit was taken back.
+    /// Whether the file is back at its base revision.
     pub(crate) fn is_as_before(&self) -> bool {
         self.base.as_ref().is_some_and(|base| Some(&base.digest) == self.digest.as_ref())
     }
 
-    /// The revision that an edit of it changes.
+    /// The spec revision on which edits of the file are based.
     pub(crate) fn revision(&self) -> Option<u64> {
         self.base.as_ref().map(|base| base.revision)
     }
@@ -192,7 +194,8 @@ impl Seen {
     }
 }
 
-/// What the last run of this agent left. Without it an edit of that time goes unnoticed, and nothing else.
+/// The state that the previous run stored. Losing it only hides edits made while the agent was
+/// down.
 fn kept(cluster: &Cluster) -> Option<Seen> {
     cluster.group.as_ref()?;
     let bytes = disk::read_checked(&*cluster.host.settings.disk, &path(cluster)).ok()??;

@@ -1,4 +1,6 @@
-//! Chosen: hosts accept, the image is made at the seed and built into a dir on each host, and the new lineage opened.
+//! Second phase of recovery. The hosts accept the chosen seed, the seed's host creates the image
+//! (the recovered database), and each host builds a data directory from it. The leader then commits
+//! the new cluster generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +17,13 @@ use tokio::time::Duration;
 
 use crate::recovery::driver::{Next, RecoveryDriver};
 
-/// After this without a new lineage the attempt is given up.
+/// Time limit for the whole phase.
 const BUILDING_MAX: Duration = Duration::from_secs(6 * 60 * 60);
-/// How long hosts that have promised are waited for to accept.
+/// How long to wait for the fenced hosts to accept the choice.
 const ACCEPTING_MAX: Duration = Duration::from_secs(60);
-/// How long the host of the seed may be silent: all nodes are stopped meanwhile.
+/// How long the seed's host may be unreachable. All nodes are stopped meanwhile.
 const SEED_MAX: Duration = Duration::from_secs(10 * 60);
-/// So often the image or a host's dir is tried.
+/// The number of attempts to create the image, or one host's data directory.
 const TRIES_MAX: u32 = 3;
 
 impl RecoveryDriver {
@@ -115,7 +117,8 @@ impl RecoveryDriver {
         Ok(())
     }
 
-    /// The image is made of the seed as it was chosen, or not at all.
+    /// Has the seed's host create the image. Aborts if the loss exceeds the limit or all attempts
+    /// fail.
     async fn make_image(
         &mut self,
         recovery: &Recovery,
@@ -161,7 +164,8 @@ impl RecoveryDriver {
         }
     }
 
-    /// On all hosts at once. One that fails too often is left out, and the others are built anew without it.
+    /// Builds the data directories on all hosts concurrently. A host that fails too often is left
+    /// out, and the others are rebuilt with the smaller membership.
     async fn stage_all(
         &mut self,
         recovery: &Recovery,
@@ -208,7 +212,7 @@ impl RecoveryDriver {
         Ok(next)
     }
 
-    /// OPEN: from here on the old lineage is over for good.
+    /// Commits the new cluster generation. After this, the old one can never run again.
     async fn open(
         &self,
         recovery: &Recovery,

@@ -1,4 +1,5 @@
-//! Gathering: nodes are stopped, hosts promise and tell, and it is decided on what they told.
+//! First phase of recovery. The leader fences each reachable voter, collects its log position and
+//! passes the evidence to `lineage::decide`.
 
 use base::{ErrorChain, MemberId};
 use control::{
@@ -16,9 +17,9 @@ use crate::recovery::{
     view::View,
 };
 
-/// How long a host that does not answer is waited for though it could be decided without it.
+/// How long to wait for an unreachable host, even if a decision is possible without it.
 const SILENCE: Duration = Duration::from_secs(3);
-/// After this the attempt is given up: nodes may run again.
+/// Time limit for the phase. After an abort, the nodes may run again.
 const GATHERING_MAX: Duration = Duration::from_secs(60);
 
 impl RecoveryDriver {
@@ -45,7 +46,7 @@ impl RecoveryDriver {
             return self.choose(&recovery, spec, choice, Loss::Unknown, false).await;
         }
         match decide(&evidence) {
-            // The old lineage is not barred yet.
+            // A restore must wait until enough voters are fenced.
             Verdict::Restart | Verdict::Choose { .. }
                 if recovery.question.restores() && self.lasted() < GATHERING_MAX =>
             {
@@ -79,7 +80,8 @@ impl RecoveryDriver {
         }
     }
 
-    /// FENCE to the hosts that answer and have not promised yet.
+    /// Fences the reachable voters that have not reported yet, and records why the others are
+    /// missing.
     async fn fence(&self, recovery: &Recovery, spec: &ClusterSpec) -> Result<(), ControlError> {
         let answering = self.answering(spec).await;
         let attempt = recovery.attempt;
@@ -114,7 +116,7 @@ impl RecoveryDriver {
         Ok(())
     }
 
-    /// CHOSEN, if so much may be lost.
+    /// Commits the choice of the seed, or aborts if the possible loss exceeds the limit.
     async fn choose(
         &self,
         recovery: &Recovery,

@@ -1,5 +1,5 @@
-//! Watches, while it leads and nobody wants anything, for what restarts cannot cure, and begins a recovery if the spec
-//! lets the cluster do so by itself.
+//! Detects a loss of quorum that restarts cannot repair, and starts a recovery if the spec allows
+//! automatic recovery. Runs on the leader agent while it has no goal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,39 +24,40 @@ use crate::{
     },
 };
 
-/// Between two looks while nothing changes.
+/// Poll interval while nothing changes.
 const IDLE: Duration = Duration::from_secs(5);
 /// For this long after a change, the lack of a quorum is watched closely.
 const ALERT: Duration = Duration::from_secs(10);
 /// Other work, which can take about this long without a quorum, is skipped so shortly before `after` ends.
 const IMMINENT: Duration = Duration::from_secs(1);
-/// After a longer pause between two looks it is not known what was so between.
+/// After a longer gap between two checks, a condition is not known to have lasted.
 pub(crate) const LOOK_GAP_MAX: Duration = Duration::from_secs(30);
 
-/// Since when there are grounds, and who was told of them.
+/// Tracks how long the [`Grounds`] for a recovery have lasted.
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     since: Option<Instant>,
-    /// Voters whose hosts do not answer, and since when.
+    /// The voters whose hosts are unreachable, and since when.
     silent: BTreeMap<String, Instant>,
     looked: Option<Instant>,
-    /// The applied index of the control log and this host's count of changes, before the last look. A node that exits changes one.
+    /// The applied index of the control log and this host's change count at the last check. The
+    /// exit of a node changes one of them.
     progress: (u64, u64),
-    /// When that last changed.
+    /// When `progress` last changed.
     changed: Option<Instant>,
-    /// Whether the last look found no quorum.
+    /// Whether the last check found no quorum.
     lacks_quorum: bool,
-    /// When `after` ends, if there are grounds and it has not yet.
+    /// When `[recovery] after` expires, while it is running.
     due: Option<Instant>,
     told: Option<String>,
-    /// Hosts that were switched off since they fell silent.
+    /// The hosts that were powered off since they became unreachable.
     pub(crate) off: BTreeSet<String>,
-    /// When hosts could not be switched off last, and why.
+    /// The time and the text of the fence program's last failure.
     pub(crate) fence_failed: Option<(Instant, String)>,
 }
 
 impl Monitor {
-    /// What was seen is over; what was told stays told.
+    /// Resets the timers, but remembers the last reported problem so that it is not repeated.
     fn forget(&mut self) {
         *self = Self {
             looked: self.looked,
@@ -75,7 +76,7 @@ impl Monitor {
         self.since.is_some() || self.lacks_quorum && is_recent
     }
 
-    /// Shortens the pause before the next look while it is alert.
+    /// Caps the delay before the next check while [`Self::is_alert`].
     pub(crate) fn sooner(&self, pause: Option<Duration>) -> Option<Duration> {
         if self.is_alert() {
             pause.map(|pause| pause.min(crate::recovery::driver::POLL_INTERVAL))
@@ -86,7 +87,7 @@ impl Monitor {
 }
 
 impl RecoveryDriver {
-    /// One look, if it is time; begins a recovery if it must be.
+    /// Checks the quorum if a check is due, and starts a recovery if one is needed and allowed.
     pub(crate) async fn watch_quorum(&mut self) -> Result<(), ControlError> {
         let state = self.cluster.control.state();
         let Ok(Some(spec)) = self.cluster.spec() else {
@@ -107,7 +108,7 @@ impl RecoveryDriver {
         if is_calm && self.monitor.looked.is_some_and(|looked| looked.elapsed() < IDLE) {
             return Ok(());
         }
-        // What was seen before something else took the time may be over since.
+        // After a gap in the checks, the loss is not known to have lasted.
         let is_continued =
             self.monitor.looked.is_some_and(|looked| looked.elapsed() < LOOK_GAP_MAX);
         if !is_continued {
@@ -124,7 +125,7 @@ impl RecoveryDriver {
             self.monitor.silent.entry(node.clone()).or_insert_with(Instant::now);
         }
         let since = *self.monitor.since.get_or_insert_with(Instant::now);
-        // A host that somebody reboots in the middle of it is none that is gone.
+        // Each unreachable host gets the full `after` period, because it may only be rebooting.
         let silent = self.monitor.silent.values().copied().filter(|_| grounds.depends_on_silent);
         let left = spec.recovery.after.saturating_sub(silent.fold(since, Instant::max).elapsed());
         self.monitor.due = (!left.is_zero()).then(|| Instant::now() + left.min(LOOK_GAP_MAX));
@@ -133,10 +134,10 @@ impl RecoveryDriver {
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         let done = match suspicion::may_begin(&spec.recovery, &state.recoveries, now) {
-            Ok(()) => self.begin_by_itself(&spec, &grounds).await,
+            Ok(()) => self.start_automatically(&spec, &grounds).await,
             Err(why_not) => self.complain(format!("{grounds}; {why_not}")).await,
         };
-        // That may have taken long, and was spent on the same matter.
+        // The attempt may have taken long, but does not count as a gap in the checks.
         self.monitor.looked = Some(Instant::now());
         done
     }
@@ -156,7 +157,7 @@ impl RecoveryDriver {
         let question = host::recovery_question(&self.cluster.host, spec).ok()?;
         let voters: Vec<String> =
             question.voters.values().map(|asked| asked.node.clone()).collect();
-        // What somebody stopped is not down by itself.
+        // A voter that an operator has stopped must not trigger a recovery.
         let stopped = self.cluster.control.state().stopped();
         if voters.iter().any(|voter| stopped.contains(voter)) {
             return None;
@@ -166,7 +167,7 @@ impl RecoveryDriver {
         suspicion::grounds(&voters, &observation)
     }
 
-    async fn begin_by_itself(
+    async fn start_automatically(
         &mut self,
         spec: &ClusterSpec,
         grounds: &Grounds,
@@ -184,7 +185,7 @@ impl RecoveryDriver {
             preview
         };
         let view = View::of_look(&preview, &hosts::observe(&self.cluster, spec).await);
-        // Time has passed: disks come back, and people do something.
+        // Check again: a disk may have come back, or an operator may have intervened.
         if matches!(view.verdict, Conclusion::Serves | Conclusion::Restart)
             || !is_undisturbed(&self.cluster.control.state())
         {
@@ -215,7 +216,7 @@ impl RecoveryDriver {
         }
     }
 
-    /// On record, once for each reason.
+    /// Logs a problem and records it as an event, unless it is the same as the last one.
     pub(crate) async fn complain(&mut self, text: String) -> Result<(), ControlError> {
         if self.monitor.told.as_ref() == Some(&text) {
             return Ok(());
@@ -243,12 +244,12 @@ async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
     }
 }
 
-/// Whether nobody wants anything else of the cluster.
+/// Whether there is no pause, no goal and no node that an operator has stopped.
 pub(crate) fn is_undisturbed(state: &ControlState) -> bool {
     state.paused.is_none() && state.goal.is_none() && state.stopped().is_empty()
 }
 
-/// BEGIN, with an epoch above all that anybody knows of.
+/// Commits the start of a recovery, with an epoch above every known one.
 ///
 /// # Errors
 /// As `Control::commit`.

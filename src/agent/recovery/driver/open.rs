@@ -1,4 +1,5 @@
-//! Opened: the built dirs are put into place and started, and it is over once the new lineage serves.
+//! Last phase of recovery. The hosts archive their old data directories, install the new ones and
+//! start their nodes. The recovery closes once a majority of the new members is healthy.
 
 use base::ErrorChain;
 use control::{
@@ -18,7 +19,7 @@ use crate::{
     },
 };
 
-/// After this a host that took part and is gone since is not waited for any more.
+/// How long to wait for a participating host that has since become unreachable.
 const MISSING_MAX: Duration = Duration::from_secs(10 * 60);
 /// For this long, the first election is awaited at a short interval.
 const STARTING: Duration = Duration::from_secs(10);
@@ -77,7 +78,7 @@ impl RecoveryDriver {
         self.serve(recovery, spec, &lineage, &placed).await
     }
 
-    /// Starts what is in place, and ends the recovery once it answers.
+    /// Starts the installed nodes, and closes the recovery once a majority is healthy.
     async fn serve(
         &mut self,
         recovery: &Recovery,

@@ -1,5 +1,5 @@
-//! `[recovery] fence`: where hosts that do not answer could still make a quorum, a program of the operator switches them off
-//! before the cluster recovers itself.
+//! Runs the operator's `[recovery] fence` program. If unreachable hosts could still form a quorum,
+//! they must be powered off before an automatic recovery.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Pause after a try that failed.
+/// Delay after a failure of the program.
 const PAUSE: Duration = Duration::from_secs(60);
 
 /// Unreachable hosts were not confirmed to be powered off, so no recovery starts. The monitor tries
@@ -69,10 +69,8 @@ fn by_hand(hosts: &str) -> String {
 }
 
 impl RecoveryDriver {
-    /// Has the silent hosts switched off, and returns the evidence with them counted as gone.
-    ///
-    /// # Errors
-    /// Why nothing can be begun. Nothing was switched off for a recovery that is not allowed.
+    /// Powers off the unreachable hosts, and returns the evidence with their voters counted as
+    /// lost. No host is powered off unless the recovery would then be allowed.
     pub(crate) async fn switch_off(
         &mut self,
         spec: &ClusterSpec,
@@ -92,7 +90,8 @@ impl RecoveryDriver {
             return Err(PowerOffError::NoProgram { hosts: named });
         };
         let supposed = hosts.iter().fold(preview.clone(), |preview, host| preview.without(host));
-        // The evidence may have taken a minute: a host that answers by now is not switched off, nor any during a pause.
+        // Collecting the evidence can take a minute. Do not power off a host that is back, or any
+        // host during a pause.
         let observation = hosts::observe(&self.cluster, spec).await;
         let voters: Vec<String> =
             preview.question.voters.values().map(|asked| asked.node.clone()).collect();
@@ -120,7 +119,7 @@ impl RecoveryDriver {
         Ok(confirmed?)
     }
 
-    /// Runs the program, but not again for hosts that it has switched off since they fell silent.
+    /// Runs the program for the hosts that it has not powered off yet.
     async fn run_where_needed(
         &mut self,
         spec: &ClusterSpec,
@@ -163,7 +162,7 @@ impl RecoveryDriver {
                 .permits_hook(program, &group.file.host)
                 .map_err(FenceError::NotAllowed)?;
         }
-        // Its rounds wait for the program.
+        // The reconcile loop is blocked while the program runs.
         self.cluster.watchdog.expect_round(*timeout);
         let runs = hosts.iter().map(|host| async move {
             tracing::warn!("powering off {host} with {}", program.display());
