@@ -50,10 +50,3 @@ impl SupervisorError {
         matches!(self, Self::Stopping | Self::StateUnknown { .. } | Self::RecordTimeout { .. })
     }
 }
-
-/// Temporary, for callers whose error type is still `String`.
-impl From<SupervisorError> for String {
-    fn from(error: SupervisorError) -> Self {
-        error.to_string()
-    }
-}
