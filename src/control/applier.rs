@@ -1,5 +1,5 @@
-//! Adds committed entries to the state, answers those who wait for them, and writes snapshots. One
-//! thread; it receives from the raft owner and hands to the watchers.
+//! The applier thread. It receives committed entries from the raft owner, folds them into the
+//! control state, publishes that state, answers waiting proposers and writes snapshots.
 
 use std::{
     collections::HashMap,
@@ -25,38 +25,39 @@ use crate::{
 /// Entries between two snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1000;
 
-/// Carries raft messages to the agents in their `to`.
+/// Sends raft messages to other agents.
 pub trait Transport: Send + Sync + std::fmt::Debug {
-    /// Must not block: what cannot be sent is dropped and reported.
+    /// Sends `message` to the agent in its `to` field. Must not block: drop a message that cannot
+    /// be sent, and report the failure with `Control::report`.
     fn send(&self, message: raftpb::Message);
 }
 
-/// Who waits for which proposal of this process.
+/// This process's pending proposals, by proposal number.
 pub(crate) type Waiters = Mutex<HashMap<u64, oneshot::Sender<Result<Arc<ControlState>, Rejected>>>>;
 
-/// What the applier shares with the handles.
+/// State shared between the applier and the `Control` handles.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) publish: watch::Sender<Arc<ControlState>>,
-    /// Why nothing can be committed any more.
+    /// Set to the reason once the group has failed permanently.
     pub(crate) broken: watch::Sender<Option<String>>,
     pub(crate) waiters: Waiters,
-    /// The newest applied state with its place in the log: what a snapshot is made of.
+    /// The latest applied state, from which snapshots for other agents are made.
     pub(crate) checkpoint: Mutex<Option<Checkpoint>>,
 }
 
-/// What the owner thread holds.
+/// The callbacks that the raft owner thread invokes.
 #[derive(Debug)]
 pub(crate) struct RaftCallbacks {
     pub(crate) to_applier: Sender<Apply>,
     pub(crate) shared: Arc<Shared>,
-    /// None in a group of one for good.
+    /// `None` for an embedded agent, whose group never has other members.
     pub(crate) transport: Option<Arc<dyn Transport>>,
-    /// Where the sending of snapshots is reported; set right after the start.
+    /// The handle used to report failed snapshots. Set right after raft starts.
     pub(crate) reports: Arc<OnceLock<Raft>>,
 }
 
-/// A state and its place in the log.
+/// A state and the log position that it reflects.
 #[derive(Debug, Clone)]
 pub(crate) struct Checkpoint {
     pub(crate) state: Arc<ControlState>,
@@ -65,7 +66,7 @@ pub(crate) struct Checkpoint {
 
 impl Host for RaftCallbacks {
     fn send(&mut self, messages: Vec<raftpb::Message>) {
-        // A group of one has nobody to send to.
+        // A single-member group has no peers.
         let Some(transport) = &self.transport else { return };
         for mut message in messages {
             if message.r#type() == raftpb::MessageType::MsgSnap && !self.fill(&mut message) {
@@ -100,7 +101,8 @@ impl Host for RaftCallbacks {
 }
 
 impl RaftCallbacks {
-    /// Puts the newest applied state into a message that is to carry a snapshot.
+    /// Attaches the latest applied state to a snapshot message. Returns false if no state is recent
+    /// enough or it cannot be encoded.
     fn fill(&self, message: &mut raftpb::Message) -> bool {
         let checkpoint = self.shared.checkpoint.lock().clone();
         let Some(Checkpoint { state, place }) = checkpoint else { return false };
@@ -114,7 +116,7 @@ impl RaftCallbacks {
 }
 
 impl Shared {
-    /// The first reason stays.
+    /// Marks the group as failed. Only the first reason is kept.
     fn give_up(&self, reason: String) {
         self.broken.send_if_modified(|broken| {
             let is_first = broken.is_none();
@@ -124,7 +126,7 @@ impl Shared {
     }
 }
 
-/// The thread's own state.
+/// State owned by the applier thread.
 pub(crate) struct Applier {
     pub(crate) raft: Raft,
     pub(crate) shared: Arc<Shared>,
@@ -134,7 +136,7 @@ pub(crate) struct Applier {
     pub(crate) voters: raftpb::ConfState,
     /// Index of the newest snapshot.
     pub(crate) snapshot_at: u64,
-    /// This process's proposals have this number.
+    /// Identifies entries that this process proposed.
     pub(crate) process_nonce: u64,
 }
 
@@ -159,7 +161,7 @@ impl Applier {
         }
     }
 
-    /// A leader's state takes the place of everything.
+    /// Replaces the whole state with a snapshot from the leader.
     fn replace(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), ControlError> {
         let index = snapshot.metadata.index;
         self.state = state_of(snapshot)?;
@@ -194,7 +196,7 @@ impl Applier {
                 continue;
             }
             if let Some(waiter) = self.shared.waiters.lock().remove(&envelope.proposal) {
-                // Nobody waits any more: then nobody needs the answer.
+                // The proposer may have stopped waiting.
                 waiter.send(outcome.map(|()| state)).unwrap_or_default();
             }
         }
@@ -211,7 +213,7 @@ impl Applier {
         let change = raftpb::ConfChange::decode(payload)
             .map_err(|source| ControlError::Change { index: entry.index, source })?;
         let stopped = |busy: Busy| ControlError::Broken(busy.to_string());
-        // Who is admitted is named in the change; a group of one of the first version names nobody.
+        // The change carries the new agent's contact, except in an embedded agent's first entry.
         let context = change.context.clone().unwrap_or_default();
         let contact = serde_json::from_slice::<Contact>(&context).ok();
         self.voters = self.raft.conf_change_applied(Some(change)).map_err(stopped)?;
@@ -226,7 +228,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The file first, durable, then its mark in the log.
+    /// Saves a snapshot. The file is made durable before the log refers to it.
     fn save(&mut self, last: &raftpb::Entry) -> Result<(), ControlError> {
         let state = serde_json::to_vec(&self.state).map_err(ControlError::Encode)?;
         let metadata = raftpb::SnapshotMetadata {

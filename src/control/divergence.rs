@@ -15,12 +15,7 @@ pub enum DivergenceEntry {
     /// The member was outvoted in two consecutive comparisons.
     Found(Divergence),
     /// The member's own host examined its data.
-    Examined {
-        /// The member that was examined.
-        member: MemberId,
-        /// The result.
-        finding: Finding,
-    },
+    Examined { member: MemberId, finding: Finding },
     /// The member was replaced, or agrees with the majority again.
     Resolved,
 }
@@ -40,7 +35,7 @@ pub struct Divergence {
     pub hash: u32,
     /// The nodes that have this hash.
     pub majority: Vec<String>,
-    /// The member's own answer, in words.
+    /// A description of the member's own response.
     pub answer: String,
     /// The evidence from its own host (R8); none until its data has been examined.
     pub finding: Option<Finding>,
@@ -94,7 +89,7 @@ impl fmt::Display for Divergence {
 }
 
 impl DivergenceEntry {
-    /// The kind, text and outcome of its event.
+    /// Returns the kind, text and outcome of the corresponding event.
     pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
         match self {
             Self::Found(divergence) => ("corruption", divergence.to_string(), "failed"),

@@ -1,5 +1,5 @@
-//! The entries of the control log: the only commands an agent acts on. Versioned, so that agents of
-//! two builds can share a log.
+//! The entries of the control log, which are the only commands that an agent acts on. Entries are
+//! versioned so that agents of different builds can share a log.
 
 use std::collections::BTreeMap;
 
@@ -13,29 +13,29 @@ use crate::{
     salvage::SALVAGE_VERSION,
 };
 
-/// Version of the entries this build writes, and the highest it understands.
+/// The highest entry version that this build reads and writes.
 pub const ENTRY_VERSION: u32 = 12;
-/// Version of the entries with which trials came.
+/// The entry version that introduced [`Trial`].
 pub const TRIAL_VERSION: u32 = 6;
-/// What every build understands that may be in a group with this one.
+/// The entry version that every compatible build understands.
 pub(crate) const ENTRY_VERSION_LEAST: u32 = 3;
 
-/// An entry as it stands in the log.
+/// An entry and its metadata, as stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Version of the entry.
+    /// The lowest entry version that can decode `entry`.
     pub version: u32,
     /// Ties an entry to the proposal that waits for it. Unique within one process.
     pub proposal: u64,
-    /// Random number of the process that proposed it.
+    /// Random number that identifies the proposing process.
     #[serde(rename = "incarnation")]
     pub process_nonce: u64,
-    /// Wall time of the proposal, in milliseconds since 1970: a label only.
+    /// Wall time of the proposal, in milliseconds since 1970. For display only.
     pub at_ms: u64,
-    /// The term in which the leading agent decided it; in a later term it has no effect. None: no decision.
+    /// The term of the leader that made this decision. The entry is rejected in any other term.
+    /// `None` if the entry does not depend on leadership.
     #[serde(default, rename = "reign", skip_serializing_if = "Option::is_none")]
     pub leader_term: Option<u64>,
-    /// The command.
     pub entry: Entry,
 }
 
@@ -43,216 +43,171 @@ pub struct Envelope {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Entry {
-    /// A spec becomes the wanted one, if `base` is still the revision in force (compare-and-set).
+    /// Sets the desired spec, provided that `base` is still the current revision (compare-and-set).
     Spec {
-        /// Revision it was made against; 0 = none.
+        /// The revision that the edit is based on; 0 if there was no spec.
         base: u64,
-        /// Content.
         text: String,
-        /// Digest of the content.
         digest: String,
-        /// Where it was read from.
+        /// Where the spec was read from.
         source: String,
-        /// Version of entries with which the newest of its keys came; 1 in entries of builds that did not tell.
+        /// The entry version that introduced the newest key in the spec. Defaults to 1 for entries
+        /// of builds that did not record it.
         #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
         needs: u32,
     },
-    /// Somebody wants something done. Replaces an unfinished goal.
+    /// Sets the goal to work towards, replacing any unfinished goal.
     Goal(Goal),
-    /// The goal is reached, given up or put off; nothing is changed until the next one.
+    /// Finishes the current goal. The cluster is not changed until the next goal.
     Settled {
-        /// How.
         outcome: GoalOutcome,
-        /// Why, in a sentence.
         reason: String,
-        /// The node that failed, and runs with what it had before. Since version 6.
+        /// The node that failed and was rolled back to its previous configuration. Since version 6.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rolled_back: Option<String>,
     },
-    /// A lineage is prepared (R2). Refused once one was formed.
-    LineagePrepared {
-        /// Identity, token, member set.
-        lineage: Lineage,
-    },
-    /// A cluster that ran before is this manager's from here on, with its members as they are. Refused once there is one. Since
-    /// version 8.
-    Adopted {
-        /// Identity and members.
-        lineage: Lineage,
-    },
-    /// An adopted cluster is kept without this manager again; it runs on. Since version 8.
+    /// Records a cluster that is about to be bootstrapped. Rejected once a cluster has formed (R2).
+    LineagePrepared { lineage: Lineage },
+    /// Takes over an existing cluster with its current members. Rejected once a cluster has formed.
+    /// Since version 8.
+    Adopted { lineage: Lineage },
+    /// Stops managing an adopted cluster, which keeps running. Since version 8.
     Released {
-        /// Its name.
+        /// The cluster's name.
         cluster: String,
     },
-    /// The next cluster is formed only to have a backup restored into it. Refused once one was started otherwise. Since version 10.
+    /// Declares that the next cluster is formed only to receive a restored backup. Rejected if a
+    /// cluster has already started without this entry. Since version 10.
     RestoreAwaited,
-    /// Its first node is about to be started.
+    /// The first node of the prepared cluster is about to start.
     LineageStarted,
-    /// The cluster answered: `new` is never used again (R2).
+    /// The cluster has responded, so no node is started as `new` again (R2).
     LineageFormed,
-    /// A step begins.
+    /// Records a step before it is executed.
     Intent {
-        /// What, in a sentence.
+        /// A description of the step.
         step: String,
-        /// Why, in a sentence.
         reason: String,
-        /// Whether the agent that leads does it itself, by a call to the cluster, and not by orders.
+        /// Whether the leader executes the step itself by calling etcd, instead of assigning tasks.
         direct: bool,
     },
-    /// The step is over.
+    /// Records the result of the step in the last [`Entry::Intent`].
     Outcome {
-        /// Whether it had its effect.
+        /// Whether the step succeeded.
         done: bool,
-        /// What came of it.
+        /// A description of the result.
         text: String,
     },
-    /// A node's data dir was seen to hold this member.
-    MemberSeen {
-        /// The node.
-        node: String,
-        /// The cluster.
-        cluster: ClusterId,
-        /// The member.
-        member: MemberId,
-    },
-    /// The cluster took a node in as this member; it was not started yet.
+    /// Records the member found in a node's data directory.
+    MemberSeen { node: String, cluster: ClusterId, member: MemberId },
+    /// A node was added to the cluster as a learner. It has not been started yet.
     Joined {
-        /// The node.
         node: String,
-        /// The member.
         member: MemberId,
-        /// Which life of the member it is.
+        /// Distinguishes successive members of the same node.
         #[serde(default = "first_incarnation")]
         incarnation: u64,
-        /// The members now, itself included: name and peer URLs.
+        /// The name and peer URLs of every member, including the new one.
         initial_cluster: Vec<(String, Vec<String>)>,
     },
-    /// The cluster gave a node that joined its vote.
-    Promoted {
-        /// The node.
-        node: String,
-    },
-    /// A node's member is no longer in the cluster, and its data is in the archive: what it was is forgotten.
+    /// A learner was promoted to voter.
+    Promoted { node: String },
+    /// A node's member was removed and its data archived. Resets the node's record.
     Left {
-        /// The node.
         node: String,
-        /// Where its data dir is now; nothing if it had none.
+        /// The path of the archived data directory; `None` if the node had none.
         archived: Option<String>,
     },
-    /// A node of a cluster that is destroyed: its data is in the archive, and what it was is forgotten. Since version 4.
+    /// A node's data was archived while its cluster is being destroyed. Resets the node's record.
+    /// Since version 4.
     PutAway {
-        /// The node.
         node: String,
-        /// Where its data dir is now; nothing if it had none.
+        /// The path of the archived data directory; `None` if the node had none.
         archived: Option<String>,
     },
-    /// The cluster is destroyed: its lineage is over for good. Since version 4.
+    /// The cluster has been destroyed permanently. Since version 4.
     LineageEnded,
-    /// Something happened to a node.
+    /// Records a notable event, such as a node's exit, in the journal.
     Happened {
-        /// The node; empty for the agent itself.
+        /// Empty if the event concerns the agent itself.
         node: String,
-        /// What, in a line.
         text: String,
         /// Automatic restarts so far.
         restarts: u64,
-        /// The run that ended, if it is an end.
+        /// The number of the run that exited, if the event is an exit.
         ended_run: Option<u64>,
     },
-    /// Nothing is changed until it is resumed. Since version 3.
+    /// Pauses cluster changes until [`Entry::Resumed`]. Since version 3.
     Paused {
-        /// Why, in the operator's words; may be empty.
+        /// The operator's reason; may be empty.
         reason: String,
     },
-    /// The pause is over. Since version 3.
+    /// Resumes cluster changes. Since version 3.
     Resumed,
-    /// A node is about to be restarted with something else, and watched. Since version 6.
-    Trial {
-        /// The node.
-        node: String,
-        /// What it goes back to, and how long it is watched.
-        trial: Trial,
-    },
-    /// A trial is over, or is known to have failed. Since version 6.
-    TrialEnded {
-        /// The node.
-        node: String,
-        /// How.
-        end: TrialEnd,
-    },
+    /// A node is about to be restarted with a new configuration, which may be rolled back. Since
+    /// version 6.
+    Trial { node: String, trial: Trial },
+    /// A [`Trial`] has finished or failed. Since version 6.
+    TrialEnded { node: String, end: TrialEnd },
     /// A step of a recovery. Since version 7.
     Recovery(RecoveryEntry),
-    /// What became of a backup. Since version 9.
+    /// The result of a backup. Since version 9.
     Backup(BackupEntry),
     /// A result of the comparison of members. Since version 12.
     Divergence {
-        /// The node.
         node: String,
-        /// The change of its record.
+        /// The change to the node's divergence record.
         entry: DivergenceEntry,
     },
-    /// The cluster replaces a member by itself. Since version 7.
-    AutoReplaced {
-        /// Its node.
-        node: String,
-        /// Why, in a sentence.
-        why: String,
-    },
-    /// The group of agents before this one lost its majority for good, and was given up by a person's word. Since version 7.
+    /// A member is being replaced automatically. Since version 7.
+    AutoReplaced { node: String, why: String },
+    /// An operator abandoned the previous control group after it lost quorum permanently. Since
+    /// version 7.
     GroupGivenUp {
-        /// Its number.
+        /// The abandoned group's ID.
         group: u64,
-        /// Why, in a sentence.
         reason: String,
     },
-    /// The cluster has reached this epoch without these agents, in a lineage that was given up since: no recovery uses it again. Since
-    /// version 7.
-    EpochUsed {
-        /// It.
-        epoch: u64,
-    },
-    /// An agent leads from here on: orders of earlier terms are void. Since version 2.
+    /// Reserves an epoch that another control group used for a cluster generation since abandoned,
+    /// so that no recovery reuses it. Since version 7.
+    EpochUsed { epoch: u64 },
+    /// A new leader agent takes over. Cancels the tasks of earlier terms. Since version 2.
     #[serde(rename = "reign")]
     LeaderElected {
-        /// Its control member id.
+        /// The leader's control member ID.
         member: u64,
-        /// The raft term in which it leads.
+        /// The leader's raft term.
         term: u64,
     },
-    /// What an agent says about itself. Since version 2.
+    /// An agent announces its address and build. Since version 2.
     Agent {
-        /// Its control member id.
+        /// The agent's control member ID.
         member: u64,
-        /// Its host in the spec; empty for an embedded agent.
+        /// The agent's host in the spec; empty for an embedded agent.
         host: String,
-        /// Where other agents reach it: `HOST:PORT`.
+        /// The agent's address, as `HOST:PORT`.
         address: String,
-        /// Its build.
         build: String,
-        /// Highest version of entries that it understands.
+        /// The highest entry version that the agent understands.
         entry_version: u32,
     },
-    /// The agent of a host is to do something to a node. Since version 2.
+    /// Assigns a task for a node to the agent on its host. Since version 2.
     Order {
-        /// The node.
         node: String,
-        /// Host of the agent; empty for an embedded one.
+        /// Empty for an embedded agent.
         host: String,
-        /// What.
         task: Task,
     },
-    /// An order was carried out, failed, or is withdrawn. Since version 2.
+    /// A task succeeded, failed or was withdrawn. Since version 2.
     OrderDone {
-        /// The node.
         node: String,
-        /// Number of the order.
+        /// The task's sequence number.
         id: u64,
-        /// Whether it had its effect.
+        /// Whether the task succeeded.
         done: bool,
-        /// What came of it.
+        /// A description of the result.
         text: String,
-        /// Of a move that failed: nothing was moved, so it was not begun. Since version 5.
+        /// Set if a [`Task::Move`] failed before it moved anything. Since version 5.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         untouched: bool,
     },
@@ -262,70 +217,63 @@ pub enum Entry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GoalOutcome {
-    /// Reached.
     Reached,
-    /// It failed or ran out of time.
+    /// The goal failed or timed out.
     Failed,
-    /// A safety rule forbids it.
+    /// A safety rule forbids the goal.
     Refused,
     /// Interrupted by the operator.
     #[serde(rename = "held")]
     Interrupted,
-    /// A host does not answer: it goes on by itself when it does. Since version 2.
+    /// A host is unreachable. Work resumes automatically when it responds. Since version 2.
     Deferred,
-    /// It is paused, or no maintenance window is open: it goes on by itself then. Since version 3.
+    /// Changes are paused or no maintenance window is open. Work resumes automatically when that
+    /// changes. Since version 3.
     Postponed,
 }
 
-/// A node runs with something else than before, and is watched.
+/// An unconfirmed restart: the node runs a new configuration and is rolled back if it fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
-    /// What ran well before.
+    /// The last configuration known to work.
     pub before: Launch,
-    /// How long it is watched once it is healthy, in milliseconds; none if it need only become so.
+    /// How long the node must stay healthy, in milliseconds. `None` if becoming healthy is enough.
     pub soak_ms: Option<u64>,
-    /// Revision of the spec that it is tried for; another one says anew what it is to run with.
+    /// The spec revision being tried. A later revision cancels a pending rollback.
     pub revision: u64,
-    /// Wall time of its beginning, in milliseconds since 1970: a label only.
+    /// Wall time of the start, in milliseconds since 1970. For display only.
     pub since_ms: u64,
-    /// Why it has failed, once it has: from then on it goes back.
+    /// The reason for the failure. Once set, the node is rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
-/// How a trial ended, or that it goes back.
+/// The outcome of a [`Trial`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "end", rename_all = "kebab-case")]
 pub enum TrialEnd {
-    /// It was healthy to the end.
+    /// The node stayed healthy and keeps the new configuration.
     Kept,
-    /// The node failed by itself: it goes back, and the trial is over when it has.
-    Failed {
-        /// Why.
-        reason: String,
-    },
-    /// It runs with what ran before. The goal has failed with it: tried again it would fail again.
-    TakenBack {
-        /// Why, and that it was.
-        reason: String,
-    },
-    /// It was never restarted, or another spec is wanted by now: nothing is known.
+    /// The node failed. The trial stays open until the rollback completes.
+    Failed { reason: String },
+    /// The rollback is complete. The goal fails too, because a retry would fail in the same way.
+    TakenBack { reason: String },
+    /// The node was never restarted, or the spec has changed since, so there is no result.
     Void,
 }
 
-/// What an agent does to a node of its host.
+/// An operation that an agent performs on a node of its own host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "task", rename_all = "kebab-case")]
 pub enum Task {
-    /// Start the process as the committed spec and lineage say.
+    /// Start the node with the committed spec and cluster generation.
     Start {
-        /// Its data dir.
         data_dir: String,
-        /// Its WAL dir, if outside.
+        /// The WAL directory, if it is outside the data directory.
         wal_dir: Option<String>,
-        /// Epoch of the lineage that it is started for: of another one it is not.
+        /// The epoch that the task is valid for. The node is not started in any other epoch.
         epoch: u64,
-        /// What ran before, if it is rolled back to that.
+        /// The previous configuration, if this start is a rollback.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         launch: Option<Launch>,
     },
@@ -333,105 +281,89 @@ pub enum Task {
     StartUnchecked,
     /// Stop the process; neither membership nor data change (R10).
     Stop {
-        /// Whether it is to stay down.
+        /// Whether the node stays stopped until an operator starts it.
         for_good: bool,
     },
-    /// Stop the process of a node that is no member any more, and put its dirs away (R4).
+    /// Stop a node that is no longer a member and archive its directories (R4).
     Archive {
-        /// Its data dir; nothing if it is not known.
+        /// `None` if the data directory is unknown.
         data_dir: Option<String>,
-        /// Its WAL dir, if outside.
+        /// The WAL directory, if it is outside the data directory.
         wal_dir: Option<String>,
-        /// Name in the archive.
+        /// The name of the archive.
         label: String,
     },
-    /// Stop the process and move its data; what is left of another file system's copy goes into the archive (R4). Begun
-    /// once, it is done again until it has come to its end. Since version 5.
+    /// Stop the node and move its data. After a copy across file systems, the source is archived
+    /// (R4). Once started, a move is retried until it completes. Since version 5.
     Move {
-        /// From where to where.
         relocation: Relocation,
-        /// Name in the archive.
+        /// The name of the archive.
         label: String,
     },
-    /// Stop the node, promise the attempt, and tell what is there. Since version 7.
-    Fence {
-        /// The promise.
-        order: FenceOrder,
-    },
-    /// Accept what was chosen under the attempt that was promised. Since version 7.
-    Accept {
-        /// It.
-        attempt: Attempt,
-        /// What was chosen.
-        choice: Choice,
-    },
-    /// Make one snapshot file of the seed's dir, with its whole log; the dir stays as it is. Since version 7.
-    Image {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// What was chosen.
-        choice: Choice,
-    },
-    /// Fetch the image and build a dir from it, beside the one that is there. Since version 7.
+    /// Stop the node, fence it for a recovery attempt and report the state of its data. Since
+    /// version 7.
+    Fence { order: FenceOrder },
+    /// Durably accept the seed chosen by the attempt that fenced this node. Since version 7.
+    Accept { attempt: Attempt, choice: Choice },
+    /// Build a snapshot file from the seed's data directory and its entire log, without modifying
+    /// the directory. Since version 7.
+    Image { attempt: Attempt, choice: Choice },
+    /// Fetch the image and build a new data directory from it, next to the current one. Since
+    /// version 7.
     Stage {
-        /// Under which attempt.
         attempt: Attempt,
-        /// What was chosen.
         choice: Choice,
-        /// Whose agent has the image.
+        /// The host whose agent serves the image.
         from_host: String,
-        /// Its digest.
+        /// The image's digest.
         sha256: String,
-        /// Its size.
+        /// The image's size.
         bytes: u64,
-        /// The members of the new lineage: name and peer URLs.
+        /// The name and peer URLs of each member of the new cluster generation.
         members: BTreeMap<String, Vec<String>>,
     },
-    /// Put the built dir into place, and what was there into the archive (R4). Since version 7.
+    /// Archive the current data directory (R4) and move the staged one into its place. Since
+    /// version 7.
     Install {
-        /// What was opened.
         choice: Choice,
-        /// Name in the archive.
+        /// The name of the archive.
         label: String,
     },
-    /// Run the operator's hook of this host. Since version 3.
+    /// Run this host's operator hook. Since version 3.
     Hook(HookCall),
-    /// Have the node hand its leadership over (R11).
-    MoveLeader {
-        /// To this member.
-        to: MemberId,
-    },
+    /// Transfer etcd leadership from this node to the member `to` (R11).
+    MoveLeader { to: MemberId },
 }
 
-/// A hook before or after a step.
+/// The arguments of a hook that runs before or after a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HookCall {
-    /// Whether the step is over.
+    /// Whether the step has finished.
     pub after: bool,
     /// Kind of the step, such as `restart-node`.
     pub step: String,
-    /// The step in a sentence.
+    /// A description of the step.
     pub what: String,
-    /// Why it is done.
     pub reason: String,
-    /// Its node; empty if it is about the whole.
+    /// Empty if the step concerns the whole cluster.
     pub node: String,
-    /// Host of the node; empty for an embedded agent.
+    /// The node's host; empty for an embedded agent.
     pub host: String,
-    /// Afterwards: whether the step had its effect.
+    /// Whether the step succeeded. Meaningful only if `after` is set.
     pub done: bool,
-    /// Afterwards: what came of it.
+    /// A description of the result. Meaningful only if `after` is set.
     pub result: String,
 }
 
 impl Entry {
-    /// Something that is told of no single node.
+    /// Creates a journal entry that concerns no particular node.
     #[must_use]
     pub fn happened(text: String) -> Self {
         Self::Happened { node: String::new(), text, restarts: 0, ended_run: None }
     }
 
-    /// The first version that has this kind of entry: an older build reads what it can understand.
+    /// Returns the lowest version that can represent this entry, so that older builds can read as
+    /// many entries as possible.
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {

@@ -1,4 +1,5 @@
-//! Log entries and snapshots into the control state. Of what a newer build wrote only the version is read.
+//! Decodes log entries and snapshots into the control state. The version is checked first, so data
+//! written by a newer build is never misread.
 
 use serde::Deserialize;
 use wire::raftpb;
@@ -9,24 +10,24 @@ use crate::{
     state::{ControlState, Rejected},
 };
 
-/// A command and what became of it.
+/// A decoded entry and the result of applying it.
 pub(crate) type Folded = (Envelope, Result<(), Rejected>);
 
-/// What every build can read of an entry.
+/// The part of an entry that every build can decode.
 #[derive(Deserialize)]
 struct Head {
     version: u32,
 }
 
-/// What every build can read of a state.
+/// The part of a snapshot that every build can decode.
 #[derive(Deserialize)]
 struct StateHead {
     #[serde(default)]
     entry_version: u32,
 }
 
-/// The state in a snapshot, which ends at this index. One that holds entries of a newer build is not read: what this
-/// build does not know of it would be lost.
+/// Decodes the state in a snapshot. Rejects a snapshot that includes entries of a newer build,
+/// because decoding would drop the fields that this build does not know.
 pub(crate) fn state_of(snapshot: &raftpb::Snapshot) -> Result<ControlState, ControlError> {
     let bytes = snapshot.data.as_deref().unwrap_or_default();
     let index = snapshot.metadata.index;
@@ -38,7 +39,7 @@ pub(crate) fn state_of(snapshot: &raftpb::Snapshot) -> Result<ControlState, Cont
     serde_json::from_slice(bytes).map_err(unclear)
 }
 
-/// Adds one log entry to a state. Changes of the group itself are none of the state's business.
+/// Applies one log entry to `state`. Returns `None` for empty entries and raft membership changes.
 pub(crate) fn fold(
     state: &mut ControlState,
     entry: &raftpb::Entry,
@@ -48,7 +49,7 @@ pub(crate) fn fold(
     if entry.r#type() != raftpb::EntryType::EntryNormal || payload.is_empty() {
         return Ok(None);
     }
-    // The version alone first: the rest of a newer build's entry may look like anything.
+    // Decode the version first: a newer build's entry may have any shape.
     let unclear = |source| ControlError::Entry { index: entry.index, source };
     let Head { version } = serde_json::from_slice(payload).map_err(unclear)?;
     if version > ENTRY_VERSION {

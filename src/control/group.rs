@@ -1,5 +1,6 @@
-//! The control group: a raft group of the agents, also of one alone, so that there is one way to
-//! command an agent however many there are. Commits entries and publishes the state they add up to.
+//! The control group: a raft group of agents that commits entries and publishes the resulting
+//! state. A single agent also runs a group, so commands take the same path for any number of
+//! agents.
 
 pub(crate) mod commit;
 
@@ -29,7 +30,8 @@ use crate::{
     storage::{Layout, Opened},
 };
 
-/// Pace of raft. A group of one has nobody to time out on, so this only costs wake-ups.
+/// The raft tick of an embedded agent. It has no peers to time out on, so a slow tick saves
+/// wake-ups.
 const TICK: Duration = Duration::from_millis(500);
 const ELECTION_TICKS: usize = 10;
 /// Batches of committed entries waiting for the applier.
@@ -37,14 +39,14 @@ const APPLY_QUEUE_MAX: usize = 64;
 /// Log segments and snapshots kept.
 const WALS_KEPT: usize = 2;
 const SNAPS_KEPT: usize = 2;
-/// Pace of raft among several agents: a leader that is gone is noticed after 1.5 to 3 seconds.
+/// The raft tick of a multi-host group. A failed leader is detected after 1.5 to 3 seconds.
 const TICK_MANY: Duration = Duration::from_millis(100);
 const ELECTION_TICKS_MANY: usize = 15;
 const HEARTBEAT_TICKS_MANY: usize = 3;
-/// How often an agent without a group looks whether it has joined one.
+/// How often an agent without a group checks whether it has joined one.
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// Handle of the group. Cheap to clone; the group ends with the last one.
+/// A handle to the control group. Cheap to clone; the group stops when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Control {
     group: Arc<Group>,
@@ -52,7 +54,7 @@ pub struct Control {
 
 #[derive(Debug)]
 struct Group {
-    /// None before an agent among others has joined its group.
+    /// Unset until a multi-host agent has joined a group.
     running: OnceLock<Running>,
     disk: Arc<dyn Disk>,
     layout: Layout,
@@ -66,22 +68,22 @@ struct Group {
 struct Running {
     raft: Raft,
     member: u64,
-    /// Number of the group.
+    /// The group's ID.
     number: u64,
-    /// Whether it may have other members.
+    /// Whether the group can have other members.
     is_many: bool,
 }
 
-/// Who leads the group, as far as this agent knows.
+/// The group's leader, as far as this agent knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
     /// This agent is in no group yet.
     NoGroup,
-    /// Nobody, or nobody that is known here.
+    /// No leader is known.
     Nobody,
-    /// Another agent.
+    /// The agent with this control member ID is the leader.
     Other(u64),
-    /// This agent, in this raft term.
+    /// This agent is the leader, in the given raft term.
     Own(u64),
 }
 
@@ -92,11 +94,12 @@ impl Control {
         Layout::new(dir).is_in_use(disk)
     }
 
-    /// Opens the group of one below `dir` and returns when its whole log is applied; fresh only if
-    /// there certainly never was one (R13).
+    /// Opens an embedded agent's single-member group in `dir` and waits until its whole log is
+    /// applied. Creates a new group only if there is no trace of an earlier one (R13).
     ///
     /// # Errors
-    /// [`ControlError`]; a human must look.
+    /// Fails if the stored state is damaged, incomplete or inaccessible. An operator must
+    /// intervene.
     pub async fn open(
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
@@ -111,11 +114,13 @@ impl Control {
         Ok(control)
     }
 
-    /// Opens the log of an agent among others, and returns when all entries that it knows to be committed are applied:
-    /// nothing may be decided by an older state. If it is in no group yet, that begins with [`Control::join_group`].
+    /// Opens a multi-host agent's log and waits until every entry known to be committed is applied,
+    /// so that no decision is based on stale state. An agent that has no group yet starts
+    /// participating with [`Control::join_group`].
     ///
     /// # Errors
-    /// [`ControlError`]; a human must look.
+    /// Fails if the stored state is damaged, incomplete or inaccessible. An operator must
+    /// intervene.
     pub async fn open_in_group(
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
@@ -137,10 +142,11 @@ impl Control {
         Ok((control, local))
     }
 
-    /// Writes this agent's record; once that names a group, takes part in it.
+    /// Saves this agent's record, and starts raft if the record names a group.
     ///
     /// # Errors
-    /// [`ControlError`]; unless nothing was written, the agent must end.
+    /// Fails if the record or the log cannot be written. The agent must exit unless nothing was
+    /// written.
     pub fn join_group(
         &self,
         local: &LocalAgent,
@@ -155,7 +161,7 @@ impl Control {
         self.run(opened, Some(transport))
     }
 
-    /// The random number of this process.
+    /// Returns the random number that identifies this process in its entries.
     #[must_use]
     pub fn process_nonce(&self) -> u64 {
         self.group.process_nonce
@@ -228,33 +234,32 @@ impl Control {
         group.running.set(running).map_err(|_twice| ControlError::NoGroup)
     }
 
-    /// The committed state, without taking part and without an agent on this state dir.
+    /// Reads the committed state without starting raft. No agent may be running on `dir`.
     ///
     /// # Errors
-    /// [`ControlError`].
+    /// Fails if the log is locked, or the stored state is damaged or incomplete.
     pub fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<ControlState, ControlError> {
         Layout::new(dir).read(disk)
     }
 
-    /// The state now.
+    /// Returns the latest applied state.
     #[must_use]
     pub fn state(&self) -> Arc<ControlState> {
         self.group.shared.publish.borrow().clone()
     }
 
-    /// The state, followed as it changes.
+    /// Subscribes to changes of the state.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
         self.group.shared.publish.subscribe()
     }
 
-    /// This agent's control member id and the number of its group.
+    /// Returns this agent's control member ID and its group's ID.
     #[must_use]
     pub fn membership(&self) -> Option<(u64, u64)> {
         self.group.running.get().map(|running| (running.member, running.number))
     }
 
-    /// Who leads.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         let Some(running) = self.group.running.get() else { return Leadership::NoGroup };
@@ -267,7 +272,7 @@ impl Control {
         }
     }
 
-    /// How far this control member has come, as it is on its disk; nothing before it is in a group.
+    /// Returns this member's current high-water mark, or `None` before it joins a group.
     #[must_use]
     pub(crate) fn mark(&self) -> Option<ControlMark> {
         let running = self.group.running.get()?;
@@ -275,7 +280,8 @@ impl Control {
         Some(ControlMark::of(running.member, term, self.state().applied))
     }
 
-    /// Term and index of the last entry in this agent's log, committed or not; nothing before it is in a group.
+    /// Returns the term and index of the last entry in this agent's log, committed or not. Returns
+    /// `None` before the agent joins a group.
     #[must_use]
     pub fn log_end(&self) -> Option<(u64, u64)> {
         let status = self.group.running.get()?.raft.status();
@@ -283,7 +289,7 @@ impl Control {
         Some((status.last_term.get(), status.last_index.get()))
     }
 
-    /// Returns when the leadership may have changed.
+    /// Waits until the leadership may have changed.
     pub async fn leadership_changed(&self) {
         let Some(running) = self.group.running.get() else {
             return tokio::time::sleep(JOIN_PAUSE).await;
@@ -291,13 +297,14 @@ impl Control {
         let mut status = running.raft.status();
         let seen = |status: &consensus::Status| (status.role, status.leader, status.term);
         let now = seen(&status.borrow_and_update());
-        // Fails only when raft has stopped, which is told elsewhere.
+        // Fails only if raft has stopped, which `broken` reports.
         if status.wait_for(|status| seen(status) != now).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Up to where a follower's log is known to match; none unless this agent leads.
+    /// Returns the highest index known to be replicated to `member`, or `None` unless this agent is
+    /// the leader.
     #[must_use]
     pub fn progress_of(&self, member: u64) -> Option<u64> {
         let running = self.group.running.get()?;
@@ -307,7 +314,7 @@ impl Control {
         found.map(|(_, index)| index.get())
     }
 
-    /// Gives raft a message of another agent.
+    /// Passes a message from another agent to raft.
     pub fn step(&self, message: raftpb::Message) {
         if let Some(running) = self.group.running.get()
             && let Err(busy) = running.raft.step(message)
@@ -316,7 +323,8 @@ impl Control {
         }
     }
 
-    /// A message to this member could not be sent, or its snapshot was (or was not).
+    /// Reports a send result to raft. `None` means that `member` is unreachable; `Some(sent)` is
+    /// the result of sending it a snapshot.
     pub fn report(&self, member: u64, snapshot: Option<bool>) {
         let Some(running) = self.group.running.get() else { return };
         match snapshot {
@@ -325,7 +333,7 @@ impl Control {
         }
     }
 
-    /// Proposes a change of the group; whether it is committed is seen in the state.
+    /// Proposes a membership change. Watch the state to learn whether it was committed.
     pub fn propose_change(&self, change: raftpb::ConfChange) {
         if let Some(running) = self.group.running.get()
             && let Err(busy) = running.raft.propose_conf_change(change)
@@ -334,21 +342,22 @@ impl Control {
         }
     }
 
-    /// Asks for the votes of the others at once, instead of after an election timeout.
+    /// Starts an election without waiting for the election timeout.
     pub fn campaign(&self) {
         if let Some(running) = self.group.running.get() {
             running.raft.campaign();
         }
     }
 
-    /// Asks a caught-up voter to lead in this agent's place; whether it does is seen in the leadership.
+    /// Asks raft to transfer leadership to an up-to-date voter. Check [`Control::leadership`] for
+    /// the result.
     pub fn hand_over(&self, member: u64) {
         if let Some(running) = self.group.running.get() {
             running.raft.transfer_leader(member.into());
         }
     }
 
-    /// Why nothing can be committed ever again, if so.
+    /// Waits until the group fails permanently, and returns the reason.
     pub async fn broken(&self) -> String {
         let mut broken = self.group.shared.broken.subscribe();
         let reason = broken.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
@@ -358,7 +367,7 @@ impl Control {
         }
     }
 
-    /// Returns when this index is applied.
+    /// Waits until `index` is applied.
     pub async fn applied(&self, index: u64) {
         let mut states = self.watch();
         if states.wait_for(|state| state.applied >= index).await.is_err() {
@@ -371,7 +380,7 @@ impl Control {
     }
 }
 
-/// The first thing an agent says.
+/// The entry that an embedded agent commits at startup.
 fn begins() -> Entry {
     Entry::happened(format!("agent {} begins", crate::BUILD))
 }

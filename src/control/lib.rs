@@ -1,4 +1,15 @@
-//! The control group: the log of committed entries is the only command channel of the agents.
+//! The control group: a raft group of agents whose log is the only way to command them.
+//!
+//! [`Control`] is the entry point. [`Control::open`] starts an embedded agent's single-member
+//! group, and [`Control::open_in_group`] starts a multi-host agent's member. [`Control::commit`]
+//! proposes an [`Entry`], and [`Control::watch`] follows the [`ControlState`] that results from
+//! the committed entries. This crate records decisions; `agent` makes them and `host` executes
+//! them.
+//!
+//! A group runs two threads. The raft owner (see `consensus`) writes the log and passes committed
+//! entries over a bounded channel to the applier. The applier publishes each new state on a watch
+//! channel and answers the proposer on a oneshot channel. The caller provides the [`Transport`]
+//! and spawns [`keep_mark`].
 //!
 //! ```text
 //!  commit(entry) -> raft owner -> WAL, synced -> applier: fold -> published state
@@ -39,7 +50,7 @@ pub use state::{
 };
 pub use storage::given_up::GivenUp;
 
-/// What this build calls itself: the version, or what a packager set `ETCD_MANAGER_BUILD` to when it was compiled.
+/// The name of this build: `ETCD_MANAGER_BUILD` if it was set at compile time, else the version.
 pub const BUILD: &str = match option_env!("ETCD_MANAGER_BUILD") {
     Some(build) => build,
     None => env!("CARGO_PKG_VERSION"),

@@ -1,5 +1,5 @@
-//! This agent in a group of several: who it is, what it has promised, which group it is in. Kept in `control/seat`,
-//! checksummed; it lies there before the log does.
+//! A multi-host agent's own record: its member ID, its promise to form a group, and the group that
+//! it belongs to. The record is stored with a checksum in `control/seat` before the log is created.
 
 use std::path::{Path, PathBuf};
 
@@ -10,71 +10,67 @@ use crate::error::ControlError;
 
 const LOCAL_AGENT_VERSION: u32 = 1;
 
-/// The record.
+/// This agent's identity and group membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalAgent {
     version: u32,
-    /// This control member: random, so that one whose state was lost is another member.
+    /// The control member ID. It is random, so an agent that loses its state becomes a new member.
     pub member: u64,
-    /// Whether earlier records are gone: it forms no group.
+    /// Whether this agent lost earlier records. If so, it may join a group but never form one.
     pub lost: bool,
-    /// Where it stands.
     #[serde(rename = "standing")]
     pub status: GroupStatus,
 }
 
-/// Where an agent stands.
+/// An agent's progress towards membership of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "standing", rename_all = "kebab-case")]
 pub enum GroupStatus {
-    /// Bound to no group.
+    /// The agent has no group and has made no promise.
     #[serde(rename = "blank")]
     Unassigned,
-    /// Has promised to form this group, or one of a higher ballot.
+    /// The agent has promised to form this group, unless a higher ballot replaces the proposal.
     Promised {
-        /// The group.
         #[serde(rename = "founding")]
         proposal: GroupProposal,
     },
-    /// Was among those who formed it.
+    /// The agent is a founding member of the group.
     Founder {
-        /// The group.
         #[serde(rename = "founding")]
         proposal: GroupProposal,
     },
-    /// A committed change admitted it to a group that was there.
+    /// A committed membership change added the agent to an existing group.
     Enlisted {
-        /// The group.
         group: u64,
-        /// Its members then: whom to answer until the log says so.
+        /// The members at the time of joining. Used until the log provides them.
         contacts: Vec<Contact>,
     },
 }
 
-/// The record by which a group is formed, the same on all its agents.
+/// A proposal to form a group. Every founding member stores the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupProposal {
-    /// Later attempts have higher ones.
+    /// Orders competing proposals; the higher ballot wins.
     pub ballot: u64,
-    /// Random number of the group.
+    /// The group's random ID.
     pub group: u64,
-    /// All its agents, ordered by member id.
+    /// The founding members, ordered by member ID.
     pub members: Vec<Contact>,
 }
 
-/// An agent and where it is reached.
+/// An agent's identity and address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contact {
-    /// Its control member id.
+    /// The control member ID.
     pub member: u64,
-    /// Its host in the spec.
+    /// The host's name in the spec.
     pub host: String,
     /// `HOST:PORT`
     pub address: String,
 }
 
 impl GroupProposal {
-    /// Whether this agent is among those who form it.
+    /// Whether the given agent is a founding member.
     #[must_use]
     pub(crate) fn includes(&self, member: u64, host: &str) -> bool {
         self.members.iter().any(|contact| contact.member == member && contact.host == host)
@@ -82,14 +78,14 @@ impl GroupProposal {
 }
 
 impl LocalAgent {
-    /// A new agent's, with a number that no other has.
+    /// Creates a record with a new random member ID.
     #[must_use]
     pub(crate) fn fresh(lost: bool) -> Self {
         let member = rand::random_range(1..=u64::MAX);
         Self { version: LOCAL_AGENT_VERSION, member, lost, status: GroupStatus::Unassigned }
     }
 
-    /// The group that it takes part in.
+    /// Returns the ID of the group that this agent belongs to.
     #[must_use]
     pub fn group(&self) -> Option<u64> {
         match &self.status {
@@ -99,7 +95,7 @@ impl LocalAgent {
         }
     }
 
-    /// Whom it knew when it joined.
+    /// Returns the group's members at the time this agent joined.
     #[must_use]
     pub fn contacts(&self) -> &[Contact] {
         match &self.status {
@@ -109,11 +105,11 @@ impl LocalAgent {
         }
     }
 
-    /// Promises to form a group. A promise is kept until one of a higher ballot takes its place: so
-    /// of two attempts with a common agent at most one is ever promised by all.
+    /// Promises to form a group. Only a higher ballot replaces a promise, so of two proposals that
+    /// share an agent, at most one is ever promised by all its members.
     ///
     /// # Errors
-    /// Why not, for the one who asked.
+    /// Returns the reason for the refusal, to be sent to the proposer.
     pub fn promise(&mut self, proposal: GroupProposal, host: &str) -> Result<(), String> {
         let member = self.member;
         if self.lost {
@@ -140,11 +136,12 @@ impl LocalAgent {
         Ok(())
     }
 
-    /// All have promised: joins the group. Who asks has begun itself, or is this agent after all have
-    /// answered; so no other record with the same agents can ever be promised by all.
+    /// Joins the group once all members have promised. The caller has either joined already, or is
+    /// this agent and has collected every promise. No other proposal with the same members can then
+    /// be promised by all.
     ///
     /// # Errors
-    /// If this is not what it can follow.
+    /// Fails unless this agent's last promise was for the same members.
     pub fn begin(&mut self, proposal: GroupProposal) -> Result<(), String> {
         match &self.status {
             GroupStatus::Founder { proposal: own } if own.group == proposal.group => Ok(()),
@@ -156,16 +153,16 @@ impl LocalAgent {
         }
     }
 
-    /// Whether its last promise is this one: only then may it begin first.
+    /// Whether `proposal` is this agent's latest promise. Only then may it be the first to join.
     #[must_use]
     pub fn stands_by(&self, proposal: &GroupProposal) -> bool {
         matches!(&self.status, GroupStatus::Promised { proposal: last } if last == proposal)
     }
 
-    /// Joins a group that has admitted it.
+    /// Joins an existing group that has added this agent.
     ///
     /// # Errors
-    /// If it is another member, or in another group.
+    /// Fails if `member` is not this agent's ID, or if the agent belongs to another group.
     pub fn enlist(
         &mut self,
         group: u64,
@@ -190,10 +187,10 @@ fn path(control: &Path) -> PathBuf {
     control.join("seat")
 }
 
-/// Reads the record below a control folder.
+/// Reads the record from the control directory.
 ///
 /// # Errors
-/// If it is there and cannot be read (R13).
+/// Fails if the record exists but cannot be read (R13).
 pub(crate) fn read(disk: &dyn Disk, control: &Path) -> Result<Option<LocalAgent>, ControlError> {
     let path = path(control);
     let read = disk::read_checked(disk, &path).map_err(ControlError::Unreadable)?;
@@ -210,7 +207,7 @@ pub(crate) fn read(disk: &dyn Disk, control: &Path) -> Result<Option<LocalAgent>
     Ok(Some(local))
 }
 
-/// Writes it durably.
+/// Writes the record durably.
 ///
 /// # Errors
 /// The disk's.
@@ -238,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_proposals_at_once_at_most_one_begins() {
+    fn at_most_one_of_two_concurrent_proposals_forms_a_group() {
         let (mut a, mut b) = (LocalAgent::fresh(false), LocalAgent::fresh(false));
         let (one, two) = (proposal(1, 11, &[&a, &b]), proposal(2, 22, &[&a, &b]));
         a.promise(one.clone(), "h0").unwrap();
@@ -262,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lost_its_records_forms_no_group_and_may_be_admitted() {
+    fn an_agent_that_lost_its_records_may_join_but_not_form_a_group() {
         let mut local = LocalAgent::fresh(true);
         let record = proposal(1, 11, &[&local]);
         assert!(local.promise(record, "h0").is_err());
@@ -274,11 +271,15 @@ mod tests {
 
     #[test]
     fn a_record_that_is_damaged_is_unreadable_not_absent() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let local = LocalAgent::fresh(false);
-        write(&disk::RealDisk, folder.path(), &local).unwrap();
-        assert_eq!(read(&disk::RealDisk, folder.path()).unwrap(), Some(local));
-        disk::replace(&disk::RealDisk, &folder.path().join("seat"), b"checked-1 0 0\nx").unwrap();
-        assert!(matches!(read(&disk::RealDisk, folder.path()), Err(ControlError::Unreadable(_))));
+        write(&disk::RealDisk, directory.path(), &local).unwrap();
+        assert_eq!(read(&disk::RealDisk, directory.path()).unwrap(), Some(local));
+        disk::replace(&disk::RealDisk, &directory.path().join("seat"), b"checked-1 0 0\nx")
+            .unwrap();
+        assert!(matches!(
+            read(&disk::RealDisk, directory.path()),
+            Err(ControlError::Unreadable(_))
+        ));
     }
 }

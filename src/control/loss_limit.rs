@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Recovery {
-    /// Why an image with this content needs an operator's decision, if it does.
+    /// Returns the reason why recovering with `salvage` needs an operator's decision, if it does.
     #[must_use]
     pub fn refusal(&self, salvage: &Salvage) -> Option<String> {
         let question = &self.question;
@@ -35,8 +35,8 @@ impl Recovery {
     }
 }
 
-impl RecoveryRequest {
-    /// Why the loss is more than was allowed, if it is (R18).
+impl Question {
+    /// Returns a refusal message if `loss` may exceed the allowed limit (R18).
     #[must_use]
     pub fn excess(&self, loss: Loss) -> Option<String> {
         let allowed = self.loss_max?;

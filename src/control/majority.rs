@@ -1,61 +1,62 @@
-//! Whether the agents of a group can still be a majority, and which of them may begin another group if not.
+//! Decides whether a control group can still reach quorum and, if it cannot, which agent may start
+//! a new group.
 
 use std::collections::BTreeMap;
 
-/// What is known of the agent that one vote belongs to.
+/// The observed status of one voter of the control group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Voter {
-    /// It answers.
+    /// The agent responds.
     Answers {
-        /// The term and index with which its log ends.
+        /// The term and index of its last log entry.
         last: (u64, u64),
     },
-    /// The agent of its host has lost its records, and is another one since.
+    /// The host's agent lost its records and now has a different member ID.
     Replaced,
-    /// The agent of its host is in the same group as another member, so a majority has admitted that one.
+    /// The host's agent is in this group under a different member ID, so a quorum must have
+    /// admitted it.
     Readmitted,
-    /// The agent of its host is in another group.
+    /// The host's agent belongs to another group.
     InGroup {
-        /// Which.
         group: u64,
-        /// Whether the cluster went on there: its host knows of a later lineage than this one.
+        /// Whether that host knows a later cluster generation than this one does.
         is_later: bool,
     },
-    /// It is of a build that knows nothing of this.
-    Outdated {
-        /// Its build.
-        build: String,
-    },
-    /// Nobody answers on its host.
+    /// The agent's build does not support control group recovery.
+    Outdated { build: String },
+    /// The host's agent is unreachable.
     Silent {
-        /// What came of asking.
+        /// The error from contacting it.
         reason: String,
     },
-    /// The same, and a person says that the host is off for good.
+    /// The agent is unreachable, and an operator has confirmed that its host is permanently off.
     Lost,
 }
 
-/// What can be done about the group.
+/// The action that the group needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing need be: enough of them answer to elect a leader.
+    /// None: enough voters respond to elect a leader.
     Majority,
-    /// This one begins the next group, with its log.
+    /// The agent with this member ID starts a new group from its log.
     Successor(u64),
-    /// The agents went on without this one, which joins them if a person says so. Why that takes a person.
+    /// A newer group exists, and this agent joins it if an operator confirms. Holds the reason why
+    /// confirmation is needed.
     Join(String),
-    /// Not before this is seen to.
+    /// These obstacles must be resolved first.
     Wait(Vec<String>),
 }
 
-/// Judges a group by its voters (control member, host, and what is known) and by the agents of further hosts of the cluster, which may
-/// have been admitted without this one's knowledge.
+/// Decides how to recover a group. `voters` maps each member ID to its host and status. `further`
+/// lists the agents on the cluster's other hosts, which may have been admitted without this agent's
+/// knowledge.
 ///
-/// Every one that does not answer has to be known to be gone (R1). "Most of them are" is not enough: of three hosts one is dead, and
-/// the other two, which do not reach each other, might both count it and begin a group each.
+/// Every unreachable voter must be confirmed lost (R1). A majority of confirmations is not enough:
+/// if one of three hosts is dead and the other two are partitioned, both could count the dead host
+/// and start separate groups.
 pub fn judge(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Voter)]) -> Verdict {
     let answering = voters.iter().filter_map(|(member, (_, voter))| match voter {
-        // One that has heard nothing of the group yet has nothing to go on with.
+        // An agent with an empty log cannot continue the group.
         Voter::Answers { last } if last.1 > 0 => Some((*last, *member)),
         _ => None,
     });
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_answers_is_left_alone() {
+    fn a_responding_majority_needs_no_recovery() {
         assert_eq!(judged(&[LAST, LAST, silent()]), Verdict::Majority);
         assert_eq!(judged(&[LAST]), Verdict::Majority);
         let half = judged(&[LAST, LAST, silent(), silent()]);
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_log_goes_on() {
+    fn the_agent_with_the_newest_log_starts_the_new_group() {
         let (older, newer) = (Voter::Answers { last: (2, 90) }, Voter::Answers { last: (3, 9) });
         let voters = [older, newer, Voter::Lost, Voter::Lost, Voter::Replaced];
         assert_eq!(judged(&voters), Verdict::Successor(2));
@@ -150,9 +151,9 @@ mod tests {
         assert!(missing[0].contains("no agent answers"), "{missing:?}");
     }
 
-    /// It was away while others were admitted: what it takes for the group is not the group any more.
+    /// Other agents were admitted while this one was offline, so its view of the group is stale.
     #[test]
-    fn a_group_that_went_on_without_this_agent_is_named() {
+    fn a_newer_group_or_an_old_build_blocks_recovery() {
         for (voter, word) in [
             (Voter::InGroup { group: 0xab, is_later: false }, "h2 is in group ab"),
             (Voter::InGroup { group: 0xab, is_later: true }, "what is here is old"),

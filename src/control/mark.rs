@@ -1,5 +1,6 @@
-//! How far this agent's control member has come, noted outside its state dir about once a second: so a state dir that was put
-//! back to an older copy is found out (R17). It has promised and acknowledged what it no longer knows.
+//! The control member's high-water mark, written outside the state directory about once a second.
+//! It detects a state directory that was restored from an older copy (R17). Such a member has
+//! forgotten votes and entries that it acknowledged.
 
 use std::{
     io,
@@ -14,19 +15,19 @@ use crate::error::ControlError;
 
 const MARK_VERSION: u32 = 1;
 
-/// A lower bound of what a control member has acknowledged.
+/// A lower bound on the term and log index that a control member has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlMark {
     version: u32,
-    /// The control member.
+    /// The control member ID.
     pub member: u64,
-    /// Term of its hard state.
+    /// The term of the member's hard state.
     pub term: u64,
-    /// Index up to which it had applied the log, and so had it on disk.
+    /// The applied index. All entries up to it were on disk.
     pub applied: u64,
 }
 
-/// Where the mark of one host's agent stands.
+/// The file that stores one agent's high-water mark.
 #[derive(Debug, Clone)]
 pub struct Marks {
     disk: Arc<dyn Disk>,
@@ -34,51 +35,52 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// In the folder of the host's records.
+    /// Locates the mark of `host` in the `records` directory.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, records: &Path, host: &str) -> Self {
         Self { disk, path: records.join(format!("control-{host}")) }
     }
 
-    /// The mark; nothing if there certainly is none.
+    /// Reads the mark. Returns `None` if there is none, or if its version is unknown.
     ///
     /// # Errors
-    /// If it is there and cannot be read (R13).
+    /// Fails if the file exists but cannot be read (R13).
     pub(crate) fn read(&self) -> Result<Option<ControlMark>, ControlError> {
         let read = disk::read_checked(&*self.disk, &self.path).map_err(ControlError::Unreadable)?;
         let Some(bytes) = read else { return Ok(None) };
         let mark: ControlMark = serde_json::from_slice(&bytes)
             .map_err(|source| ControlError::NotUnderstood { path: self.path.clone(), source })?;
-        // What a newer build notes may mean something else.
+        // A newer build's mark may have a different meaning.
         Ok(Some(mark).filter(|mark| mark.version == MARK_VERSION))
     }
 
-    /// Replaces the mark, durably.
+    /// Replaces the mark durably.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns any I/O error.
     pub fn write(&self, mark: &ControlMark) -> io::Result<()> {
         let bytes = serde_json::to_vec(mark).map_err(io::Error::other)?;
-        if let Some(folder) = self.path.parent() {
-            self.disk.create_dir_all(folder)?;
+        if let Some(directory) = self.path.parent() {
+            self.disk.create_dir_all(directory)?;
         }
         disk::replace_checked(&*self.disk, &self.path, &bytes)
     }
 
-    /// The mark of a member that has just got its number: durable before the record of it is.
+    /// Writes the initial mark of a new member. Call this before writing the member's record.
     pub(crate) fn begin(&self, member: u64) -> Result<(), ControlError> {
         self.write(&ControlMark::of(member, 0, 0)).map_err(ControlError::Look)
     }
 }
 
 impl ControlMark {
-    /// Of a member that has come so far.
+    /// Creates a mark for `member` at the given term and applied index.
     #[must_use]
     pub const fn of(member: u64, term: u64, applied: u64) -> Self {
         Self { version: MARK_VERSION, member, term, applied }
     }
 
-    /// The same after an earlier mark: of one member it never goes back, though a start applies the log anew.
+    /// Merges with an earlier mark of the same member, so that the mark never decreases while a
+    /// restart replays the log.
     #[must_use]
     pub(crate) fn after(self, earlier: Option<&Self>) -> Self {
         match earlier.filter(|earlier| earlier.member == self.member) {
@@ -91,12 +93,12 @@ impl ControlMark {
         }
     }
 
-    /// Whether an agent and what its log says (the term of its hard state, its last index; none without a log) are older
-    /// than this.
+    /// Whether the stored state is older than this mark. `log` is the hard state's term and the
+    /// last index, or `None` if there is no log.
     #[must_use]
     pub(crate) fn shows_rollback(&self, member: u64, log: Option<(u64, u64)>) -> bool {
         let (term, last) = log.unwrap_or_default();
-        // R17: another number was given since, or what it acknowledged is not there.
+        // R17: the agent has had another member ID since, or acknowledged state is missing.
         self.member != member || term < self.term || last < self.applied
     }
 }
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_of_one_member_never_goes_back() {
+    fn a_members_mark_never_decreases() {
         let mark = ControlMark::of(7, 3, 20);
         assert_eq!(ControlMark::of(7, 2, 25).after(Some(&mark)), ControlMark::of(7, 3, 25));
         assert_eq!(ControlMark::of(8, 1, 1).after(Some(&mark)), ControlMark::of(8, 1, 1));

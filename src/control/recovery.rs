@@ -1,4 +1,5 @@
-//! A recovery as the control log tells it: what was asked, heard, chosen and done. Whoever leads goes on from here
+//! The record of a recovery in the control log: the request, the voters' reports, the chosen seed
+//! and the progress. A new leader agent resumes from this record
 //! (docs/decisions/0025-recovery-is-driven-by-the-control-group.md).
 
 use std::{
@@ -16,27 +17,28 @@ use uuid::Uuid;
 
 use crate::salvage::Salvage;
 
-/// Version of the entries with which recoveries came.
+/// The entry version that introduced recoveries.
 pub const RECOVERY_VERSION: u32 = 7;
-/// The same of restores: recoveries that begin with a backup though logs are whole.
+/// The entry version that introduced restores: recoveries that use a backup even if logs are
+/// intact.
 pub const RESTORE_VERSION: u32 = 9;
 
-/// One attempt, from its beginning to its end.
+/// One recovery attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Number of the attempt in this control group, from 1: what `report` names.
+    /// The attempt's number in this control group, starting at 1. `etcd-manager report` takes this
+    /// number.
     pub id: u64,
-    /// What the hosts promise.
+    /// The attempt that hosts are fenced for.
     pub attempt: Attempt,
-    /// What was asked.
-    pub question: RecoveryRequest,
-    /// Wall time of its beginning, in milliseconds since 1970.
+    /// The request that started the recovery.
+    pub question: Question,
+    /// Wall time of the start, in milliseconds since 1970.
     pub begun_ms: u64,
-    /// How far it came.
     pub phase: Phase,
-    /// What was heard of each voter.
-    pub words: BTreeMap<MemberId, VoterReport>,
-    /// What was chosen, and what may be lost by it.
+    /// The report about each voter.
+    pub words: BTreeMap<MemberId, Word>,
+    /// The chosen seed and the possible data loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Chosen>,
     /// Voters whose hosts have accepted the choice, durably.
@@ -51,135 +53,134 @@ pub struct Recovery {
     /// The image of the seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Image>,
-    /// Nodes whose hosts hold a dir that was built from it: what becomes of each.
+    /// The state of each node's new data directory.
     #[serde(default)]
     pub built: BTreeMap<String, Built>,
-    /// What happened, oldest first.
+    /// The events of this recovery, oldest first.
     #[serde(default)]
     pub timeline: Vec<Told>,
-    /// Wall time of its end.
+    /// Wall time of the end, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
 }
 
-/// What a recovery is begun with.
+/// The parameters of a recovery request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryRequest {
-    /// The cluster.
+pub struct Question {
     pub cluster: Uuid,
-    /// The lineage that is to be replaced.
+    /// The epoch of the cluster generation to replace.
     pub replaces: Epoch,
-    /// Why, in a sentence.
+    /// The reason for the recovery.
     pub why: String,
-    /// Whether a person asked for it; else the cluster did by itself.
+    /// Whether an operator requested it. False for an automatic recovery.
     pub by_hand: bool,
-    /// The most log entries that may be lost; none is: whatever the evidence says, and be it unknown.
+    /// The maximum number of log entries that may be lost. `None` accepts any loss, even an unknown
+    /// one.
     pub loss_max: Option<u64>,
-    /// The voters by the manager's own record, and who is asked about each.
+    /// The voters according to the manager's records, with their nodes and hosts.
     pub voters: BTreeMap<MemberId, Asked>,
-    /// Voters whose hosts a person has confirmed to be off for good.
+    /// Voters whose hosts are confirmed to be permanently off.
     #[serde(default)]
     pub confirmed: BTreeSet<MemberId>,
-    /// Whether the voters were given the time to elect a leader by themselves.
+    /// Whether the voters had time to elect a leader and failed to.
     pub restart_failed: bool,
-    /// A backup to begin with if no log is whole.
+    /// A backup to use if no log is intact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotFile>,
 }
 
-/// A file as `etcdctl snapshot save` writes it, on a voter's host.
+/// A snapshot file on a voter's host, in the format of `etcdctl snapshot save`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFile {
-    /// The host; empty where one agent has all nodes.
+    /// Empty for an embedded agent.
     pub host: String,
-    /// Its absolute path there.
+    /// The absolute path on that host.
     pub path: String,
-    /// Whether it takes the place of the logs though they may be whole: a person wants an earlier state. Since version 9.
+    /// Whether to use the file even if logs are intact, because an operator wants an earlier state.
+    /// Since version 9.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restores: bool,
 }
 
-/// A voter's node.
+/// The node and host of a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
-    /// Its name.
     pub node: String,
-    /// The host whose agent keeps it; empty where one agent has all nodes.
+    /// Empty for an embedded agent.
     pub host: String,
-    /// What its peers use.
     pub peer_urls: Vec<String>,
 }
 
-/// How far a recovery came. It only moves forward.
+/// The phase of a recovery. It only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Nodes are stopped, and their hosts promise and tell.
+    /// Hosts stop and fence their nodes, and report on their data.
     Gathering,
-    /// A seed is chosen: hosts accept it, the image is made and distributed.
+    /// A seed is chosen. Hosts accept it, and the image is built and distributed.
     Chosen,
-    /// The new lineage is in force: its dirs are put into place and started.
+    /// The new cluster generation is committed. Its data directories are installed and its nodes
+    /// started.
     Opened,
-    /// It is over, and the new lineage serves.
+    /// The recovery is complete and the new generation serves clients.
     Closed,
-    /// It was given up: the old lineage may run again.
+    /// The recovery was aborted, and the old generation may run again.
     Aborted,
 }
 
-/// The decision.
+/// The result of choosing a seed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chosen {
-    /// The new lineage and its seed.
+    /// The new cluster generation and its seed.
     pub choice: Choice,
-    /// What may be lost.
+    /// The possible data loss.
     pub loss: Loss,
     /// Whether an earlier attempt had made the choice.
     pub is_adopted: bool,
 }
 
-/// The file that all members of the new lineage are built from.
+/// The snapshot file from which every member of the new generation is built.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// The host that has it.
+    /// The host that stores the file.
     pub host: String,
-    /// Its digest, hexadecimal.
+    /// The file's digest, in hexadecimal.
     pub sha256: String,
-    /// Its size.
     pub bytes: u64,
-    /// The revision of the key space in it.
+    /// The revision of the key space in the file.
     pub revision: i64,
-    /// Whether no member has served it yet. No lineage is opened until one has. Since version 12.
+    /// Set until a test member has served the image. The new generation cannot open before that.
+    /// Since version 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unverified: bool,
 }
 
-/// A node of the new lineage.
+/// The state of a node's data directory for the new generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Built {
-    /// Its dir is built, beside the old one, as one of these members.
+    /// The directory is built next to the old one, for a cluster with these members.
     Staged(BTreeSet<String>),
-    /// Its dir is in place; what was there is put away, as this says.
+    /// The directory is installed. The text describes where the old one was archived.
     Installed(String),
 }
 
-/// A line of the timeline.
+/// An event in a recovery's timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// What happened.
     pub text: String,
 }
 
 impl Phase {
-    /// Whether nothing more comes of it.
+    /// Whether the phase is final.
     #[must_use]
     pub(crate) const fn is_over(self) -> bool {
         matches!(self, Self::Closed | Self::Aborted)
     }
 
-    /// Its word.
+    /// Returns the phase's name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -193,7 +194,7 @@ impl Phase {
 }
 
 impl Recovery {
-    /// Whether it is under way, and takes a host for one that is off for good.
+    /// Whether this recovery has yet to open and relies on `host` being permanently off.
     #[must_use]
     pub fn counts_on_loss_of(&self, host: &str) -> bool {
         let RecoveryRequest { confirmed, voters, .. } = &self.question;
@@ -201,19 +202,19 @@ impl Recovery {
         matches!(self.phase, Phase::Gathering | Phase::Chosen) && confirmed.iter().any(is_there)
     }
 
-    /// All that it has gathered.
+    /// Returns the evidence gathered so far.
     #[must_use]
     pub fn evidence(&self) -> Evidence {
         evidence(&self.question, self.attempt, self.words.clone())
     }
 
-    /// What was chosen, while it counts.
+    /// Returns the chosen seed and generation, if any.
     #[must_use]
     pub fn choice(&self) -> Option<&Choice> {
         self.chosen.as_ref().map(|chosen| &chosen.choice)
     }
 
-    /// Whether anything is known of a voter but its silence.
+    /// Whether the voter's host has reported or is confirmed lost.
     #[must_use]
     pub fn has_heard(&self, member: MemberId) -> bool {
         self.words.get(&member).is_some_and(|word| !matches!(word, VoterReport::Silent { .. }))
@@ -229,7 +230,7 @@ impl Recovery {
         marks.chain(self.salvage.as_ref().map(Salvage::highest)).max().unwrap_or_default()
     }
 
-    /// The member that a node was.
+    /// Returns the member ID that `node` had in the old generation.
     #[must_use]
     pub fn member_of(&self, node: &str) -> Option<MemberId> {
         let mut voters = self.question.voters.iter();
@@ -237,24 +238,25 @@ impl Recovery {
     }
 }
 
-impl RecoveryRequest {
-    /// Whether a person wants an earlier state, however whole the logs are.
+impl Question {
+    /// Whether this is a restore to an earlier state, regardless of intact logs.
     #[must_use]
     pub fn restores(&self) -> bool {
         self.snapshot.as_ref().is_some_and(|file| file.restores)
     }
 
-    /// What may be lost, in words.
+    /// Describes the possible data loss.
     #[must_use]
     pub fn loss_words(&self, loss: Loss) -> String {
         if self.restores() { "what came after the backup".to_owned() } else { loss.to_string() }
     }
 
-    /// The backup and the voter whose host has it, if it takes the place of the logs.
+    /// Returns the backup and the voter whose host stores it, if the backup is to be used instead
+    /// of the logs.
     #[must_use]
     pub fn begins_with_snapshot(&self, evidence: &Evidence) -> Option<(&SnapshotFile, MemberId)> {
         let file = self.snapshot.as_ref()?;
-        // Its agent has answered, or it could not be asked for the file.
+        // The file can be fetched only from an agent that has responded.
         let is_there =
             |member| !matches!(evidence.class(member), Class::Unknown(_) | Class::Fenced);
         let mut voters = self.voters.iter();
@@ -272,7 +274,8 @@ impl fmt::Display for SnapshotFile {
     }
 }
 
-/// What these words add up to under an attempt. A person's confirmation comes with the voters of the manager's record.
+/// Builds the evidence for `attempt` from the voters' reports. If any host is confirmed lost, the
+/// evidence also lists the voters from the manager's records.
 #[must_use]
 pub fn evidence(
     question: &RecoveryRequest,
@@ -289,7 +292,7 @@ pub fn evidence(
         VoterReport::Attested(word) => word.configurations.iter().max(),
         VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
     });
-    // What is told from outside is no older than what anybody knows.
+    // The manager's list is at least as recent as any configuration that a voter reported.
     let listed = listed.map(|listed| match newest.max() {
         Some(newest) => Configuration { index: newest.index, term: newest.term, ..listed },
         None => listed,
@@ -304,127 +307,77 @@ pub fn evidence(
     }
 }
 
-/// A step of a recovery. Each names its attempt: one of an attempt that is over has no effect. Since version 7.
+/// A step of a recovery. Each step names its attempt, and is rejected if that attempt has finished.
+/// Since version 7.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum RecoveryEntry {
-    /// It begins. Refused while another one is under way, or for an epoch that is not above all that were used.
-    Begin {
-        /// What the hosts are to promise.
-        attempt: Attempt,
-        /// What is asked.
-        question: RecoveryRequest,
-    },
-    /// A host has stopped its node, promised, and tells what it found. By its agent.
-    Attested {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// The voter.
-        member: MemberId,
-        /// What it tells.
-        attestation: Box<Attestation>,
-    },
-    /// Nothing is heard of a voter.
+    /// Starts a recovery. Rejected if another is in progress, or unless the epoch is higher than
+    /// every epoch used before.
+    Begin { attempt: Attempt, question: Question },
+    /// A host has stopped and fenced its node, and reports on its data. Proposed by that host's
+    /// agent.
+    Attested { attempt: Attempt, member: MemberId, attestation: Box<Attestation> },
+    /// A voter's host is unreachable.
     Silent {
-        /// Under which attempt.
         attempt: Attempt,
-        /// The voter.
         member: MemberId,
-        /// What was tried.
+        /// The error from contacting it.
         reason: String,
     },
-    /// The decision: whose log the new lineage begins with.
+    /// Chooses the seed whose log starts the new generation.
     Chosen {
-        /// Under which attempt.
         attempt: Attempt,
-        /// What was chosen.
         choice: Choice,
-        /// What may be lost.
+        /// The possible data loss.
         loss: Loss,
         /// Whether an earlier attempt had made the choice.
         is_adopted: bool,
     },
-    /// A host has accepted the choice, durably. By its agent.
-    Accepted {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// The voter.
-        member: MemberId,
-    },
-    /// A host's delta recorder has stopped and stored its buffer. By its agent. Since version 12.
+    /// A host has durably accepted the choice. Proposed by that host's agent.
+    Accepted { attempt: Attempt, member: MemberId },
+    /// A host's delta recorder has stopped and stored its buffer. Proposed by that host's agent.
+    /// Since version 12.
     Flushed {
-        /// Under which attempt.
         attempt: Attempt,
-        /// The host.
         host: String,
         /// The access control that it observed last.
         access: Option<Access>,
     },
-    /// The content of the image is decided. By the seed's agent. Since version 12.
-    Salvaged {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// The content.
-        salvage: Box<Salvage>,
-    },
-    /// A member that was made of the image has served a write and a read. By the seed's agent. Since version 12.
-    Verified {
-        /// Under which attempt.
-        attempt: Attempt,
-    },
-    /// The image is made.
-    Imaged {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// The image.
-        image: Image,
-    },
-    /// A host's dir is built from the image.
+    /// The content of the image is decided. Proposed by the seed's agent. Since version 12.
+    Salvaged { attempt: Attempt, salvage: Box<Salvage> },
+    /// A test member built from the image has served a write and a read. Proposed by the seed's
+    /// agent. Since version 12.
+    Verified { attempt: Attempt },
+    /// The image has been built.
+    Imaged { attempt: Attempt, image: Image },
+    /// A node's new data directory has been built from the image.
     Staged {
-        /// Under which attempt.
         attempt: Attempt,
-        /// Its node.
         node: String,
-        /// The members of the new lineage that it was built with.
+        /// The members of the new generation that the directory was built for.
         with: BTreeSet<String>,
     },
-    /// The new lineage is in force. The first of `open` and `abort` wins.
-    Open {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// It.
-        lineage: Lineage,
-    },
-    /// A host's dir is in place.
+    /// Commits the new generation. Whichever of `Open` and `Abort` is committed first wins.
+    Open { attempt: Attempt, lineage: Lineage },
+    /// A node's new data directory is installed.
     Installed {
-        /// Under which attempt.
         attempt: Attempt,
-        /// Its node.
         node: String,
-        /// Where the old dirs are.
+        /// Describes where the old directories were archived.
         text: String,
     },
-    /// The new lineage serves.
+    /// The new generation serves clients.
     Closed {
-        /// Under which attempt.
         attempt: Attempt,
-        /// How it ended, in a sentence.
+        /// A summary of the result.
         text: String,
     },
-    /// It is given up: the old lineage may run again. The first of `open` and `abort` wins.
-    Abort {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// Why, in a sentence.
-        reason: String,
-    },
-    /// Something worth a line of its report.
-    Told {
-        /// Under which attempt.
-        attempt: Attempt,
-        /// What.
-        text: String,
-    },
+    /// Aborts the recovery, so the old generation may run again. Whichever of `Open` and `Abort` is
+    /// committed first wins.
+    Abort { attempt: Attempt, reason: String },
+    /// Adds a note to the timeline.
+    Told { attempt: Attempt, text: String },
 }
 
 impl RecoveryEntry {
@@ -437,7 +390,6 @@ impl RecoveryEntry {
         }
     }
 
-    /// Its attempt.
     #[must_use]
     pub(crate) const fn attempt(&self) -> Attempt {
         match self {

@@ -5,10 +5,11 @@ use std::fmt;
 use lineage::{Loss, Objection};
 use serde::{Deserialize, Serialize};
 
-/// The entry version that has [`Salvage`], recorder reports and images that are verified while hosts build from them.
+/// The entry version that introduced [`Salvage`], recorder reports and verification of an image
+/// concurrently with staging.
 pub const SALVAGE_VERSION: u32 = 12;
 
-/// How far the backups and deltas of one directory or object store reach in the epoch that is replaced.
+/// The revisions of the replaced epoch that one backup directory or object store covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceReach {
     /// The host and directory, or the URL.
@@ -24,7 +25,6 @@ pub struct SourceReach {
 /// A revision, and a time by which it had been written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dated {
-    /// The revision.
     pub revision: i64,
     /// Milliseconds since 1970.
     pub at_ms: u64,
@@ -47,7 +47,7 @@ pub struct Salvage {
     pub revision: i64,
     /// The latest revision of the image at which a backup or delta ends.
     pub dated: Option<Dated>,
-    /// Why the image lacks something that survives.
+    /// Reasons why the image omits data that still exists in some source.
     pub objections: Vec<Objection>,
     /// Files that could not be read, and recorders that did not report.
     pub warnings: Vec<String>,
@@ -60,7 +60,7 @@ impl Salvage {
         self.sources.iter().filter_map(|source| source.highest).max().unwrap_or_default()
     }
 
-    /// The bound that remains of the bound for the log alone.
+    /// Reduces `loss`, the bound for the log alone, by the revisions that backups and deltas add.
     #[must_use]
     pub fn remaining(&self, loss: Loss) -> Loss {
         loss.less(self.revision - self.log_revision)

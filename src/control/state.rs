@@ -1,5 +1,5 @@
-//! The state that the control log adds up to: a pure fold over its entries, and what a snapshot of
-//! the group holds.
+//! The control state: a pure fold over the entries of the control log. Snapshots of the control
+//! group store it as JSON.
 
 pub(crate) mod agents;
 mod divergence;
@@ -33,42 +33,44 @@ use crate::{
 
 /// Journal lines kept.
 const JOURNAL_MAX: usize = 200;
-/// Replaced members kept.
+/// Automatic replacements kept.
 const REPLACEMENTS_MAX: usize = 50;
 /// Earlier specs kept.
 const EARLIER_SPECS_MAX: usize = 10;
-/// Larger ones are not.
+/// Earlier specs above this size are not kept.
 const EARLIER_SPEC_BYTES_MAX: usize = 32 * 1024;
 
-/// Everything the committed entries say.
+/// The result of applying all committed entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
-    /// The wanted spec.
+    /// The desired spec.
     pub spec: Option<SpecRevision>,
-    /// Those that were in force before, oldest first. Builds that do not know them drop them from what they save.
+    /// Previous specs, oldest first. Builds that predate this field drop it from their snapshots.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub earlier_specs: VecDeque<EarlierSpec>,
-    /// What is to be done and not settled yet.
+    /// The goal in progress.
     pub goal: Option<Goal>,
     /// How the last goal ended.
     pub settled: Option<Settled>,
-    /// The cluster's lineage and how far its bootstrap came.
+    /// The current cluster generation and its bootstrap phase.
     pub lineage: Option<LineageRecord>,
-    /// Whether its nodes serve no keys, and no backups are taken, until one was restored. Since version 10.
+    /// While set, nodes serve no keys and no backups are taken. A restore clears it. Since version
+    /// 10.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_restore: bool,
-    /// The step that was begun and whose outcome is not known.
+    /// The step that has started and has no recorded outcome yet.
     pub intent: Option<String>,
-    /// Whether the agent that led did that step itself: a call of it may still be under way.
+    /// Whether the leader executed that step itself. If so, its call to etcd may still be in
+    /// flight.
     pub intent_is_direct: bool,
-    /// The agent that did it; 0 if that is not known.
+    /// The control member ID of that leader; 0 if unknown.
     pub intent_by: u64,
-    /// The random number of its process then.
+    /// The nonce of that leader's process.
     #[serde(rename = "intent_life")]
     pub intent_process: u64,
-    /// What is recorded of each node.
+    /// The record of each node, by name.
     pub nodes: BTreeMap<String, NodeRecord>,
-    /// Why it was begun.
+    /// The reason for the step in `intent`.
     pub intent_reason: String,
     /// The newest events, oldest first.
     pub events: VecDeque<Event>,
@@ -76,147 +78,144 @@ pub struct ControlState {
     pub event_number: u64,
     /// The newest journal lines, oldest first.
     pub journal: VecDeque<JournalLine>,
-    /// Number of the newest goal, counted up.
+    /// The sequence number of the latest goal.
     pub goal_number: u64,
-    /// A goal that waits for a host to answer again, or for the agent that asked for it.
+    /// A goal that resumes later, for example when an unreachable host responds.
     pub deferred: Option<Goal>,
-    /// The newest revision of the spec that an apply has reached.
+    /// The latest spec revision that was applied completely.
     pub reached_revision: u64,
-    /// The newest revision of the spec that a step was done for: it was not refused as a whole. Agents of builds before
-    /// version 6 do not count it; without it a plan is judged as if nothing had been done, which refuses more.
+    /// The latest spec revision for which a step has started, which shows that its plan was not
+    /// refused. Builds before entry version 6 do not track it. A plan is then validated as if no
+    /// step had run, which is stricter.
     #[serde(default)]
     pub begun_revision: u64,
-    /// Whether nothing is to be changed, since when and why.
+    /// Set while cluster changes are paused.
     pub paused: Option<Pause>,
-    /// The last cluster that was destroyed; its spec is in force no more.
+    /// The last cluster that was destroyed or released. Its spec no longer applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destroyed: Option<Destroyed>,
-    /// The recovery under way, since version 7.
+    /// The recovery in progress. Since version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// Those that are over, oldest first.
+    /// Finished recoveries, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recoveries: Vec<Recovery>,
-    /// The highest epoch that a recovery was begun with: never used again.
+    /// The highest epoch that any recovery has claimed. It is never reused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub recovery_epoch: u64,
     /// Number of the newest recovery.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub recovery_number: u64,
-    /// Nodes on hosts that were confirmed to be off for good, with those hosts: until an agent says that it is there.
+    /// Maps nodes to their hosts that are confirmed permanently off. An entry is removed when an
+    /// agent announces itself on that host.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost: BTreeMap<String, String>,
-    /// What is known of the cluster's backups, since version 9.
+    /// The backup status. Since version 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupRecord>,
-    /// Members that the cluster has replaced by itself, oldest first.
+    /// Members that were replaced automatically, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replacement>,
     /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared. Since version 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub divergent: BTreeMap<String, Divergence>,
-    /// The agents and who leads them.
+    /// The agents and their leader.
     pub group: GroupRecord,
-    /// What agents are to do and have not reported done, by node.
+    /// The pending task of each node.
     pub orders: BTreeMap<String, OrderRecord>,
-    /// Number of the newest order, counted up.
+    /// The sequence number of the latest task.
     pub order_number: u64,
-    /// Index of the last entry in it.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Highest version of an entry in it: a build that does not understand that has no use for it. 0 in states of
-    /// builds that did not count.
+    /// The highest version of any applied entry. A build that does not understand this version must
+    /// not load the state. 0 if written by a build that did not track it.
     #[serde(default)]
     pub entry_version: u32,
 }
 
-/// A member that was replaced without an apply.
+/// An automatic replacement of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
-    /// Its node.
     pub node: String,
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// A spec and its number.
+/// A committed spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecRevision {
-    /// Counted up with each new content.
+    /// Incremented for each committed spec.
     pub revision: u64,
-    /// Content.
     pub text: String,
-    /// Digest of the content.
     pub digest: String,
-    /// Where it was read from.
+    /// Where the spec was read from.
     pub source: String,
 }
 
-/// A spec that is in force no more. A file that was made from it would undo what came since.
+/// A superseded spec. It is kept to detect a stale file, which would undo later changes if applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierSpec {
-    /// Its number.
     pub revision: u64,
-    /// Content.
     pub text: String,
 }
 
-/// The lineage and how far its bootstrap came (R2).
+/// A cluster generation and its bootstrap phase (R2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LineageRecord {
-    /// Identity, token, member set; its initial state follows `phase`.
+    /// The identity, token and members. Its initial cluster state follows `phase`.
     pub lineage: Lineage,
-    /// How far the bootstrap came.
     #[serde(rename = "latch")]
     pub phase: BootstrapPhase,
 }
 
-/// How far a bootstrap came. It only ever moves forward within a lineage.
+/// The progress of a bootstrap. It only moves forward within a cluster generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BootstrapPhase {
-    /// Recorded; nothing was started.
+    /// The generation is recorded, and no node has started.
     Prepared,
     /// Some node may have been started as `new`.
     Started,
-    /// The cluster answered.
+    /// The cluster has responded.
     Formed,
 }
 
-/// What is recorded of a node.
+/// The control group's record of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Whether it is to run: `Some(false)` if the operator stopped it, none if nobody said.
+    /// Whether the node should run. `Some(false)` if an operator stopped it; `None` if undecided.
     pub wanted: Option<bool>,
-    /// Automatic restarts since it was last started on purpose.
+    /// Automatic restarts since the last deliberate start.
     pub restarts: u64,
-    /// The last run whose end is known; 0 if none.
+    /// The number of the last run whose exit is recorded; 0 if none.
     pub ended_run: u64,
-    /// Cluster and member that its data dir was seen to hold, as numbers.
+    /// The cluster ID and member ID last found in the data directory.
     pub member: Option<(u64, u64)>,
-    /// Where it was last started.
+    /// The data directory that the node was last started with.
     pub data_dir: Option<String>,
-    /// Its WAL dir there, if outside.
+    /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<String>,
-    /// The move of its data that was ordered, until it is done or the node was started without it; and its label.
+    /// A pending move of the data, and its archive name. Cleared when the move completes or the
+    /// node is started without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<(Relocation, String)>,
-    /// The host that it was last started on; none in an embedded agent's records.
+    /// The host that the node was last started on; `None` for an embedded agent.
     pub host: Option<String>,
-    /// How its last order ended.
+    /// The result of the node's last task.
     pub order: Option<OrderEnd>,
-    /// What it is being tried with, since version 6.
+    /// The node's unconfirmed restart, if any. Since version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Trial>,
 }
 
 impl NodeRecord {
-    /// The member that its data dir was seen to hold.
+    /// Returns the cluster and member last found in the data directory.
     #[must_use]
     pub fn member(&self) -> Option<(ClusterId, MemberId)> {
         self.member.map(|(cluster, member)| (cluster.into(), member.into()))
     }
 
-    /// Where its data was last; nothing if it never had any.
+    /// Returns the last known location of the node's data, or `None` if it never had any.
     #[must_use]
     pub fn place(&self) -> Option<DataPlace> {
         let wal_dir = self.wal_dir.as_ref().map(Into::into);
@@ -236,63 +235,65 @@ impl NodeRecord {
 pub struct JournalLine {
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The node; empty for the agent.
+    /// Empty if the line concerns no particular node.
     pub node: String,
-    /// What happened.
     pub text: String,
 }
 
-/// A committed entry that has no effect, and why. The proposer is told.
+/// The reason why a committed entry had no effect. It is returned to the proposer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// Written by a newer build: nothing after it can be understood.
+    /// A newer build wrote the entry.
     #[error("control entry of version {0}: this build understands up to {ENTRY_VERSION}")]
     TooNew(u32),
-    /// Another spec was committed in between.
+    /// Another spec was committed first.
     #[error("the spec was changed meanwhile: it is at revision {actual}, not {base}")]
     SpecChanged {
-        /// What the proposer saw.
+        /// The revision that the proposer expected.
         base: u64,
-        /// What it is.
+        /// The current revision.
         actual: u64,
     },
-    /// R2.
+    /// A cluster is bootstrapped only once (R2).
     #[error("a cluster was formed already (lineage {0}): nothing is started as new again")]
     AlreadyFormed(uuid::Uuid),
     /// An epoch is never used twice.
     #[error("epoch {0} was used already")]
     EpochUsed(base::Epoch),
-    /// There is no lineage to move.
+    /// No cluster generation is recorded.
     #[error("no bootstrap was prepared")]
     NotPrepared,
-    /// R2: a lineage ends by the operator's word only, and when all of it is put away.
+    /// A cluster is destroyed only at an operator's request and after all its nodes are archived
+    /// (R2). Also covers a refused release.
     #[error("the lineage does not end: {0}")]
     NotOver(String),
-    /// Members come and go only once there is a cluster.
+    /// The entry needs a formed cluster.
     #[error("no cluster was formed")]
     NotFormed,
-    /// What it is about is over, or not there yet.
+    /// The entry does not fit the current state of a recovery.
     #[error("{0}")]
     NotNow(String),
-    /// Another agent leads meanwhile: the proposer's decision is void.
+    /// The leader changed after the proposer made its decision.
     #[error("another agent leads by now (term {actual}, not {term})")]
     Deposed {
-        /// Term of the proposer.
+        /// The proposer's term.
         term: u64,
-        /// Term in force.
+        /// The current term.
         actual: u64,
     },
 }
 
 impl ControlState {
-    /// Revision of the spec in force; 0 if there is none.
+    /// Returns the revision of the current spec, or of the last destroyed cluster's spec; 0 if
+    /// there was none.
     #[must_use]
     pub fn spec_revision(&self) -> u64 {
         let last = self.destroyed.as_ref().map_or(0, |it| it.spec_revision);
         self.spec.as_ref().map_or(last, |spec| spec.revision)
     }
 
-    /// What a spec file is, beside the one in force.
+    /// Determines whether the spec file `text` derives from the current spec or from an earlier
+    /// one.
     #[must_use]
     pub fn ancestry(&self, text: &str) -> Ancestry {
         let earlier = self.earlier_specs.iter().map(|spec| (spec.revision, spec.text.as_str()));
@@ -312,38 +313,38 @@ impl ControlState {
         self.earlier_specs.push_back(EarlierSpec { revision, text });
     }
 
-    /// The lineage, if one was prepared.
+    /// Returns the cluster generation, if one was prepared.
     #[must_use]
     pub fn lineage(&self) -> Option<&Lineage> {
         self.lineage.as_ref().map(|record| &record.lineage)
     }
 
-    /// Whether the nodes that were kept last were given back: they run without this manager.
+    /// Whether the last cluster was released and now runs without this manager.
     #[must_use]
     pub fn is_released(&self) -> bool {
         self.lineage.is_none() && self.destroyed.as_ref().is_some_and(|last| last.is_released)
     }
 
-    /// The lineage, once its cluster was formed.
+    /// Returns the cluster generation, if it has formed.
     #[must_use]
     pub fn formed_lineage(&self) -> Option<&Lineage> {
         let is_formed = |record: &&LineageRecord| record.phase == BootstrapPhase::Formed;
         self.lineage.as_ref().filter(is_formed).map(|record| &record.lineage)
     }
 
-    /// The same once clients are served: only then is there anything to back up.
+    /// Returns the cluster generation, if it has formed and is not waiting for a restore. Only then
+    /// is there data to back up.
     #[must_use]
     pub fn serving_lineage(&self) -> Option<&Lineage> {
         self.formed_lineage().filter(|_| !self.awaits_restore)
     }
 
-    /// What is recorded of a node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.get(name)
     }
 
-    /// Whether a node is to run.
+    /// Whether the node should be running.
     #[must_use]
     pub fn is_wanted(&self, name: &str) -> bool {
         self.node(name).is_some_and(|node| node.wanted == Some(true))
@@ -367,7 +368,8 @@ impl ControlState {
                     source: source.clone(),
                 });
                 self.remember(before);
-                // The goal follows at once; if its proposer is lost before, whoever leads next goes on.
+                // The goal normally follows at once. If its proposer fails first, the next leader
+                // resumes from here.
                 let revision = actual + 1;
                 self.deferred =
                     Some(Goal::Converge(ApplyOptions { revision, ..ApplyOptions::default() }));
@@ -443,7 +445,7 @@ impl ControlState {
                 self.log(envelope, node, format!("is no member any more; its data is in {place}"));
             }
             Entry::PutAway { node, archived } => {
-                self.put_away(envelope, node, archived.as_deref())?;
+                self.note_archived(envelope, node, archived.as_deref())?;
             }
             Entry::Happened { node, text, restarts, ended_run } => {
                 if !node.is_empty() {

@@ -1,5 +1,5 @@
-//! The control group's disk: identity, log and snapshots below `STATE_DIR/control`. What was there
-//! and is gone, or cannot be read, is an error, never a fresh start (R13).
+//! The control group's files in `STATE_DIR/control`: identity, log and snapshots. A missing or
+//! unreadable part of an existing state is an error, never a fresh start (R13).
 
 pub(crate) mod given_up;
 
@@ -26,7 +26,7 @@ use crate::{
 /// Control entries are small and few.
 const SEGMENT_BYTES: u64 = 1024 * 1024;
 
-/// Where things lie.
+/// The paths in the control directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     pub(crate) root: PathBuf,
@@ -35,20 +35,20 @@ pub(crate) struct Layout {
     identity: PathBuf,
 }
 
-/// Who this control member is: a random number. One whose state was lost is another member.
+/// The contents of the identity file. The member ID is random, so an agent that loses its state
+/// becomes a new member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
     version: u32,
-    /// Its control member id.
     #[serde(rename = "incarnation")]
     member: u64,
 }
 
-/// What the group starts from.
+/// The stored state from which the group starts.
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) member: MemberId,
-    /// Number of the group.
+    /// The group's ID.
     pub(crate) group: u64,
     pub(crate) durable: Durable,
     /// The state of the newest snapshot.
@@ -69,14 +69,14 @@ impl Layout {
         matches!(wal::lock_shared(disk, &self.wal), Err(wal::WalError::Locked { .. }))
     }
 
-    /// Whether there certainly never was a control member here.
+    /// Whether there is no trace of an earlier control member.
     pub(crate) fn is_fresh(&self, disk: &dyn Disk) -> Result<bool, ControlError> {
         let identity = self.identity(disk)?;
         let has_log = wal::exists(disk, &self.wal).map_err(ControlError::Look)?;
         match (identity, has_log) {
             (Some(_) | None, true) => Ok(false),
             (Some(_), false) => Err(self.lost("its log is gone")),
-            // Nodes were started by somebody whose records are gone.
+            // Node directories exist, so an earlier agent's records were lost.
             (None, false) if self.has_nodes(disk)? => Err(self.lost("identity and log are gone")),
             (None, false) => Ok(true),
         }
@@ -103,7 +103,7 @@ impl Layout {
         Ok(Some(identity))
     }
 
-    /// Makes the group of one if there was none, else goes on with it.
+    /// Opens an embedded agent's single-member group, creating it if there is none.
     pub(crate) fn open(&self, disk: &Arc<dyn Disk>) -> Result<Opened, ControlError> {
         if local_agent::read(&**disk, &self.root)?.is_some() {
             return Err(ControlError::NotAlone { root: self.root.clone() });
@@ -114,11 +114,12 @@ impl Layout {
         self.restart(disk)
     }
 
-    /// This agent in a group of several, and the group's log if it has one. A group of one that was here
-    /// before goes on, and may admit others.
+    /// Loads a multi-host agent's record, and its group's log if it has one. An existing
+    /// single-member group is kept and can then admit other agents.
     ///
-    /// A state that is older than its mark is put away, and the agent begins as another member (R17). So does one whose group was
-    /// given up, unless it is the one that goes on.
+    /// A state that is older than its high-water mark is archived, and the agent restarts as a new
+    /// member (R17). The same applies to an agent of an abandoned group, unless it starts the new
+    /// group.
     pub(crate) fn open_in_group(
         &self,
         disk: &Arc<dyn Disk>,
@@ -136,11 +137,12 @@ impl Layout {
         }
         drop(opened);
         tracing::error!("the control state was put back to an older copy");
-        Ok((self.begin_anew(disk, marks, local.member)?, None))
+        Ok((self.reset_member(disk, marks, local.member)?, None))
     }
 
-    /// Keeps what there is of this member, and makes the agent another one, which forms no group.
-    fn begin_anew(
+    /// Archives the control state and gives the agent a new member ID. The agent may then join a
+    /// group, but not form one.
+    fn reset_member(
         &self,
         disk: &Arc<dyn Disk>,
         marks: &Marks,
@@ -174,7 +176,7 @@ impl Layout {
                 local.member = opened.member.get();
                 local.status = GroupStatus::Enlisted { group: opened.group, contacts: Vec::new() };
                 marks.begin(local.member)?;
-                // The group of one is itself its only contact.
+                // A single-member group needs no contacts.
                 local_agent::write(&**disk, &self.root, &local)?;
                 return Ok((local, Some(opened)));
             }
@@ -186,8 +188,8 @@ impl Layout {
         if local.group().is_none() {
             return Ok((local, None));
         }
-        // The identity is written once the log holds something: without both, it has just
-        // joined, and with the identity alone the log was lost (R17).
+        // The identity is written once the log has entries. If both are missing, the agent has just
+        // joined. If only the log is missing, it was lost (R17).
         if self.identity(&**disk)?.is_some() && !has_log {
             return Err(self.lost("its log is gone"));
         }
@@ -195,7 +197,7 @@ impl Layout {
         Ok((local, Some(opened)))
     }
 
-    /// Starts or goes on with the log of the group that it joined.
+    /// Opens or creates the log of the group that the agent has joined.
     pub(crate) fn take(
         &self,
         disk: &Arc<dyn Disk>,
@@ -211,7 +213,8 @@ impl Layout {
             }
             if newest.is_some() || !replay.entries.is_empty() {
                 drop(wal);
-                // The log's own number is that of the group it was made for, and this one may have taken its place.
+                // The log's metadata names the group that created it, which this group may have
+                // replaced.
                 return Ok(Opened { group, ..self.restart(disk)? });
             }
             if self.identity(&**disk)?.is_some() {
@@ -226,7 +229,8 @@ impl Layout {
         self.fill(disk, wal, local, group)
     }
 
-    /// The first entries of one that formed the group; nothing for one that was enlisted: the leader sends it.
+    /// Writes a founding member's first entries. An agent that joined later gets its log from the
+    /// leader.
     fn fill(
         &self,
         disk: &Arc<dyn Disk>,
@@ -352,15 +356,16 @@ impl Layout {
         })
     }
 
-    /// The committed state, without taking part. Nobody else may have the log open; opening it cuts
-    /// off a torn end, as the next agent would.
+    /// Reads the committed state without starting raft. The log must not be open elsewhere. Opening
+    /// it truncates a torn tail, as the next agent would.
     pub(crate) fn read(&self, disk: &Arc<dyn Disk>) -> Result<ControlState, ControlError> {
         if self.is_fresh(&**disk)? {
             return Ok(ControlState::default());
         }
         let (_wal, replay, newest) = self.replay(disk)?;
         let mut state = self.snapshot_state(newest.as_ref())?;
-        // A group of one has committed whatever its log holds; of another's the end may be void.
+        // A single-member group has committed its whole log. In a larger group, the tail may be
+        // uncommitted.
         let committed = match local_agent::read(&**disk, &self.root)? {
             Some(_) => replay.hard_state.commit,
             None => u64::MAX,
@@ -372,7 +377,7 @@ impl Layout {
     }
 }
 
-/// One change for each agent, with what it is as its context.
+/// Builds one membership change for each founding member, with its contact as the context.
 fn first_entries(
     proposal: &GroupProposal,
 ) -> Result<(Vec<raftpb::Entry>, raftpb::HardState), ControlError> {

@@ -1,4 +1,5 @@
-//! Proposes entries and waits until they are applied here; notes how far this member has come.
+//! Proposes entries and waits until they are applied locally. Also maintains this member's
+//! high-water mark.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -16,19 +17,21 @@ use crate::{
     state::ControlState,
 };
 
-/// Longest wait for a commit: one sync of the disk. A disk that takes longer is as good as dead.
+/// Commit timeout of an embedded agent. A commit is one disk sync, so a longer wait means that the
+/// disk has failed.
 const COMMIT_MAX: Duration = Duration::from_secs(30);
-/// The same among several agents: an election and a round trip. After that it may still be committed.
+/// Commit timeout in a multi-host group: enough for an election and a round trip. The entry may
+/// still be committed afterwards.
 const COMMIT_MANY_MAX: Duration = Duration::from_secs(8);
-/// How long what an earlier leader was given may take to be committed by the next one, if that one has it.
+/// How long a new leader gets to commit a proposal that was sent to its predecessor.
 const ORPHANED_MAX: Duration = Duration::from_secs(2);
-/// How long agents that have just come may take to say what they understand.
-const TELL_MAX: Duration = Duration::from_secs(5);
-/// Pause between two marks.
+/// How long new agents get to announce their entry version.
+const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
+/// Interval between writes of the high-water mark.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Commits an entry that decides nothing; returns the state right after it.
+    /// Commits an entry that does not depend on leadership, and returns the state right after it.
     ///
     /// # Errors
     /// [`ControlError::Rejected`] if it has no effect; see [`ControlError::is_fatal`].
@@ -36,13 +39,13 @@ impl Control {
         self.commit_in_term(None, entry).await
     }
 
-    /// Returns once all is applied here that was committed before the call. An agent that has just started goes through
-    /// its log again, and sees on the way what was true long ago.
+    /// Waits until every entry committed before the call is applied locally. A restarted agent
+    /// replays its log, so its state is stale until then.
     ///
     /// # Errors
     /// As [`Control::commit`].
     pub async fn catch_up(&self) -> Result<(), ControlError> {
-        // The end of an order that was never given: it has no effect.
+        // Completing a task that was never assigned is a no-op.
         let (node, text) = (String::new(), String::new());
         let nothing = Entry::OrderDone { node, id: 0, done: false, text, untouched: false };
         match self.commit(nothing).await {
@@ -51,7 +54,8 @@ impl Control {
         }
     }
 
-    /// Commits an entry; with a term, as a decision of the agent that leads in it.
+    /// Commits an entry. With `leader_term`, the entry takes effect only while that term's leader
+    /// is in office.
     ///
     /// # Errors
     /// As [`Control::commit`].
@@ -105,7 +109,8 @@ impl Control {
         }
     }
 
-    /// Returns some time after another agent than this has come to lead: what that one does not hold is lost.
+    /// Completes shortly after the leader changes. A proposal that is still uncommitted by then was
+    /// probably lost.
     async fn orphaned(&self, before: Leadership) {
         loop {
             let now = self.leadership();
@@ -117,19 +122,20 @@ impl Control {
         }
     }
 
-    /// An agent ends at an entry that it does not understand: so it is not written while there is one.
+    /// Checks that every agent understands entry `version`. An agent exits on an entry that it
+    /// cannot read, so such an entry must not be proposed.
     ///
     /// # Errors
-    /// `NotYet`, with their hosts.
+    /// [`ControlError::NotYet`], listing the agents that are not known to understand it.
     pub async fn all_understand(&self, version: u32) -> Result<(), ControlError> {
         let mut states = self.watch();
         if states.borrow().group.understands(version) {
             return Ok(());
         }
-        let told =
+        let announced =
             states.wait_for(|state| state.group.understands(version) || state.group.is_told());
-        // What counts is what they have said by then.
-        drop(tokio::time::timeout(TELL_MAX, told).await);
+        // After a timeout, decide on the announcements received so far.
+        drop(tokio::time::timeout(ANNOUNCE_MAX, announced).await);
         let hosts = self.state().group.lacking(version);
         if hosts.is_empty() { Ok(()) } else { Err(ControlError::NotYet { hosts }) }
     }
@@ -148,11 +154,13 @@ impl Drop for Registration<'_> {
     }
 }
 
-/// Notes about once a second how far this member has come, outside the state dir (R17), until its agent ends. A mark that cannot be written is an old one: it shows less, and never something wrong.
+/// Writes this member's high-water mark outside the state directory about once a second (R17).
+/// Never returns. A failed write leaves an older mark, which detects fewer rollbacks but raises no
+/// false alarm.
 pub async fn keep_mark(control: Control, marks: Marks) {
-    // It was read when the group was opened.
+    // Opening the group already reported any read error.
     let mut written = marks.read().ok().flatten();
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         tokio::time::sleep(MARK_INTERVAL).await;
         let mark = control.mark().map(|mark| mark.after(written.as_ref()));
@@ -161,8 +169,8 @@ pub async fn keep_mark(control: Control, marks: Marks) {
         let done = tokio::task::spawn_blocking(move || place.write(&mark)).await;
         match done {
             Ok(Ok(())) => written = Some(mark),
-            Ok(Err(error)) if !is_told => {
-                is_told = true;
+            Ok(Err(error)) if !has_warned => {
+                has_warned = true;
                 tracing::warn!("the mark of the control state cannot be written: {error}");
             }
             Ok(Err(_)) | Err(_) => {}

@@ -1,4 +1,5 @@
-//! The group on the simulated disk: what was committed survives, what is damaged is never "fresh".
+//! Tests that committed entries survive crashes, and that damaged state is never treated as a fresh
+//! start.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,7 @@ fn wanted(node: &str) -> Entry {
     Entry::Order { node: node.to_owned(), host: String::new(), task }
 }
 
-/// Ends the group and waits until its log is free again.
+/// Stops the group and waits until its log is unlocked.
 async fn close(control: Control, disk: &Arc<dyn Disk>, dir: &Path) {
     drop(control);
     let patience = Duration::from_secs(20);
@@ -36,7 +37,7 @@ async fn close(control: Control, disk: &Arc<dyn Disk>, dir: &Path) {
 
 /// R13
 #[tokio::test]
-async fn what_was_committed_survives_a_power_cut() {
+async fn committed_entries_survive_a_power_cut() {
     for seed in 0..20 {
         println!("seed {seed}");
         let sim = SimDisk::new();
@@ -66,9 +67,9 @@ async fn entries_are_folded_in_order_and_rejections_reach_their_proposer() {
 }
 
 #[tokio::test]
-async fn a_snapshot_takes_the_place_of_old_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("control");
+async fn a_snapshot_replaces_old_entries() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let control = open(&disk, &dir).await.unwrap();
     for number in 0..1100 {
@@ -84,7 +85,7 @@ async fn a_snapshot_takes_the_place_of_old_entries() {
     close(again, &disk, &dir).await;
 }
 
-/// Sends nothing: its agent is alone so far.
+/// A transport that drops every message.
 #[derive(Debug)]
 struct NoOthers;
 
@@ -92,13 +93,13 @@ impl Transport for NoOthers {
     fn send(&self, _: raftpb::Message) {}
 }
 
-/// Otherwise it would judge its nodes by an outdated state.
+/// Otherwise the agent would manage its nodes based on stale state.
 #[tokio::test]
-async fn an_agent_among_others_begins_with_all_that_it_knows_to_be_committed() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("control");
+async fn a_multi_host_agent_opens_with_all_committed_entries_applied() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let marks = Marks::new(disk.clone(), &folder.path().join("records"), "h1");
+    let marks = Marks::new(disk.clone(), &directory.path().join("records"), "h1");
     let open = async || {
         let clock = Arc::new(SystemClock);
         Control::open_in_group(disk.clone(), clock, (&dir, &marks), |_| Arc::new(NoOthers)).await
@@ -163,17 +164,17 @@ async fn a_commit_that_is_canceled_without_a_quorum_leaves_no_waiter() {
 /// R13: never fresh.
 #[tokio::test]
 async fn a_lost_log_or_identity_is_not_a_fresh_start() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("control");
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let control = open(&disk, &dir).await.unwrap();
     close(control, &disk, &dir).await;
     let wal = dir.join("wal");
-    disk.rename(&wal, &folder.path().join("elsewhere")).unwrap();
+    disk.rename(&wal, &directory.path().join("elsewhere")).unwrap();
     let lost = open(&disk, &dir).await.unwrap_err();
     assert!(matches!(lost, ControlError::Lost { .. }), "{lost:?}");
     disk.remove_file(&dir.join("identity")).unwrap();
-    disk.create_dir_all(&folder.path().join("nodes/n1")).unwrap();
+    disk.create_dir_all(&directory.path().join("nodes/n1")).unwrap();
     let lost = open(&disk, &dir).await.unwrap_err();
     assert!(matches!(lost, ControlError::Lost { .. }), "{lost:?}");
 }
@@ -181,8 +182,8 @@ async fn a_lost_log_or_identity_is_not_a_fresh_start() {
 /// R13
 #[tokio::test]
 async fn a_damaged_identity_is_unreadable_not_absent() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("control");
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let control = open(&disk, &dir).await.unwrap();
     close(control, &disk, &dir).await;
@@ -193,12 +194,12 @@ async fn a_damaged_identity_is_unreadable_not_absent() {
 }
 
 #[tokio::test]
-async fn nothing_at_all_is_fresh_and_reading_it_makes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("control");
+async fn a_missing_directory_is_fresh_and_reading_creates_no_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().join("control");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     assert_eq!(Control::read(&disk, &dir).unwrap(), ControlState::default());
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
@@ -214,10 +215,10 @@ async fn a_disk_that_fails_breaks_the_group_and_nothing_is_acknowledged() {
     assert!(matches!(failed, ControlError::Broken(_)), "{failed:?}");
 }
 
-/// R13: wherever the power goes, also in the very first start, the next start works and has every
+/// R13: after a power failure at any point, including the first start, the group reopens with every
 /// acknowledged entry.
 #[tokio::test]
-async fn no_acknowledged_entry_is_lost_wherever_the_power_goes() {
+async fn no_acknowledged_entry_is_lost_at_any_power_failure_point() {
     for operations in 1..90 {
         println!("power off after {operations} operations");
         let sim = SimDisk::new();

@@ -1,5 +1,5 @@
-//! The part of the control state that concerns members: agents (who they are, who leads, what they are to do, whether they
-//! are paused) and the members of etcd that come and go.
+//! Membership in the control state: the agents, their leader and their tasks, etcd members that
+//! join and leave, and the pause flag.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,77 +20,76 @@ use crate::{
 pub struct GroupRecord {
     /// The agents by control member id.
     pub agents: BTreeMap<u64, AgentRecord>,
-    /// Those of them that have a vote.
+    /// The member IDs of the voting agents.
     pub voters: Vec<u64>,
-    /// Who leads, by the newest election committed.
+    /// The leader, according to the last committed election.
     #[serde(rename = "reign")]
     pub leader: Option<LeaderRecord>,
-    /// Numbers of the groups that were given up before this one, since version 7: an agent of one of them that comes back begins
-    /// anew.
+    /// The IDs of abandoned predecessors of this group. An agent that returns from one of them
+    /// restarts as a new member. Since version 7.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former: BTreeSet<u64>,
 }
 
-/// An agent.
+/// An agent of the control group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentRecord {
-    /// Its host in the spec; empty for an embedded agent.
+    /// The agent's host in the spec; empty for an embedded agent.
     pub host: String,
-    /// Where other agents reach it: `HOST:PORT`.
+    /// The agent's address, as `HOST:PORT`.
     pub address: String,
-    /// Its build; empty until it said so.
+    /// Empty until the agent has announced itself.
     pub build: String,
-    /// Highest version of entries that it understands; 0 until it said so.
+    /// The highest entry version that the agent understands; 0 until it has announced itself.
     pub entry_version: u32,
 }
 
-/// The agent that leads.
+/// The leader agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderRecord {
     /// The agent's control member id.
     pub member: u64,
-    /// The raft term in which it leads.
+    /// The leader's raft term.
     pub term: u64,
 }
 
-/// An order that no outcome is known of.
+/// An assigned task that has no recorded result yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderRecord {
-    /// Its number.
+    /// The task's sequence number.
     pub id: u64,
-    /// Host of the agent that carries it out; empty for an embedded one.
+    /// The host whose agent executes the task; empty for an embedded agent.
     pub host: String,
-    /// What.
     pub task: Task,
 }
 
-/// How an order ended.
+/// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderEnd {
-    /// Its number.
+    /// The task's sequence number.
     pub id: u64,
-    /// Whether it had its effect.
+    /// Whether the task succeeded.
     pub done: bool,
-    /// What came of it.
+    /// A description of the result.
     pub text: String,
 }
 
 impl GroupRecord {
-    /// The agent of a host, with its control member id.
+    /// Returns the control member ID and record of the agent on `host`.
     #[must_use]
     pub fn of_host(&self, host: &str) -> Option<(u64, &AgentRecord)> {
         let mut agents = self.agents.iter();
         agents.find(|(_, agent)| agent.host == host).map(|(member, agent)| (*member, agent))
     }
 
-    /// Whether all agents understand entries of this version, as far as they have said.
+    /// Whether every agent is known to understand entry `version`.
     #[must_use]
     pub fn understands(&self, version: u32) -> bool {
         self.lacking(version).is_empty()
     }
 
-    /// The agents that do not understand entries of this version: host and build. One that has not said yet what it
-    /// understands has [`ENTRY_VERSION_LEAST`].
+    /// Lists the host and build of each agent that does not understand entry `version`. An agent
+    /// that has not announced itself is assumed to understand [`ENTRY_VERSION_LEAST`].
     #[must_use]
     pub fn lacking(&self, version: u32) -> Vec<String> {
         let lacks = |agent: &&AgentRecord| agent.entry_version.max(ENTRY_VERSION_LEAST) < version;
@@ -101,7 +100,7 @@ impl GroupRecord {
         self.agents.values().filter(lacks).map(name).collect()
     }
 
-    /// Whether all agents have said what they are.
+    /// Whether every agent has announced its entry version.
     #[must_use]
     pub(crate) fn is_told(&self) -> bool {
         self.agents.values().all(|agent| agent.entry_version > 0)
@@ -109,7 +108,7 @@ impl GroupRecord {
 }
 
 impl ControlState {
-    /// An agent that was deposed may still have proposals on their way: they have no effect.
+    /// Rejects a decision of a former leader, whose proposals may still be in flight.
     pub(crate) fn check_term(&self, envelope: &Envelope) -> Result<(), Rejected> {
         let actual = self.group.leader.map_or(0, |leader| leader.term);
         match envelope.leader_term {
@@ -126,7 +125,8 @@ impl ControlState {
                     return Err(Rejected::Deposed { term: *term, actual });
                 }
                 self.group.leader = Some(LeaderRecord { member: *member, term: *term });
-                // Their agents look here before they act, and report what they have in hand.
+                // Cancel pending tasks. Agents check here before they act, and report tasks that
+                // are already running.
                 self.orders.clear();
             }
             Entry::Agent { member, host, address, build, entry_version } => {
@@ -153,7 +153,7 @@ impl ControlState {
         Ok(())
     }
 
-    /// Of a void order nothing is told.
+    /// Records a task's result. The result of a canceled task is ignored.
     fn order_done(&mut self, node: &str, end: OrderEnd, untouched: bool) {
         let Some(order) = self.orders.get(node).filter(|order| order.id == end.id) else { return };
         let place = match &order.task {
@@ -199,7 +199,7 @@ impl ControlState {
         }
     }
 
-    /// A change of the group itself was applied: `voters` and `members` are what it is now.
+    /// Updates the group after a raft membership change. `members` includes learners.
     pub(crate) fn group_changed(&mut self, voters: &[u64], members: &[u64]) {
         self.group.voters = voters.to_vec();
         self.group.agents.retain(|member, _| members.contains(member));
@@ -234,7 +234,7 @@ impl ControlState {
         Ok(())
     }
 
-    /// What is known of the member goes; that the shim's past ends were read does not.
+    /// Resets the node's record, but keeps `ended_run` so that old exits are not reported again.
     pub(crate) fn leave(&mut self, node: &str) -> Result<(), Rejected> {
         let lineage = self.formed_mut()?;
         lineage.joined.remove(node);
@@ -245,12 +245,12 @@ impl ControlState {
     }
 }
 
-/// Since when nothing is changed, and why.
+/// The start time and reason of a pause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
     /// Wall time, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The operator's words; may be empty.
+    /// The operator's reason; may be empty.
     pub reason: String,
 }
 
@@ -269,7 +269,7 @@ impl ControlState {
             self.log(envelope, "", "resumed".to_owned());
             return;
         };
-        // Another reason for a pause does not begin it anew.
+        // Pausing again changes the reason but keeps the start time.
         let since_ms = self.paused.as_ref().map_or(envelope.at_ms, |pause| pause.since_ms);
         let pause = Pause { since_ms, reason: reason.clone() };
         self.log(envelope, "", pause.to_string());

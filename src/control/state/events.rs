@@ -1,4 +1,5 @@
-//! What was decided and what happened, as the control log tells it: one line each, the oldest dropped. docs/events-json.md
+//! The event history: one record for each notable control entry, of which the newest are kept.
+//! docs/events-json.md describes the format.
 
 use serde::{Deserialize, Serialize};
 use spec::Goal;
@@ -13,34 +14,35 @@ use crate::{
 /// Events kept.
 const EVENTS_MAX: usize = 500;
 
-/// One thing that was decided, was done or happened.
+/// A decision, action or observation in the event history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Counted up from 1; gaps there are none, but the oldest are dropped.
+    /// Consecutive, starting at 1. The oldest events are dropped.
     pub number: u64,
-    /// Wall time of the agent that told it, in milliseconds since 1970.
+    /// Wall time on the proposing agent, in milliseconds since 1970.
     pub at_ms: u64,
     /// `spec`, `request`, `settled`, `step`, `lineage`, `member`, `node`, `pause`, `leader`, `agent`, `recovery`, `backup` or `corruption`.
     pub kind: String,
-    /// Host of the agent that decided it; empty where one agent has all nodes.
+    /// The host of the deciding agent; empty for an embedded agent.
     pub host: String,
-    /// The node it is about; empty if it is about the whole.
+    /// Empty if the event concerns the whole cluster.
     pub node: String,
-    /// What: a step, a request, an occurrence.
+    /// A description of the step, request or observation.
     pub what: String,
-    /// Why, in one sentence; empty where nobody said.
+    /// The reason; empty if none was given.
     pub why: String,
     /// `begun`, `done` or `failed`; of a settled request `reached`, `failed`, `refused`, `held`, `deferred` or `postponed`.
     pub outcome: String,
-    /// What came of it; empty where there is nothing to tell.
+    /// Details of the result; may be empty.
     pub result: String,
 }
 
 impl ControlState {
-    /// Adds one committed entry.
+    /// Applies one committed entry and records its event.
     ///
     /// # Errors
-    /// [`Rejected`] if it has no effect. That is part of the fold: every replay rejects it too.
+    /// [`Rejected`] if the entry has no effect. Rejection is deterministic, so every replay rejects
+    /// the entry too.
     pub fn apply(&mut self, envelope: &Envelope) -> Result<(), Rejected> {
         let event = self.event_of(envelope);
         self.apply_entry(envelope)?;
@@ -125,7 +127,7 @@ impl ControlState {
         })
     }
 
-    /// Why, and what came of it.
+    /// Returns the `why` and `result` fields of the entry's event.
     fn circumstances(&self, entry: &Entry) -> (String, String) {
         let none = String::new;
         match entry {
@@ -175,7 +177,7 @@ fn wanted(goal: &Goal) -> String {
     }
 }
 
-/// What is told of it, and its outcome.
+/// Returns the `what` and `outcome` fields of the event.
 const fn trial_end(end: &TrialEnd) -> (&'static str, &'static str) {
     match end {
         TrialEnd::Kept => ("keeps what it was tried with", "done"),
@@ -223,7 +225,7 @@ fn node_of(entry: &Entry) -> String {
 mod tests {
     use super::*;
 
-    fn told(state: &mut ControlState, at_ms: u64, entry: Entry) {
+    fn apply(state: &mut ControlState, at_ms: u64, entry: Entry) {
         let version = crate::entry::ENTRY_VERSION;
         let envelope = Envelope {
             version,
@@ -241,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_told_with_its_reason_and_what_came_of_it() {
+    fn a_step_event_has_its_reason_and_result() {
         let mut state = ControlState::default();
-        told(&mut state, 5, Entry::Goal(Goal::Converge(Default::default())));
-        told(&mut state, 6, intent());
-        told(&mut state, 7, Entry::Outcome { done: false, text: "no such file".into() });
+        apply(&mut state, 5, Entry::Goal(Goal::Converge(Default::default())));
+        apply(&mut state, 6, intent());
+        apply(&mut state, 7, Entry::Outcome { done: false, text: "no such file".into() });
         let reason = "start n1: no such file".to_owned();
-        told(
+        apply(
             &mut state,
             8,
             Entry::Settled { outcome: GoalOutcome::Failed, reason, rolled_back: None },
@@ -271,17 +273,17 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_events_go_and_the_numbers_go_on() {
+    fn the_oldest_events_are_dropped_and_numbering_continues() {
         let mut state = ControlState::default();
         for at_ms in 0..=u64::try_from(EVENTS_MAX).unwrap() {
-            told(&mut state, at_ms, intent());
+            apply(&mut state, at_ms, intent());
         }
         assert_eq!(state.events.len(), EVENTS_MAX);
         assert_eq!(state.events[0].number, 2);
     }
 
     #[test]
-    fn every_field_of_an_event_is_on_its_page() {
+    fn every_event_field_is_documented() {
         let page = include_str!("../../../docs/events-json.md");
         let event = serde_json::to_value(Event::default()).unwrap();
         let fields = event.as_object().unwrap();

@@ -1,5 +1,5 @@
-//! The part of the control state that tells of the cluster as a whole: how far its bootstrap came, whether it was destroyed,
-//! how the last goals ended, and what nodes are tried with.
+//! The cluster's life cycle in the control state: bootstrap, destruction and release, the outcome
+//! of goals, and unconfirmed restarts.
 
 use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch};
@@ -10,7 +10,8 @@ use crate::{
 };
 
 impl ControlState {
-    /// R2: within a lineage the phase only moves forward, and a formed one is never replaced.
+    /// R2: the bootstrap phase only moves forward, and a formed cluster is never replaced by a new
+    /// bootstrap.
     pub(crate) fn advance_bootstrap(&mut self, entry: &Entry) -> Result<(), Rejected> {
         if let Entry::LineagePrepared { lineage } | Entry::Adopted { lineage } = entry {
             if let Some(record) =
@@ -44,7 +45,8 @@ impl ControlState {
         Ok(())
     }
 
-    /// Only before any node was started without it: that one may have served clients.
+    /// Sets `awaits_restore`. Rejected if a node has started without it, because that node may have
+    /// served clients.
     pub(crate) fn await_restore(&mut self) -> Result<(), Rejected> {
         let is_started = |record: &&LineageRecord| record.phase >= BootstrapPhase::Started;
         if let Some(record) = self.lineage.as_ref().filter(is_started)
@@ -63,27 +65,28 @@ impl ControlState {
     }
 }
 
-/// A cluster that was destroyed.
+/// A cluster that was destroyed or released.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destroyed {
-    /// Its name.
+    /// The cluster's name.
     pub cluster: String,
-    /// Its lineage.
+    /// The cluster's UUID.
     pub lineage: uuid::Uuid,
-    /// The lineage's epoch: that of a later cluster is higher.
+    /// The last epoch. A later cluster uses a higher one.
     pub epoch: u64,
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The last revision of its spec: those of a later cluster go on from there.
+    /// The last spec revision. A later cluster continues the numbering.
     pub spec_revision: u64,
-    /// Whether it runs on, kept as it was before this manager adopted it. Since version 8.
+    /// Whether the cluster was released and keeps running without this manager. Since version 8.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_released: bool,
 }
 
 impl ControlState {
-    /// What is known of a node's member goes; that the shim's past ends were read does not.
-    pub(crate) fn put_away(
+    /// Resets an archived node's record, but keeps `ended_run` so that old exits are not reported
+    /// again.
+    pub(crate) fn note_archived(
         &mut self,
         envelope: &Envelope,
         node: &str,
@@ -101,7 +104,7 @@ impl ControlState {
         Ok(())
     }
 
-    /// Nothing is known of the cluster any more but that there was one.
+    /// Removes the cluster from the state, leaving only a [`Destroyed`] record.
     pub(crate) fn end_lineage(&mut self, envelope: &Envelope) -> Result<(), Rejected> {
         let (cluster, is_released) = match &envelope.entry {
             Entry::Released { cluster } => {
@@ -130,7 +133,7 @@ impl ControlState {
         Ok(())
     }
 
-    /// R2: what may still be started as a member of it keeps it from ending. Returns its name.
+    /// R2: checks that no node of the cluster can still be started. Returns the cluster's name.
     fn destroyed_whole(&self) -> Result<String, Rejected> {
         let cluster = self.destroying()?;
         let left = self.nodes.iter().find(|(_, node)| {
@@ -145,7 +148,7 @@ impl ControlState {
         }
     }
 
-    /// R2: what kept the cluster before must still know it.
+    /// R2: a cluster can be released only if its original startup configuration is still valid.
     fn may_be_released(&self) -> Result<(), Rejected> {
         let lineage = self.lineage().ok_or(Rejected::NotPrepared)?;
         let is_changed =
@@ -163,7 +166,7 @@ impl ControlState {
         Err(Rejected::NotOver(obstacle.to_owned()))
     }
 
-    /// The name, if it is being destroyed.
+    /// Returns the cluster's name if the current goal is to destroy it.
     fn destroying(&self) -> Result<String, Rejected> {
         match &self.goal {
             Some(Goal::Destroy { cluster }) => Ok(cluster.clone()),
@@ -175,15 +178,12 @@ impl ControlState {
 /// How a goal ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// The goal.
     pub goal: Goal,
-    /// How.
     pub outcome: GoalOutcome,
-    /// Why.
     pub reason: String,
-    /// The goal's number.
+    /// The goal's sequence number.
     pub number: u64,
-    /// The node that failed with what was new, and runs with what it had before; since version 6.
+    /// The node that failed and was rolled back to its previous configuration. Since version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<String>,
 }
@@ -204,21 +204,21 @@ impl ControlState {
         });
     }
 
-    /// An apply that has come to its end makes its revision the one that is in force.
+    /// Advances `reached_revision` when an apply completes.
     fn note_reached(&mut self, goal: &Goal, outcome: GoalOutcome) {
         if let (Goal::Converge(options), GoalOutcome::Reached) = (goal, outcome) {
             self.reached_revision = self.reached_revision.max(options.revision);
         }
     }
 
-    /// A step towards the goal begins, so its revision was not refused.
+    /// Advances `begun_revision`: a step has started, so the plan was not refused.
     pub(crate) fn note_begun(&mut self) {
         if let Some(Goal::Converge(options)) = &self.goal {
             self.begun_revision = self.begun_revision.max(options.revision);
         }
     }
 
-    /// Asking for nodes to run takes back that they were stopped.
+    /// Clears the stopped flag of the nodes that `goal` asks to run.
     pub(crate) fn forget_stops(&mut self, goal: &Goal) {
         for (name, node) in &mut self.nodes {
             let taken_back = match goal {
@@ -235,13 +235,14 @@ impl ControlState {
 }
 
 impl ControlState {
-    /// The nodes on trial, by name.
+    /// Returns the nodes that have an unconfirmed restart, ordered by name.
     pub fn trials(&self) -> impl Iterator<Item = (&str, &Trial)> {
         let nodes = self.nodes.iter();
         nodes.filter_map(|(name, node)| Some((name.as_str(), node.trial.as_ref()?)))
     }
 
-    /// What a node that failed on trial is started with from now on, whoever leads and whichever agent is silent.
+    /// Returns the configuration to roll `node` back to, if its restart failed under the current
+    /// spec. This holds across leader changes.
     pub fn goes_back_to(&self, node: &str) -> Option<&Launch> {
         let trial = self.node(node)?.trial.as_ref()?;
         let has_failed = trial.failure.is_some() && trial.revision == self.spec_revision();
@@ -259,9 +260,10 @@ impl ControlState {
         }
     }
 
-    /// That it was taken back and that the goal has failed are one entry: whoever leads next must not try it again.
+    /// Records the outcome of a trial. A completed rollback fails the goal in the same entry, so
+    /// that the next leader does not retry it.
     fn end_trial(&mut self, node: &str, end: &TrialEnd) {
-        // Of a node that is on no trial any more nothing ends.
+        // Ignore a late entry for a node that has no trial.
         let Some(trial) = self.nodes.get_mut(node).and_then(|record| record.trial.take()) else {
             return;
         };
@@ -340,7 +342,7 @@ mod tests {
         assert_eq!((state.lineage(), state.spec.is_some()), (None, false));
         let destroyed = state.destroyed.clone().unwrap();
         assert_eq!((destroyed.cluster.as_str(), destroyed.lineage.as_u128()), ("c", 7));
-        // An edit that was made against the old one is told so, and revisions go on.
+        // An edit based on an old revision is rejected, and revision numbers continue.
         assert_eq!(state.spec_revision(), 1);
         assert!(refused(add(&mut state, spec(0))).contains("it is at revision 1"));
         add(&mut state, spec(1)).unwrap();
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_is_on_record_until_it_is_kept_and_outlives_a_snapshot() {
+    fn a_trial_survives_a_snapshot_and_ends_when_kept() {
         let state = on_trial();
         let text = serde_json::to_string(&state).unwrap();
         let mut kept: ControlState = serde_json::from_str(&text).unwrap();
@@ -382,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_failed_on_trial_starts_with_what_ran_before_until_another_spec_is_wanted() {
+    fn a_failed_node_is_rolled_back_until_the_spec_changes() {
         let mut state = on_trial();
         let spec = |base| {
             let (text, digest, source) = ("x".into(), "d".into(), "/c.toml".into());
@@ -398,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_that_failed_goes_back_under_whoever_leads_and_fails_its_goal_at_once() {
+    fn a_completed_rollback_fails_its_goal_in_the_same_entry() {
         let mut state = on_trial();
         end(&mut state, TrialEnd::Failed { reason: "ended".to_owned() });
         assert_eq!(state.trials().next().unwrap().1.failure.as_deref(), Some("ended"));
@@ -411,7 +413,7 @@ mod tests {
             (GoalOutcome::Failed, "rolled back")
         );
         assert_eq!(settled.rolled_back.as_deref(), Some("n1"));
-        // A late word about it fails no later goal.
+        // A late entry does not fail a later goal.
         state.apply(&at(10, Entry::Goal(Goal::Converge(ApplyOptions::default())))).unwrap();
         end(&mut state, TrialEnd::TakenBack { reason: "again".to_owned() });
         assert!(state.goal.is_some());

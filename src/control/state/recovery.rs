@@ -1,4 +1,5 @@
-//! The part of the control state that tells of recoveries. The first of OPEN and ABORT wins, and no epoch is used twice.
+//! Applies recovery entries to the control state. Whichever of `Open` and `Abort` is committed
+//! first wins, and no epoch is used twice.
 
 #[cfg(test)]
 mod tests;
@@ -15,20 +16,20 @@ use crate::{
     state::{BootstrapPhase, ControlState, LineageRecord, NodeRecord, Rejected},
 };
 
-/// Ended recoveries kept, for their reports.
+/// Finished recoveries kept, for their reports.
 const PAST_MAX: usize = 20;
 /// Lines of a timeline kept.
 const TIMELINE_MAX: usize = 300;
 
 impl ControlState {
-    /// A recovery of this number, under way or over.
+    /// Returns the recovery with this number, whether in progress or finished.
     #[must_use]
     pub fn recovery_of(&self, id: u64) -> Option<&Recovery> {
         self.recovery.iter().chain(&self.recoveries).find(|recovery| recovery.id == id)
     }
 
-    /// Whether a host that promised this attempt is to let it go: the attempt is known here, and has ended without a new
-    /// lineage.
+    /// Whether `attempt` is known to have finished without a new cluster generation, so that hosts
+    /// may lift its fence.
     #[must_use]
     pub fn has_given_up(&self, attempt: Attempt) -> bool {
         let is_open = self.recovery.as_ref().is_some_and(|it| it.attempt == attempt);
@@ -37,7 +38,7 @@ impl ControlState {
         is_known && !is_open && in_force.is_some_and(|epoch| epoch < attempt.epoch)
     }
 
-    /// The epoch above all that were ever used.
+    /// Returns an epoch higher than every epoch used so far.
     #[must_use]
     pub fn next_epoch(&self) -> Epoch {
         let lineage = self.lineage().map_or(0, |lineage| lineage.epoch.get());
@@ -45,12 +46,13 @@ impl ControlState {
         Epoch::new(self.recovery_epoch.max(lineage).max(destroyed) + 1)
     }
 
-    /// What an entry adds to what happened; nothing if it has no effect, or tells nothing new.
+    /// Returns the event text for `entry`, or `None` if the entry belongs to another attempt or
+    /// adds nothing new.
     pub(crate) fn recovery_line(&self, entry: &RecoveryEntry) -> Option<String> {
         if let RecoveryEntry::Begin { attempt, question } = entry {
             return Some(format!("recovery of epoch {}: {}", attempt.epoch, question.why));
         }
-        told(self.recovery.as_ref().filter(|it| it.attempt == entry.attempt())?, entry)
+        timeline_text(self.recovery.as_ref().filter(|it| it.attempt == entry.attempt())?, entry)
     }
 
     pub(crate) fn apply_recovery(
@@ -66,7 +68,7 @@ impl ControlState {
         if is_unverified && matches!(entry, RecoveryEntry::Open { .. }) {
             return Err(Rejected::NotNow("the image is not verified yet".to_owned()));
         }
-        if let Some(text) = told(recovery, entry) {
+        if let Some(text) = timeline_text(recovery, entry) {
             if recovery.timeline.len() == TIMELINE_MAX {
                 recovery.timeline.remove(0);
             }
@@ -149,10 +151,13 @@ impl ControlState {
         Err(Rejected::NotNow(text))
     }
 
-    /// The old lineage is over for good (R3). What the nodes of the new one were is forgotten; of the others it is what
-    /// tells their old dirs, but for those on lost hosts: their next members may begin anywhere.
+    /// Replaces the old cluster generation permanently (R3).
+    ///
+    /// Nodes of the new generation lose their old member IDs. Other nodes keep theirs, which
+    /// identify their outdated directories. Records of nodes on lost hosts are reset, so that their
+    /// replacements may start anywhere.
     fn open_lineage(&mut self, lineage: &Lineage, mut lost: BTreeMap<String, String>) {
-        // An agent that has come since is back.
+        // A host whose agent has rejoined is no longer lost.
         lost.retain(|_, host| self.group.of_host(host).is_none());
         let lineage = lineage.sealed();
         for (name, record) in &mut self.nodes {
@@ -167,7 +172,7 @@ impl ControlState {
         }
         self.lost.extend(lost);
         self.lineage = Some(LineageRecord { lineage, phase: BootstrapPhase::Formed });
-        // Regrown to what the spec says, if nobody has held that up before.
+        // Grow the cluster back to the spec, unless the spec's last apply was incomplete.
         let revision = self.spec_revision();
         if self.goal.is_none() && self.reached_revision == revision {
             self.deferred =
@@ -237,8 +242,8 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
     }
 }
 
-/// A line of the timeline; what was heard already is not told again.
-fn told(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
+/// Returns the timeline text for `entry`, or `None` if it adds nothing new.
+fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
     let name = |member: &MemberId| {
         let asked = recovery.question.voters.get(member);
         asked.map_or_else(|| member.to_string(), |asked| asked.node.clone())

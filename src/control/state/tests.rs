@@ -1,4 +1,4 @@
-//! The fold: compare-and-set of the spec, the phases of a bootstrap, and that a replay gives the same.
+//! Tests of the fold: compare-and-set of the spec, bootstrap phases, membership and serialization.
 
 use base::Epoch;
 use spec::InitialState;
@@ -86,7 +86,7 @@ fn a_bootstrap_does_not_advance_without_a_prepared_lineage() {
 }
 
 #[test]
-fn an_entry_of_a_newer_build_is_not_guessed_at() {
+fn an_entry_of_a_newer_build_is_rejected() {
     let newer = Envelope { version: ENTRY_VERSION + 1, ..envelope(Entry::LineageFormed) };
     let mut state = ControlState::default();
     assert_eq!(state.apply(&newer).unwrap_err(), Rejected::TooNew(ENTRY_VERSION + 1));
@@ -94,7 +94,7 @@ fn an_entry_of_a_newer_build_is_not_guessed_at() {
 }
 
 #[test]
-fn a_settled_goal_is_over_and_remembered() {
+fn a_settled_goal_is_cleared_and_its_outcome_kept() {
     let settled = Entry::Settled {
         outcome: GoalOutcome::Interrupted,
         reason: "interrupted".into(),
@@ -106,7 +106,7 @@ fn a_settled_goal_is_over_and_remembered() {
 }
 
 #[test]
-fn state_and_entries_survive_their_text_form() {
+fn state_and_entries_round_trip_through_json() {
     let entries = [
         spec(0, "one"),
         Entry::Goal(Goal::Stop { nodes: ["n1".to_owned()].into() }),
@@ -146,7 +146,7 @@ fn the_journal_keeps_the_newest_lines_only() {
 }
 
 #[test]
-fn a_stopped_node_stays_stopped_until_somebody_wants_it() {
+fn a_stopped_node_stays_stopped_until_a_goal_includes_it() {
     let stop = order("n1", Task::Stop { for_good: true });
     let mut state = fold(&[stop, started("n2", "/d")]);
     assert_eq!(state.stopped(), ["n1".to_owned()].into());
@@ -184,9 +184,9 @@ fn a_node_that_joined_has_its_own_id_and_votes_once_promoted() {
     assert_eq!(state.lineage().unwrap().voters(), 2);
 }
 
-/// R17: the id of a member that left is never its node's again.
+/// R17: a node never reuses the ID of a member that left.
 #[test]
-fn what_left_is_forgotten_and_its_bootstrap_id_is_void() {
+fn a_removed_members_id_is_never_reused() {
     let mut state = fold(&formed());
     let left = Entry::Left { node: "n1".into(), archived: Some("/archive/n1".into()) };
     state.apply(&envelope(left)).unwrap();
@@ -199,7 +199,7 @@ fn what_left_is_forgotten_and_its_bootstrap_id_is_void() {
     assert_eq!(serde_json::from_str::<ControlState>(&text).unwrap(), state);
 }
 
-/// R13: what this build does not know of such a state would be lost.
+/// R13: loading such a state would drop the fields that this build does not know.
 #[test]
 fn a_state_that_holds_entries_of_a_newer_build_is_not_read() {
     let mut state = ControlState { entry_version: 1, ..fold(&formed()) };
@@ -235,14 +235,15 @@ fn an_agent_that_does_not_understand_an_entry_is_named_with_its_build() {
 
 /// R2
 #[test]
-fn nobody_joins_a_cluster_that_was_not_formed() {
+fn no_node_joins_a_cluster_that_has_not_formed() {
     let mut state = fold(&formed()[..2]);
     assert_eq!(state.apply(&envelope(joined("n2", 7))).unwrap_err(), Rejected::NotFormed);
 }
 
-/// R17: a move counts until it is done, or certainly was not begun, or the node was started without it.
+/// R17: a move stays pending until it completes, is known not to have started, or the node starts
+/// without it.
 #[test]
-fn a_move_of_data_is_kept_until_its_end() {
+fn a_data_move_stays_pending_until_resolved() {
     let place = |root: &str| DataPlace { data_dir: format!("{root}/n1").into(), wal_dir: None };
     let relocation = Relocation { from: place("/old"), to: place("/new") };
     let task = Task::Move { relocation, label: "n1-moved".into() };

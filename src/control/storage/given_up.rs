@@ -1,5 +1,6 @@
-//! A group that has lost the majority of its agents for good is given up by a person's word. What becomes of an agent of it is
-//! written down first, and done when that agent starts again, as often as it takes.
+//! Abandons a control group that has lost quorum permanently, at an operator's request. The
+//! decision is written to a file first and executed when the agent restarts. Execution is
+//! idempotent, so it can be interrupted.
 
 use std::{path::Path, sync::Arc};
 
@@ -17,34 +18,33 @@ use crate::{
 };
 
 const GIVEN_UP_VERSION: u32 = 1;
-/// Its name below the control folder.
+/// The file's name in the control directory.
 const FILE: &str = "given-up";
 
-/// The decision.
+/// A stored decision to abandon a control group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     version: u32,
-    /// The group that is given up.
+    /// The abandoned group's ID.
     pub group: u64,
-    /// The group that this agent begins alone, with all that its log holds; none: it begins anew, and waits to be admitted.
+    /// The ID of the new group that this agent starts alone from its log. If `None`, the agent
+    /// restarts as a new member and waits to be admitted.
     pub successor: Option<u64>,
-    /// Why, in a sentence.
     pub reason: String,
-    /// Wall time, in milliseconds since 1970: a label only.
+    /// Wall time, in milliseconds since 1970. For display only.
     pub at_ms: u64,
 }
 
 impl GivenUp {
-    /// The record as this build writes it.
     #[must_use]
     pub fn new(group: u64, successor: Option<u64>, reason: String, at_ms: u64) -> Self {
         Self { version: GIVEN_UP_VERSION, group, successor, reason, at_ms }
     }
 
-    /// What was decided below a control folder and is not done yet.
+    /// Reads the pending decision from the control directory, if there is one.
     ///
     /// # Errors
-    /// If it is there and cannot be read (R13), or only by a newer build.
+    /// Fails if the file exists but cannot be read (R13), or a newer build wrote it.
     pub fn read(disk: &dyn Disk, control: &Path) -> Result<Option<Self>, ControlError> {
         let path = control.join(FILE);
         let read = disk::read_checked(disk, &path).map_err(ControlError::Unreadable)?;
@@ -58,10 +58,10 @@ impl GivenUp {
         Ok(Some(given_up))
     }
 
-    /// Writes it durably below a control folder.
+    /// Writes the decision durably to the control directory.
     ///
     /// # Errors
-    /// The disk's.
+    /// Returns any I/O error.
     pub fn write(&self, disk: &dyn Disk, control: &Path) -> Result<(), ControlError> {
         let bytes = serde_json::to_vec(self).map_err(ControlError::Encode)?;
         disk::replace_checked(disk, &control.join(FILE), &bytes).map_err(ControlError::Look)
@@ -69,7 +69,7 @@ impl GivenUp {
 }
 
 impl Layout {
-    /// Does what was decided about this agent's group, if anything was.
+    /// Executes the pending decision, if there is one.
     pub(crate) fn leave_given_up(
         &self,
         disk: &Arc<dyn Disk>,
@@ -77,12 +77,13 @@ impl Layout {
     ) -> Result<(), ControlError> {
         let Some(given_up) = GivenUp::read(&**disk, &self.root)? else { return Ok(()) };
         let local = local_agent::read(&**disk, &self.root)?;
-        // In another group it was done, and the agent ended before this was taken away.
+        // If the agent is already in another group, it exited after executing the decision but
+        // before removing the file.
         if let Some(mut local) = local.filter(|local| local.group() == Some(given_up.group)) {
             let GivenUp { group, successor, reason, .. } = &given_up;
             let Some(successor) = *successor else {
                 tracing::warn!("group {group:x} is given up ({reason}): this agent begins anew");
-                return self.begin_anew(disk, marks, local.member).map(drop);
+                return self.reset_member(disk, marks, local.member).map(drop);
             };
             tracing::warn!(
                 "group {group:x} is given up ({reason}): this agent begins group {successor:x}"
@@ -94,7 +95,8 @@ impl Layout {
         disk.remove_file(&self.root.join(FILE)).map_err(ControlError::Look)
     }
 
-    /// Adds to the log, whose end counts as committed from now on, that this agent is the only one. Done twice it says the same.
+    /// Appends entries that make this agent the only member, and marks the whole log as committed.
+    /// Idempotent.
     fn end_alone(
         &self,
         disk: &Arc<dyn Disk>,
@@ -119,7 +121,7 @@ impl Layout {
         others.sort_unstable();
         others.dedup();
         others.retain(|member| *member != local.member);
-        // It may have been about to leave, or to get its vote: with one, it can stay alone.
+        // This agent may be a learner or have a pending removal, so add it as a voter first.
         let stays = change(raftpb::ConfChangeType::ConfChangeAddNode, local.member);
         let leave = others
             .into_iter()

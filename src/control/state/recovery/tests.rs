@@ -1,4 +1,4 @@
-//! Recoveries in the control state.
+//! Tests of recovery entries in the control state.
 
 use std::collections::BTreeSet;
 
@@ -156,13 +156,13 @@ fn one_recovery_is_under_way_and_no_epoch_is_used_twice() {
     assert!(!state.has_given_up(attempt(5)), "it is under way");
     assert_eq!((state.recoveries.len(), state.next_epoch()), (1, Epoch::new(6)));
     assert_eq!(ControlState::default().next_epoch(), Epoch::new(1));
-    // Elsewhere, by those who went on without these agents.
+    // Epochs used by another control group.
     state.apply_group_entry(&Entry::EpochUsed { epoch: 8 }).unwrap();
     state.apply_group_entry(&Entry::EpochUsed { epoch: 7 }).unwrap();
     assert_eq!(state.next_epoch(), Epoch::new(9));
 }
 
-/// The first of OPEN and ABORT wins, whoever leads.
+/// Whichever of `Open` and `Abort` is committed first wins, regardless of the leader.
 #[test]
 fn after_abort_nothing_opens_and_after_open_nothing_aborts() {
     let mut state = formed();
@@ -189,7 +189,7 @@ fn after_abort_nothing_opens_and_after_open_nothing_aborts() {
 }
 
 #[test]
-fn a_word_counts_for_its_attempt_only_and_silence_takes_none_back() {
+fn a_report_applies_only_to_its_attempt_and_survives_unreachability() {
     let mut state = formed();
     begin(&mut state, 2).unwrap();
     let member = *question(&state).voters.keys().next().unwrap();
@@ -213,9 +213,9 @@ fn a_word_counts_for_its_attempt_only_and_silence_takes_none_back() {
     assert!(refused(step(&mut state, attested(2))).contains("is chosen by now"));
 }
 
-/// What tells an old dir stays on record, so that it is put away and never taken for the new one's.
+/// The old member ID stays on record, so that the old directory is archived instead of reused.
 #[test]
-fn a_new_lineage_forgets_what_its_own_nodes_were_and_remembers_the_others() {
+fn a_new_generation_resets_only_its_own_nodes_member_ids() {
     let mut state = formed();
     begin(&mut state, 2).unwrap();
     chosen(&mut state, 2);
@@ -250,7 +250,7 @@ fn a_confirmation_comes_with_the_voters_of_the_managers_record() {
 }
 
 #[test]
-fn only_a_backup_ends_the_wait_for_one() {
+fn only_a_restore_from_a_backup_clears_awaits_restore() {
     let mut state = ControlState::default();
     let prepared = Entry::LineagePrepared { lineage: lineage(1, &["n1", "n2", "n3"]) };
     for entry in [Entry::RestoreAwaited, prepared, Entry::LineageFormed, Entry::RestoreAwaited] {
