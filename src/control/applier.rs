@@ -81,7 +81,7 @@ impl Host for RaftCallbacks {
 
     fn apply(&mut self, work: Apply) {
         if self.to_applier.send(work).is_err() {
-            self.shared.give_up("the applier has ended".to_owned());
+            self.shared.give_up("the applier thread has exited".to_owned());
         }
     }
 
@@ -93,7 +93,7 @@ impl Host for RaftCallbacks {
 
     fn stopped(&mut self, reason: Result<(), ConsensusError>) {
         let text = match reason {
-            Ok(()) => "the control group has ended".to_owned(),
+            Ok(()) => "raft was shut down".to_owned(),
             Err(error) => ErrorChain(&error).to_string(),
         };
         self.shared.give_up(text);

@@ -69,10 +69,10 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Damaged => "its store file is damaged",
-            Self::Differs => "the hash of its store file differs too",
+            Self::Differs => "its store file's hash also differs from the majority's",
             Self::FailsInitialCheck => "its initial corruption check fails repeatedly",
             Self::Matches => "its store file has the majority's hash",
-            Self::Incomparable => "its store file was compacted since and cannot be compared",
+            Self::Incomparable => "its store file has since been compacted and cannot be compared",
         })
     }
 }

@@ -13,13 +13,14 @@ use crate::{BUILD, entry::ENTRY_VERSION, state::Rejected};
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// A file exists but cannot be read. This is never treated as a fresh start.
-    #[error("the control state cannot be read, so nothing is done")]
+    #[error("cannot read the control state")]
     Unreadable(#[source] CheckedError),
     /// A file exists but cannot be parsed.
-    #[error("{} is not understood, so nothing is done", path.display())]
+    #[error("cannot parse control state file {}", path.display())]
     NotUnderstood { path: PathBuf, source: serde_json::Error },
     /// Part of a previously existing control state is missing.
-    #[error("the control state in {} was lost ({what}), so nothing is done. Restore it, or move the whole state directory aside, start the agent and follow `etcd-manager status`", root.display())]
+    #[error("the control state in {} is incomplete: {what}. Restore it, or move the whole state \
+         directory aside, start the agent and follow `etcd-manager status`", root.display())]
     Lost {
         root: PathBuf,
         /// A description of the missing part.
@@ -27,29 +28,30 @@ pub enum ControlError {
     },
     /// An embedded agent was started on the state of a multi-host agent.
     #[error(
-        "the control state in {} is of an agent among others; start it with --config agent.toml",
+        "the control state in {} belongs to a multi-host agent. Start it with `etcd-manager agent \
+         --config agent.toml`",
         root.display()
     )]
     NotAlone { root: PathBuf },
     /// An I/O error in the control directory.
-    #[error("the control state cannot be reached")]
+    #[error("cannot access the control state")]
     Look(#[source] io::Error),
     /// The log or a snapshot cannot be read or written.
-    #[error("the control log cannot be used, so nothing is done")]
+    #[error("cannot read or write the control log")]
     Log(#[source] WalError),
-    #[error("the control group does not start")]
+    #[error("cannot start the control group")]
     Raft(#[from] ConsensusError),
     /// A committed entry cannot be parsed.
-    #[error("control entry {index} is not understood, so nothing is done")]
+    #[error("cannot parse control log entry {index}")]
     Entry { index: u64, source: serde_json::Error },
     /// A committed membership change cannot be decoded.
-    #[error("control entry {index} is no change of the group, so nothing is done")]
+    #[error("cannot decode the membership change in control log entry {index}")]
     Change { index: u64, source: prost::DecodeError },
     /// A newer build wrote the entry or snapshot.
     #[error(
-        "the group of agents has used what only a newer etcd-manager understands (control entry {index} has version \
-        {version}, and this build, {BUILD}, understands {ENTRY_VERSION}): install the newer one on this host again; \
-        its nodes run on meanwhile"
+        "the control group uses features of a newer etcd-manager: control log entry {index} has \
+         version {version}, but this build ({BUILD}) supports only up to {ENTRY_VERSION}. Install \
+         the newer version on this host. The nodes on this host keep running"
     )]
     TooNew {
         /// The index of the entry, or of the snapshot that includes it.
@@ -58,7 +60,8 @@ pub enum ControlError {
     },
     /// The entry was not proposed, because an agent of an older build would exit on reading it.
     #[error(
-        "the agents of {} have not said that they know of this: start those that are down, and upgrade them first if they are of an earlier build; nothing was touched",
+        "the agents on {} have not reported support for this operation. Start any that are down. \
+         If they run an older build, upgrade them first. Nothing was changed",
         hosts.join(", ")
     )]
     NotYet {
@@ -66,17 +69,17 @@ pub enum ControlError {
         hosts: Vec<String>,
     },
     /// Serialization failed, which indicates a bug.
-    #[error("encode a control entry")]
+    #[error("cannot encode a control log entry")]
     Encode(#[source] serde_json::Error),
-    #[error("this agent is in no group of agents yet")]
+    #[error("this agent has not joined a control group yet")]
     NoGroup,
     /// No quorum responded in time. The entry may or may not be committed later.
-    #[error("the agents have no quorum, or none that answers: {0}")]
+    #[error("the agents have no quorum or did not respond in time: {0}")]
     Unanswered(String),
-    #[error("this agent does not lead")]
+    #[error("this agent is not the leader")]
     NotLeading,
     /// The group has failed permanently and can commit nothing more.
-    #[error("the control group does not go on: {0}")]
+    #[error("the control group has stopped: {0}")]
     Broken(String),
     /// The entry was committed but had no effect.
     #[error(transparent)]

@@ -319,7 +319,7 @@ impl Control {
         if let Some(running) = self.group.running.get()
             && let Err(busy) = running.raft.step(message)
         {
-            tracing::debug!(%busy, "a message of another agent was dropped");
+            tracing::debug!(%busy, "dropped a raft message from another agent");
         }
     }
 
@@ -338,7 +338,7 @@ impl Control {
         if let Some(running) = self.group.running.get()
             && let Err(busy) = running.raft.propose_conf_change(change)
         {
-            tracing::debug!(%busy, "a change of the group of agents was not proposed");
+            tracing::debug!(%busy, "cannot propose a control group membership change");
         }
     }
 
@@ -382,7 +382,7 @@ impl Control {
 
 /// The entry that an embedded agent commits at startup.
 fn begins() -> Entry {
-    Entry::happened(format!("agent {} begins", crate::BUILD))
+    Entry::happened(format!("agent {} started", crate::BUILD))
 }
 
 impl Drop for Group {

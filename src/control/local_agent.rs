@@ -114,22 +114,27 @@ impl LocalAgent {
         let member = self.member;
         if self.lost {
             return Err(format!(
-                "{host} lost its records, so it forms no group: a group that is \
-                there must admit it"
+                "the agent on {host} lost its records, so it cannot form a new control group. An \
+                 existing group must admit it"
             ));
         }
         if !proposal.includes(member, host) {
-            return Err(format!("{host} is agent {member:x}, which the record does not name"));
+            return Err(format!(
+                "the agent on {host} has ID {member:x}, which is not in the proposed control group"
+            ));
         }
         match &self.status {
             GroupStatus::Promised { proposal: last } if *last == proposal => return Ok(()),
             GroupStatus::Promised { proposal: last } if last.ballot >= proposal.ballot => {
                 let (last, ballot) = (last.ballot, proposal.ballot);
-                return Err(format!("{host} has promised ballot {last}, not {ballot}"));
+                return Err(format!(
+                    "the agent on {host} has already accepted a competing proposal for the \
+                     control group (ballot {last}; this one is {ballot})"
+                ));
             }
             GroupStatus::Unassigned | GroupStatus::Promised { .. } => {}
             GroupStatus::Founder { .. } | GroupStatus::Enlisted { .. } => {
-                return Err(format!("{host} is in a group already"));
+                return Err(format!("the agent on {host} already belongs to a control group"));
             }
         }
         self.status = GroupStatus::Promised { proposal };
@@ -149,7 +154,11 @@ impl LocalAgent {
                 self.status = GroupStatus::Founder { proposal };
                 Ok(())
             }
-            _ => Err(format!("group {:x} is not what was promised last", proposal.group)),
+            _ => Err(format!(
+                "cannot join control group {:x}: it does not match the last proposal that this \
+                 agent accepted",
+                proposal.group
+            )),
         }
     }
 
@@ -170,11 +179,11 @@ impl LocalAgent {
         contacts: Vec<Contact>,
     ) -> Result<(), String> {
         if member != self.member {
-            return Err(format!("this agent is {:x}, not {member:x}", self.member));
+            return Err(format!("this agent has ID {:x}, not {member:x}", self.member));
         }
         match self.group() {
             Some(own) if own == group => Ok(()),
-            Some(own) => Err(format!("this agent is in group {own:x}")),
+            Some(own) => Err(format!("this agent already belongs to control group {own:x}")),
             None => {
                 self.status = GroupStatus::Enlisted { group, contacts };
                 Ok(())
@@ -199,7 +208,8 @@ pub(crate) fn read(disk: &dyn Disk, control: &Path) -> Result<Option<LocalAgent>
         .map_err(|source| ControlError::NotUnderstood { path: path.clone(), source })?;
     if local.version != LOCAL_AGENT_VERSION {
         return Err(ControlError::Broken(format!(
-            "{} has version {}, which only a newer build understands",
+            "cannot read {}: its format (version {}) needs a newer etcd-manager. Install the \
+             newer version on this host",
             path.display(),
             local.version
         )));

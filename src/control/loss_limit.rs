@@ -35,7 +35,7 @@ impl Recovery {
     }
 }
 
-impl Question {
+impl RecoveryRequest {
     /// Returns a refusal message if `loss` may exceed the allowed limit (R18).
     #[must_use]
     pub fn excess(&self, loss: Loss) -> Option<String> {
@@ -47,9 +47,15 @@ impl Question {
         };
         (!is_within).then(|| {
             if self.by_hand {
-                return format!("the loss ({loss}) may be more than the {allowed} entries that were accepted");
+                return format!(
+                    "the possible data loss ({loss}) may exceed the accepted limit of {allowed} \
+                     entries"
+                );
             }
-            format!("the loss ({loss}) may be more than the {allowed} entries that are allowed: a person decides, with `etcd-manager recover`")
+            format!(
+                "the possible data loss ({loss}) may exceed the automatic recovery limit of \
+                 {allowed} entries. Run `etcd-manager recover` to review it and decide"
+            )
         })
     }
 }

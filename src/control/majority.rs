@@ -72,7 +72,11 @@ pub fn judge(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Voter)
         Some((_, member)) if obstacles.is_empty() => return Verdict::Successor(member),
         Some(_) => {}
         None => {
-            obstacles.push("no agent answers that has had a vote: start one of them".to_owned());
+            obstacles.push(
+                "no voting agent with a copy of the control log is reachable. Start at least one \
+                 of them"
+                    .to_owned(),
+            );
         }
     }
     Verdict::Wait(obstacles)
@@ -82,23 +86,28 @@ fn obstacle(host: &str, voter: &Voter) -> Option<String> {
     Some(match voter {
         Voter::Answers { .. } | Voter::Replaced | Voter::Lost => return None,
         Voter::Readmitted => format!(
-            "the agent of {host} is in this group as another member, so the others went on without this one: ask that agent"
+            "the agent on {host} has rejoined this control group under a new ID, so this agent's \
+             view of the group is out of date. Run the command on {host}"
         ),
         Voter::InGroup { group, is_later: true } => format!(
-            "the agent of {host} is in group {group:x}, where the cluster went on by a later recovery: what is here is old, and `status` says how \
-             this host joins it"
+            "the agent on {host} belongs to control group {group:x}, which has since recovered \
+             the cluster, so this host's state is out of date. Run `etcd-manager status` to see \
+             how to join that group"
         ),
         Voter::InGroup { group, is_later: false } => format!(
-            "the agent of {host} is in group {group:x}, which may manage this cluster: one of the two groups has to go, by \
-             moving the state dirs of its agents away"
+            "the agent on {host} belongs to control group {group:x}, which may also manage this \
+             cluster. Choose one group to keep, then stop the other group's agents and move their \
+             state directories aside"
         ),
         Voter::Outdated { build } => {
             format!(
-                "the agent of {host} is of build {build}, which does not know of this: upgrade it"
+                "the agent on {host} runs build {build}, which does not support control group \
+                 recovery. Upgrade it"
             )
         }
         Voter::Silent { reason } => format!(
-            "the agent of {host} does not answer ({reason}): start it, or say `--confirm-lost {host}` if that host is off for good"
+            "the agent on {host} is unreachable ({reason}). Start it, or pass `--confirm-lost \
+             {host}` if that host is permanently off"
         ),
     })
 }
@@ -148,17 +157,17 @@ mod tests {
         let Verdict::Wait(missing) = judged(&[nothing, Voter::Lost, Voter::Lost]) else {
             panic!("it knows nothing");
         };
-        assert!(missing[0].contains("no agent answers"), "{missing:?}");
+        assert!(missing[0].contains("no voting agent"), "{missing:?}");
     }
 
     /// Other agents were admitted while this one was offline, so its view of the group is stale.
     #[test]
     fn a_newer_group_or_an_old_build_blocks_recovery() {
         for (voter, word) in [
-            (Voter::InGroup { group: 0xab, is_later: false }, "h2 is in group ab"),
-            (Voter::InGroup { group: 0xab, is_later: true }, "what is here is old"),
-            (Voter::Readmitted, "went on without this one"),
-            (Voter::Outdated { build: "0.1".to_owned() }, "upgrade it"),
+            (Voter::InGroup { group: 0xab, is_later: false }, "h2 belongs to control group ab"),
+            (Voter::InGroup { group: 0xab, is_later: true }, "has since recovered the cluster"),
+            (Voter::Readmitted, "under a new ID"),
+            (Voter::Outdated { build: "0.1".to_owned() }, "Upgrade it"),
         ] {
             let Verdict::Wait(missing) = judged(&[LAST, voter.clone(), Voter::Lost]) else {
                 panic!("{voter:?}");

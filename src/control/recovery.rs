@@ -32,12 +32,12 @@ pub struct Recovery {
     /// The attempt that hosts are fenced for.
     pub attempt: Attempt,
     /// The request that started the recovery.
-    pub question: Question,
+    pub question: RecoveryRequest,
     /// Wall time of the start, in milliseconds since 1970.
     pub begun_ms: u64,
     pub phase: Phase,
     /// The report about each voter.
-    pub words: BTreeMap<MemberId, Word>,
+    pub words: BTreeMap<MemberId, VoterReport>,
     /// The chosen seed and the possible data loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Chosen>,
@@ -66,7 +66,7 @@ pub struct Recovery {
 
 /// The parameters of a recovery request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct RecoveryRequest {
     pub cluster: Uuid,
     /// The epoch of the cluster generation to replace.
     pub replaces: Epoch,
@@ -238,7 +238,7 @@ impl Recovery {
     }
 }
 
-impl Question {
+impl RecoveryRequest {
     /// Whether this is a restore to an earlier state, regardless of intact logs.
     #[must_use]
     pub fn restores(&self) -> bool {
@@ -248,7 +248,11 @@ impl Question {
     /// Describes the possible data loss.
     #[must_use]
     pub fn loss_words(&self, loss: Loss) -> String {
-        if self.restores() { "what came after the backup".to_owned() } else { loss.to_string() }
+        if self.restores() {
+            "all changes made after the backup".to_owned()
+        } else {
+            loss.to_string()
+        }
     }
 
     /// Returns the backup and the voter whose host stores it, if the backup is to be used instead
@@ -314,7 +318,7 @@ pub fn evidence(
 pub enum RecoveryEntry {
     /// Starts a recovery. Rejected if another is in progress, or unless the epoch is higher than
     /// every epoch used before.
-    Begin { attempt: Attempt, question: Question },
+    Begin { attempt: Attempt, question: RecoveryRequest },
     /// A host has stopped and fenced its node, and reports on its data. Proposed by that host's
     /// agent.
     Attested { attempt: Attempt, member: MemberId, attestation: Box<Attestation> },

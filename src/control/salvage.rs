@@ -79,10 +79,10 @@ impl fmt::Display for Salvage {
         }
         match &self.backup {
             Some(backup) => {
-                write!(f, "; backup {backup} and its deltas lead to revision {revision}")?;
+                write!(f, "; backup {backup} and its deltas reach revision {revision}")?;
             }
             None if *revision > self.discarded_from.map_or(*log_revision, |from| from - 1) => {
-                write!(f, "; deltas lead on to revision {revision}")?;
+                write!(f, "; deltas extend it to revision {revision}")?;
             }
             None => {}
         }
@@ -100,7 +100,7 @@ impl fmt::Display for SourceReach {
                 beyond.map_or(Ok(()), |highest| write!(f, ", and after a gap up to {highest}"))
             }
             (_, _, Some(highest)) => write!(f, "no usable backup, deltas up to revision {highest}"),
-            _ => f.write_str("nothing of this epoch"),
+            _ => f.write_str("no backups or deltas of this epoch"),
         }
     }
 }

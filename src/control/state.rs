@@ -244,10 +244,12 @@ pub struct JournalLine {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     /// A newer build wrote the entry.
-    #[error("control entry of version {0}: this build understands up to {ENTRY_VERSION}")]
+    #[error(
+        "the control log entry has version {0}, but this build supports only up to {ENTRY_VERSION}"
+    )]
     TooNew(u32),
     /// Another spec was committed first.
-    #[error("the spec was changed meanwhile: it is at revision {actual}, not {base}")]
+    #[error("the spec was changed concurrently: it is at revision {actual}, not {base}")]
     SpecChanged {
         /// The revision that the proposer expected.
         base: u64,
@@ -255,26 +257,26 @@ pub enum Rejected {
         actual: u64,
     },
     /// A cluster is bootstrapped only once (R2).
-    #[error("a cluster was formed already (lineage {0}): nothing is started as new again")]
+    #[error("cannot bootstrap a new cluster: cluster {0} already exists")]
     AlreadyFormed(uuid::Uuid),
     /// An epoch is never used twice.
-    #[error("epoch {0} was used already")]
+    #[error("epoch {0} was already used")]
     EpochUsed(base::Epoch),
     /// No cluster generation is recorded.
-    #[error("no bootstrap was prepared")]
+    #[error("no cluster has been created yet")]
     NotPrepared,
     /// A cluster is destroyed only at an operator's request and after all its nodes are archived
     /// (R2). Also covers a refused release.
-    #[error("the lineage does not end: {0}")]
+    #[error("cannot destroy or release the cluster: {0}")]
     NotOver(String),
     /// The entry needs a formed cluster.
-    #[error("no cluster was formed")]
+    #[error("the cluster has not formed yet")]
     NotFormed,
     /// The entry does not fit the current state of a recovery.
     #[error("{0}")]
     NotNow(String),
     /// The leader changed after the proposer made its decision.
-    #[error("another agent leads by now (term {actual}, not {term})")]
+    #[error("the leader agent has changed (term {actual}, expected {term})")]
     Deposed {
         /// The proposer's term.
         term: u64,
@@ -432,7 +434,7 @@ impl ControlState {
             }
             Entry::Joined { node, member, .. } => {
                 self.join(&envelope.entry)?;
-                self.log(envelope, node, format!("joined as member {member}, without a vote yet"));
+                self.log(envelope, node, format!("joined as learner {member}"));
             }
             Entry::Promoted { node } => {
                 if let Some(joined) = self.formed_mut()?.joined.get_mut(node) {
@@ -441,8 +443,8 @@ impl ControlState {
             }
             Entry::Left { node, archived } => {
                 self.leave(node)?;
-                let place = archived.as_deref().unwrap_or("nowhere: it had none");
-                self.log(envelope, node, format!("is no member any more; its data is in {place}"));
+                let archive = lineage::describe_archive(archived.as_deref());
+                self.log(envelope, node, format!("removed from the cluster; {archive}"));
             }
             Entry::PutAway { node, archived } => {
                 self.note_archived(envelope, node, archived.as_deref())?;
@@ -469,7 +471,7 @@ impl ControlState {
             self.replaced.remove(0);
         }
         self.replaced.push(Replacement { node: node.to_owned(), at_ms: envelope.at_ms });
-        self.log(envelope, node, format!("is replaced: {why}"));
+        self.log(envelope, node, format!("is being replaced: {why}"));
     }
 
     fn node_mut(&mut self, name: &str) -> &mut NodeRecord {

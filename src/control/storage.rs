@@ -75,9 +75,11 @@ impl Layout {
         let has_log = wal::exists(disk, &self.wal).map_err(ControlError::Look)?;
         match (identity, has_log) {
             (Some(_) | None, true) => Ok(false),
-            (Some(_), false) => Err(self.lost("its log is gone")),
+            (Some(_), false) => Err(self.lost("the log is missing")),
             // Node directories exist, so an earlier agent's records were lost.
-            (None, false) if self.has_nodes(disk)? => Err(self.lost("identity and log are gone")),
+            (None, false) if self.has_nodes(disk)? => {
+                Err(self.lost("the identity file and the log are missing"))
+            }
             (None, false) => Ok(true),
         }
     }
@@ -136,7 +138,10 @@ impl Layout {
             return Ok((local, opened));
         }
         drop(opened);
-        tracing::error!("the control state was put back to an older copy");
+        tracing::error!(
+            "the control state is older than its high-water mark; it was probably restored from \
+             an old copy"
+        );
         Ok((self.reset_member(disk, marks, local.member)?, None))
     }
 
@@ -153,7 +158,8 @@ impl Layout {
         let place = disk::archive(&**disk, &self.root, &archive, &label);
         let place = place.map_err(ControlError::Look)?;
         tracing::warn!(
-            "the control state is kept in {}, and this agent asks to be admitted as another",
+            "archived the control state in {}; this agent will ask to rejoin the control group \
+             under a new ID",
             place.display()
         );
         let local = LocalAgent::fresh(true);
@@ -191,7 +197,7 @@ impl Layout {
         // The identity is written once the log has entries. If both are missing, the agent has just
         // joined. If only the log is missing, it was lost (R17).
         if self.identity(&**disk)?.is_some() && !has_log {
-            return Err(self.lost("its log is gone"));
+            return Err(self.lost("the log is missing"));
         }
         let opened = self.take(disk, &local)?;
         Ok((local, Some(opened)))
@@ -204,12 +210,14 @@ impl Layout {
         local: &LocalAgent,
     ) -> Result<Opened, ControlError> {
         let Some(group) = local.group() else {
-            return Err(ControlError::Broken("it is in no group".to_owned()));
+            return Err(ControlError::Broken(
+                "this agent has not joined a control group".to_owned(),
+            ));
         };
         if wal::exists(&**disk, &self.wal).map_err(ControlError::Look)? {
             let (wal, replay, newest) = self.replay(disk)?;
             if replay.metadata.node_id != local.member {
-                return Err(self.lost("its record and its log are of different members"));
+                return Err(self.lost("the agent record and the log belong to different agents"));
             }
             if newest.is_some() || !replay.entries.is_empty() {
                 drop(wal);
@@ -218,7 +226,7 @@ impl Layout {
                 return Ok(Opened { group, ..self.restart(disk)? });
             }
             if self.identity(&**disk)?.is_some() {
-                return Err(self.lost("its log was emptied"));
+                return Err(self.lost("the log is empty"));
             }
             return self.fill(disk, wal, local, group);
         }
@@ -303,9 +311,9 @@ impl Layout {
         let is_unfilled = newest.is_none() && replay.entries.is_empty();
         match self.identity(&**disk)? {
             Some(identity) if identity.member != member => {
-                return Err(self.lost("identity and log are of different members"));
+                return Err(self.lost("the identity file and the log belong to different agents"));
             }
-            Some(_) if is_unfilled => return Err(self.lost("its log was emptied")),
+            Some(_) if is_unfilled => return Err(self.lost("the log is empty")),
             Some(_) => {}
             // The very first start was interrupted.
             None if is_unfilled => return self.begin(disk, wal, member),

@@ -178,7 +178,7 @@ fn is_outvoted_and_replaced_unattended(kind: Kind) -> Result<()> {
     ensure!(!source.contains(&format!("from n{}", victim + 1)), "{created}");
     assert_repaired(&managed, &before, victim, &[ROOT])?;
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.contains("the hash of its store file differs too"), "{events}");
+    ensure!(events.contains("its store file's hash also differs"), "{events}");
     let status = await_status(&managed, "the backup is verified", |it| {
         it["backup"]["verified"] == it["backup"]["id"]
     })?;

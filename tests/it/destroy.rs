@@ -39,7 +39,7 @@ fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> 
     let archives = managed.ended(&["archives", "list"], 0)?;
     assert_eq!(archives.matches("the cluster was destroyed").count(), 3, "{archives}");
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.contains("the cluster is destroyed"), "{events}");
+    ensure!(events.contains("destroyed the cluster"), "{events}");
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
     ensure!(said.contains("there is no cluster to destroy"), "{said}");
     managed.ended(&["stop"], 0)?;

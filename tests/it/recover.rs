@@ -118,8 +118,13 @@ fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
 fn a_recovery_whose_agent_is_killed_at_any_step_goes_on_by_the_same_command() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
-    let steps =
-        ["asked for by a person", "chosen: ", "the image is made", "is in force", "n1 is in place"];
+    let steps = [
+        "requested by an operator",
+        "chosen: ",
+        "recovery image built",
+        "switched to epoch",
+        "installed for n1",
+    ];
     for (round, step) in steps.into_iter().enumerate() {
         put(&managed, &format!("k{round}"))?;
         strike(&managed, &["n2", "n3"])?;
@@ -148,11 +153,11 @@ fn a_machine_that_lost_all_data_dirs_goes_on_from_a_backup() -> Result<()> {
     from("nowhere.db", 2)?;
     let said = from("cluster.toml", 1)?;
     ensure!(
-        said.contains("the recovered database: /") && said.contains("given up"),
+        said.contains("the recovered database: /") && said.contains("aborted"),
         "it is no backup: {said}"
     );
     let said = from("backup.db", 0)?;
-    ensure!(said.contains("from the snapshot /"), "{said}");
+    ensure!(said.contains("from snapshot /"), "{said}");
     let found =
         ctl::ok(Version::V35, &managed.endpoints(), &["get", "", "--prefix", "-w", "json"])?;
     let found: Value = serde_json::from_str(&found)?;

@@ -95,14 +95,14 @@ impl Control {
             answer = answered => match answer {
                 Ok(Ok(state)) => Ok(state),
                 Ok(Err(rejected)) => Err(rejected.into()),
-                Err(_gone) => Err(ControlError::Broken(self.reason("the applier ended".into()))),
+                Err(_gone) => Err(ControlError::Broken(self.reason("the applier thread has exited".into()))),
             },
-            _ = is_broken => Err(ControlError::Broken(self.reason("it ended".into()))),
+            _ = is_broken => Err(ControlError::Broken(self.reason("raft was shut down".into()))),
             () = self.orphaned(leader), if !is_alone => {
-                Err(ControlError::Unanswered("another agent leads meanwhile".to_owned()))
+                Err(ControlError::Unanswered("the leader changed during the request".to_owned()))
             }
             () = tokio::time::sleep(limit) => {
-                let text = format!("no commit within {limit:?}");
+                let text = format!("the change was not committed within {limit:?}");
                 if is_alone { Err(ControlError::Broken(text)) }
                 else { Err(ControlError::Unanswered(text)) }
             }
@@ -171,7 +171,7 @@ pub async fn keep_mark(control: Control, marks: Marks) {
             Ok(Ok(())) => written = Some(mark),
             Ok(Err(error)) if !has_warned => {
                 has_warned = true;
-                tracing::warn!("the mark of the control state cannot be written: {error}");
+                tracing::warn!("cannot write the control state's high-water mark: {error}");
             }
             Ok(Err(_)) | Err(_) => {}
         }

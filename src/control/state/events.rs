@@ -71,28 +71,26 @@ impl ControlState {
                 ("step", self.intent.clone()?, if *done { "done" } else { "failed" })
             }
             Entry::LineagePrepared { lineage } => {
-                ("lineage", format!("a cluster of epoch {} is prepared", lineage.epoch), "done")
+                ("lineage", format!("prepared a new cluster (epoch {})", lineage.epoch), "done")
             }
-            Entry::Adopted { .. } => {
-                ("lineage", "a cluster that ran before is adopted".to_owned(), "done")
-            }
+            Entry::Adopted { .. } => ("lineage", "adopted an existing cluster".to_owned(), "done"),
             Entry::Released { .. } => {
-                ("lineage", "the cluster is kept without this manager again".to_owned(), "done")
+                ("lineage", "released the cluster from management".to_owned(), "done")
             }
-            Entry::RestoreAwaited => ("lineage", "a restore is awaited".to_owned(), "done"),
-            Entry::LineageStarted => ("lineage", "its first node may start".to_owned(), "done"),
-            Entry::LineageFormed => ("lineage", "the cluster is formed".to_owned(), "done"),
+            Entry::RestoreAwaited => ("lineage", "waiting for a restore".to_owned(), "done"),
+            Entry::LineageStarted => ("lineage", "starting the first node".to_owned(), "done"),
+            Entry::LineageFormed => ("lineage", "formed the cluster".to_owned(), "done"),
             Entry::Joined { member, .. } => {
-                ("member", format!("joined as member {member}, without a vote yet"), "done")
+                ("member", format!("joined as learner {member}"), "done")
             }
-            Entry::Promoted { .. } => ("member", "has its vote".to_owned(), "done"),
-            Entry::Left { .. } => ("member", "is no member any more".to_owned(), "done"),
-            Entry::PutAway { .. } => ("member", "is put away".to_owned(), "done"),
-            Entry::LineageEnded => ("lineage", "the cluster is destroyed".to_owned(), "done"),
+            Entry::Promoted { .. } => ("member", "promoted to voter".to_owned(), "done"),
+            Entry::Left { .. } => ("member", "removed from the cluster".to_owned(), "done"),
+            Entry::PutAway { .. } => ("member", "data archived".to_owned(), "done"),
+            Entry::LineageEnded => ("lineage", "destroyed the cluster".to_owned(), "done"),
             Entry::Happened { text, .. } => ("node", text.clone(), "done"),
             Entry::Paused { .. } => ("pause", "paused".to_owned(), "done"),
             Entry::Resumed => ("pause", "resumed".to_owned(), "done"),
-            Entry::Trial { .. } => ("node", "is on trial".to_owned(), "begun"),
+            Entry::Trial { .. } => ("node", "trying a new configuration".to_owned(), "begun"),
             Entry::TrialEnded { end, .. } => {
                 let (what, outcome) = trial_end(end);
                 ("node", what.to_owned(), outcome)
@@ -101,13 +99,11 @@ impl ControlState {
             Entry::Backup(entry) => entry.event(),
             Entry::Divergence { entry, .. } => entry.event(),
             Entry::LeaderElected { term, .. } => {
-                ("leader", format!("leads from term {term} on"), "done")
+                ("leader", format!("became the leader agent in term {term}"), "done")
             }
-            Entry::AutoReplaced { .. } => {
-                ("recovery", "is replaced without an apply".to_owned(), "begun")
-            }
+            Entry::AutoReplaced { .. } => ("recovery", "automatic replacement".to_owned(), "begun"),
             Entry::GroupGivenUp { group, .. } => {
-                ("agent", format!("group {group:x} of the agents is given up for another"), "done")
+                ("agent", format!("replaced control group {group:x} with a new group"), "done")
             }
             Entry::Agent { address, build, .. } => {
                 ("agent", format!("at {address}, build {build}"), "done")
@@ -144,7 +140,7 @@ impl ControlState {
             } => (reason.clone(), none()),
             Entry::Left { archived, .. } | Entry::PutAway { archived, .. } => (
                 none(),
-                archived.as_ref().map_or_else(none, |place| format!("its data is in {place}")),
+                archived.as_ref().map_or_else(none, |place| format!("data archived in {place}")),
             ),
             _ => (none(), none()),
         }
@@ -180,10 +176,10 @@ fn wanted(goal: &Goal) -> String {
 /// Returns the `what` and `outcome` fields of the event.
 const fn trial_end(end: &TrialEnd) -> (&'static str, &'static str) {
     match end {
-        TrialEnd::Kept => ("keeps what it was tried with", "done"),
-        TrialEnd::Failed { .. } => ("goes back to what ran before", "begun"),
-        TrialEnd::TakenBack { .. } => ("went back to what ran before", "failed"),
-        TrialEnd::Void => ("was not tried", "done"),
+        TrialEnd::Kept => ("new configuration confirmed", "done"),
+        TrialEnd::Failed { .. } => ("rolling back to the previous configuration", "begun"),
+        TrialEnd::TakenBack { .. } => ("rolled back to the previous configuration", "failed"),
+        TrialEnd::Void => ("new configuration not tried", "done"),
     }
 }
 

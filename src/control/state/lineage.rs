@@ -56,13 +56,18 @@ impl ControlState {
         }
         if let Some(recovery) = &self.recovery {
             return Err(Rejected::NotNow(format!(
-                "recovery {} is under way, and `etcd-manager recover` follows it",
+                "recovery {} is in progress. Run `etcd-manager recover` to follow it",
                 recovery.id
             )));
         }
         self.awaits_restore = true;
         Ok(())
     }
+}
+
+/// Describes where a departed node's data was archived, for the journal.
+pub(super) fn describe_archive(archived: Option<&str>) -> String {
+    archived.map_or_else(|| "no data to archive".to_owned(), |it| format!("data archived in {it}"))
 }
 
 /// A cluster that was destroyed or released.
@@ -99,8 +104,7 @@ impl ControlState {
             wanted: Some(false),
             ..NodeRecord::default()
         };
-        let place = archived.unwrap_or("nowhere: it had none");
-        self.log(envelope, node, format!("its cluster is destroyed; its data is in {place}"));
+        self.log(envelope, node, format!("cluster destroyed; {}", describe_archive(archived)));
         Ok(())
     }
 
@@ -115,8 +119,8 @@ impl ControlState {
         };
         let record = self.lineage.take().ok_or(Rejected::NotPrepared)?;
         let spec_revision = self.spec_revision();
-        let end = if is_released { "kept without this manager again" } else { "destroyed" };
-        self.log(envelope, "", format!("the cluster {cluster} is {end}"));
+        let end = if is_released { "released from management" } else { "destroyed" };
+        self.log(envelope, "", format!("cluster {cluster} was {end}"));
         let (lineage, epoch) = (record.lineage.uuid, record.lineage.epoch.get());
         let at_ms = envelope.at_ms;
         self.destroyed =
@@ -140,10 +144,10 @@ impl ControlState {
             node.data_dir.is_some() || node.member.is_some() || node.wanted == Some(true)
         });
         if let Some((node, _)) = left {
-            return Err(Rejected::NotOver(format!("{node} is not put away")));
+            return Err(Rejected::NotOver(format!("the data of {node} has not been archived")));
         }
         match self.orders.keys().next() {
-            Some(node) => Err(Rejected::NotOver(format!("{node} has an order in hand"))),
+            Some(node) => Err(Rejected::NotOver(format!("a task for {node} is still running"))),
             None => Ok(cluster),
         }
     }
@@ -155,11 +159,12 @@ impl ControlState {
             !lineage.left.is_empty() || lineage.joined.len() != lineage.initial_cluster.len();
         let is_busy = self.goal.is_some() || self.recovery.is_some() || !self.orders.is_empty();
         let obstacle = if lineage.adopted.is_none() {
-            "it was formed or recovered by this manager, and nothing else has ever kept it"
+            "it was created or recovered by etcd-manager, so there is no previous setup to return \
+             it to"
         } else if is_changed {
-            "its members are others than those that were adopted, and what started them before does not know that"
+            "its members have changed since adoption, so its previous setup no longer matches"
         } else if is_busy {
-            "something is being done to it: wait until that is over"
+            "another operation is in progress. Wait for it to finish and try again"
         } else {
             return Ok(());
         };
@@ -170,7 +175,7 @@ impl ControlState {
     fn destroying(&self) -> Result<String, Rejected> {
         match &self.goal {
             Some(Goal::Destroy { cluster }) => Ok(cluster.clone()),
-            _ => Err(Rejected::NotOver("nobody asked for that".to_owned())),
+            _ => Err(Rejected::NotOver("no `destroy` request is in progress".to_owned())),
         }
     }
 }
@@ -331,11 +336,11 @@ mod tests {
         }
         let gone = || Entry::PutAway { node: "n1".into(), archived: Some("/a/n1".into()) };
         let refused = |result: Result<(), Rejected>| result.unwrap_err().to_string();
-        assert!(refused(add(&mut state, gone())).contains("nobody asked"));
-        assert!(refused(add(&mut state, Entry::LineageEnded)).contains("nobody asked"));
+        assert!(refused(add(&mut state, gone())).contains("no `destroy` request"));
+        assert!(refused(add(&mut state, Entry::LineageEnded)).contains("no `destroy` request"));
         add(&mut state, Entry::Goal(Goal::Destroy { cluster: "c".into() })).unwrap();
-        assert!(refused(add(&mut state, Entry::LineageEnded)).contains("n1 is not put away"));
-        assert!(refused(add(&mut state, prepared(8, 2))).contains("formed already"));
+        assert!(refused(add(&mut state, Entry::LineageEnded)).contains("n1 has not been archived"));
+        assert!(refused(add(&mut state, prepared(8, 2))).contains("already exists"));
         add(&mut state, gone()).unwrap();
         assert_eq!(state.events.back().unwrap().node, "n1");
         add(&mut state, Entry::LineageEnded).unwrap();
@@ -346,7 +351,7 @@ mod tests {
         assert_eq!(state.spec_revision(), 1);
         assert!(refused(add(&mut state, spec(0))).contains("it is at revision 1"));
         add(&mut state, spec(1)).unwrap();
-        assert!(refused(add(&mut state, prepared(8, 1))).contains("epoch 1 was used"));
+        assert!(refused(add(&mut state, prepared(8, 1))).contains("epoch 1 was already used"));
         add(&mut state, prepared(8, 2)).unwrap();
         assert_eq!(state.spec_revision(), 2);
         let text = serde_json::to_string(&state).unwrap();

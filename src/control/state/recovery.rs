@@ -50,7 +50,7 @@ impl ControlState {
     /// adds nothing new.
     pub(crate) fn recovery_line(&self, entry: &RecoveryEntry) -> Option<String> {
         if let RecoveryEntry::Begin { attempt, question } = entry {
-            return Some(format!("recovery of epoch {}: {}", attempt.epoch, question.why));
+            return Some(format!("recovery to epoch {}: {}", attempt.epoch, question.why));
         }
         timeline_text(self.recovery.as_ref().filter(|it| it.attempt == entry.attempt())?, entry)
     }
@@ -66,7 +66,9 @@ impl ControlState {
         let recovery = self.in_phase(entry.attempt(), phases_of(entry))?;
         let is_unverified = recovery.image.as_ref().is_some_and(|image| image.is_unverified);
         if is_unverified && matches!(entry, RecoveryEntry::Open { .. }) {
-            return Err(Rejected::NotNow("the image is not verified yet".to_owned()));
+            return Err(Rejected::NotNow(
+                "the recovery image has not been verified yet".to_owned(),
+            ));
         }
         if let Some(text) = timeline_text(recovery, entry) {
             if recovery.timeline.len() == TIMELINE_MAX {
@@ -101,12 +103,15 @@ impl ControlState {
         question: &RecoveryRequest,
     ) -> Result<(), Rejected> {
         if let Some(open) = &self.recovery {
-            return Err(Rejected::NotNow(format!("recovery {} is under way", open.id)));
+            return Err(Rejected::NotNow(format!("recovery {} is in progress", open.id)));
         }
         let record = self.lineage.as_ref().filter(|record| record.phase == BootstrapPhase::Formed);
         let lineage = &record.ok_or(Rejected::NotFormed)?.lineage;
         if lineage.epoch != question.replaces || lineage.uuid != question.cluster {
-            let text = format!("lineage {} is in force by now", lineage.epoch);
+            let text = format!(
+                "the cluster has changed since the request and is now at epoch {}",
+                lineage.epoch
+            );
             return Err(Rejected::NotNow(text));
         }
         if attempt.epoch < self.next_epoch() {
@@ -114,12 +119,13 @@ impl ControlState {
         }
         self.recovery_epoch = attempt.epoch.get();
         self.recovery_number += 1;
-        let by = if question.by_hand { "a person" } else { "the fence program" }.to_owned();
+        let by = if question.by_hand { "an operator" } else { "the fence program" }.to_owned();
         let words = question
             .confirmed
             .iter()
             .map(|member| (*member, VoterReport::Confirmed { by: by.clone(), attempt }));
-        let asked = if question.by_hand { "asked for by a person" } else { "begun by itself" };
+        let asked =
+            if question.by_hand { "requested by an operator" } else { "started automatically" };
         self.recovery = Some(Recovery {
             id: self.recovery_number,
             attempt,
@@ -141,13 +147,16 @@ impl ControlState {
 
     fn in_phase(&mut self, attempt: Attempt, phases: &[Phase]) -> Result<&mut Recovery, Rejected> {
         let epoch = attempt.epoch;
-        let over = || Rejected::NotNow(format!("the recovery of epoch {epoch} is not under way"));
+        let over = || Rejected::NotNow(format!("the recovery to epoch {epoch} is not in progress"));
         let recovery =
             self.recovery.as_mut().filter(|it| it.attempt == attempt).ok_or_else(over)?;
         if phases.contains(&recovery.phase) {
             return Ok(recovery);
         }
-        let text = format!("the recovery of epoch {epoch} is {} by now", recovery.phase.word());
+        let text = format!(
+            "this step is not possible while the recovery to epoch {epoch} is in phase `{}`",
+            recovery.phase.word()
+        );
         Err(Rejected::NotNow(text))
     }
 
@@ -254,24 +263,26 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             let mut words = recovery.words.clone();
             words.insert(*member, VoterReport::Attested(attestation.clone()));
             let after = Recovery { words, ..recovery.clone() }.evidence();
-            format!("{} is held: {}", name(member), after.class(*member))
+            format!("{} is stopped and fenced: {}", name(member), after.class(*member))
         }
         RecoveryEntry::Silent { member, reason, .. } => match recovery.words.get(member) {
             Some(_) => return None,
-            None => format!("{} does not answer: {reason}", name(member)),
+            None => format!("{} is unreachable: {reason}", name(member)),
         },
         RecoveryEntry::Chosen { choice, loss, is_adopted, .. } => {
-            let how = if *is_adopted { "adopted from an earlier attempt" } else { "chosen" };
+            let how =
+                if *is_adopted { "source reused from an earlier attempt" } else { "source chosen" };
             let (seed, epoch) = (name(&choice.seed), choice.lineage.epoch);
             let loss = recovery.question.loss_words(*loss);
             match &recovery.question.snapshot {
                 Some(file) if choice.is_of_snapshot() => {
-                    format!("{how}: lineage {epoch} from the snapshot {file}; loss: {loss}")
+                    format!("{how}: epoch {epoch} starts from snapshot {file}; loss: {loss}")
                 }
                 _ => {
                     let end = choice.image_end.index;
                     format!(
-                        "{how}: lineage {epoch} from {seed}, whose log ends at {end}; loss: {loss}"
+                        "{how}: epoch {epoch} starts from {seed}, whose log ends at index {end}; \
+                         loss: {loss}"
                     )
                 }
             }
@@ -279,22 +290,24 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
         RecoveryEntry::Accepted { member, .. } if recovery.accepted.contains(member) => {
             return None;
         }
-        RecoveryEntry::Accepted { member, .. } => format!("{} has accepted it", name(member)),
+        RecoveryEntry::Accepted { member, .. } => format!("{} accepted the source", name(member)),
         RecoveryEntry::Salvaged { salvage, .. } => salvage.to_string(),
-        RecoveryEntry::Verified { .. } => "the image is verified".to_owned(),
+        RecoveryEntry::Verified { .. } => "recovery image verified".to_owned(),
         RecoveryEntry::Imaged { image, .. } => {
-            let serves = if image.is_unverified { "" } else { ", and serves" };
+            let serves = if image.is_unverified { "" } else { " and verified" };
             let (bytes, revision) = (image.bytes, image.revision);
-            format!("the image is made{serves}: {bytes} bytes, revision {revision}")
+            format!("recovery image built{serves}: {bytes} bytes, revision {revision}")
         }
-        RecoveryEntry::Staged { node, .. } => format!("{node} is built"),
+        RecoveryEntry::Staged { node, .. } => format!("new data directory built for {node}"),
         RecoveryEntry::Open { lineage, .. } => {
             let names: Vec<&str> = lineage.members().collect();
-            format!("lineage {} is in force, with {}", lineage.epoch, names.join(", "))
+            format!("switched to epoch {} with members {}", lineage.epoch, names.join(", "))
         }
-        RecoveryEntry::Installed { node, text, .. } => format!("{node} is in place: {text}"),
-        RecoveryEntry::Closed { text, .. } => format!("over: {text}"),
-        RecoveryEntry::Abort { reason, .. } => format!("given up: {reason}"),
+        RecoveryEntry::Installed { node, text, .. } => {
+            format!("new data directory installed for {node}: {text}")
+        }
+        RecoveryEntry::Closed { text, .. } => format!("finished: {text}"),
+        RecoveryEntry::Abort { reason, .. } => format!("aborted: {reason}"),
         RecoveryEntry::Told { text, .. } => text.clone(),
     })
 }

@@ -213,7 +213,7 @@ fn a_state_that_holds_entries_of_a_newer_build_is_not_read() {
     assert_eq!(crate::fold::state_of(&snapshot(&state)).unwrap(), state);
     let newer = ControlState { entry_version: ENTRY_VERSION + 1, ..state };
     let error = crate::fold::state_of(&snapshot(&newer)).unwrap_err().to_string();
-    assert!(error.contains("install the newer one on this host again"), "{error}");
+    assert!(error.contains("Install the newer version on this host"), "{error}");
 }
 
 #[test]

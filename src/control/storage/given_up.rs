@@ -52,7 +52,11 @@ impl GivenUp {
         let given_up: Self = serde_json::from_slice(&bytes)
             .map_err(|source| ControlError::NotUnderstood { path: path.clone(), source })?;
         if given_up.version > GIVEN_UP_VERSION {
-            let text = format!("{} is of a newer build: install that again", path.display());
+            let text = format!(
+                "cannot read {}: a newer etcd-manager wrote it. Install the newer version on this \
+                 host",
+                path.display()
+            );
             return Err(ControlError::Broken(text));
         }
         Ok(Some(given_up))
@@ -82,11 +86,14 @@ impl Layout {
         if let Some(mut local) = local.filter(|local| local.group() == Some(given_up.group)) {
             let GivenUp { group, successor, reason, .. } = &given_up;
             let Some(successor) = *successor else {
-                tracing::warn!("group {group:x} is given up ({reason}): this agent begins anew");
+                tracing::warn!(
+                    "control group {group:x} was abandoned ({reason}); resetting this agent"
+                );
                 return self.reset_member(disk, marks, local.member).map(drop);
             };
             tracing::warn!(
-                "group {group:x} is given up ({reason}): this agent begins group {successor:x}"
+                "control group {group:x} was abandoned ({reason}); starting new group \
+                 {successor:x}"
             );
             self.end_alone(disk, &local, &given_up)?;
             local.status = GroupStatus::Enlisted { group: successor, contacts: Vec::new() };

@@ -69,7 +69,8 @@ fn damaged_control_state_ends_the_agent_with_8_and_touches_nothing() -> Result<(
     ] {
         let said = managed.run(&command)?;
         assert_eq!(said.code, 8, "{command:?}: {said:?}");
-        ensure!(said.err.contains("nothing is done"), "it says so: {said:?}");
+        let causes = ["cannot read", "cannot parse", "is incomplete"];
+        ensure!(causes.iter().any(|it| said.err.contains(it)), "it names the cause: {said:?}");
         ensure!(said.err.contains("control"), "it names the place: {said:?}");
     }
     assert_eq!(files(&control)?, before, "not a byte is changed");

@@ -71,7 +71,7 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
     for (looks, answer) in [
         (&["status"][..], "n16"),
         (&["spec"], "name = \"n16\""),
-        (&["events"], "the cluster is formed"),
+        (&["events"], "formed the cluster"),
         (&["env", "n16"], "ETCD_NAME='n16'"),
         (&["flags", "n16"], "--snapshot-count"),
         (&["logs", "n16", "-n", "1000"], "ready to serve client requests"),

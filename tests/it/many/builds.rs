@@ -89,7 +89,8 @@ fn everything_works(
         let members = status["members"].as_array().context("members")?;
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
         let out = ok(hosts, build, &["events", "--agent", &asked])?;
-        ensure!(out.contains("leads from term"), "{out}");
+        // Each build words the events that it applies.
+        ensure!(out.contains("leads from term") || out.contains("leader agent in term"), "{out}");
         let said = hosts.run_at_socket(number, build, &["status"])?;
         ensure!(said.code == 0 && said.out.contains(" of 3 agents "), "{said:?}");
         let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &asked])?;

@@ -419,7 +419,7 @@ fn a_member_that_lost_its_data_is_replaced_without_anybody_once_a_day() -> Resul
     })?;
     ensure!(status["cluster_id"] == before["cluster_id"], "no new lineage: {status:#}");
     let said = hosts.run(&["events", "--agent", &agent(15)])?;
-    ensure!(said.out.contains("is replaced without an apply"), "{said:?}");
+    ensure!(said.out.contains("automatic replacement"), "{said:?}");
     hosts.await_converged(15)?;
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "a person is asked for", || {

@@ -139,7 +139,7 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     hosts.start_agent(old)?;
     wait::until_blocking(SOON, "its log says what it found", || {
         let log = hosts.log_of(old);
-        ensure!(log.contains("put back to an older copy"), "{log}");
+        ensure!(log.contains("restored from an old copy"), "{log}");
         Ok::<_, anyhow::Error>(())
     })?;
     wait::until_blocking(SOON, "it is in the group again, as another", || {

@@ -128,7 +128,7 @@ fn a_trial_that_the_next_leader_watches_to_its_good_end_is_kept_and_the_others_f
         assert_eq!(runs_with(&hosts, number)?, "6000", "n{number}");
     }
     let kept = hosts.run(&["events"])?;
-    ensure!(kept.out.contains("keeps what it was tried with"), "{kept:?}");
+    ensure!(kept.out.contains("new configuration confirmed"), "{kept:?}");
     let at = hosts.numbers.iter().position(|it| *it == canary).context("its place")?;
     assert_eq!(pids(&status)[at], tried[at], "it was not restarted for that");
     joined(apply)

@@ -145,15 +145,15 @@ fn refused(result: Result<(), Rejected>) -> String {
 #[test]
 fn one_recovery_is_under_way_and_no_epoch_is_used_twice() {
     let mut state = formed();
-    assert!(refused(begin(&mut state, 1)).contains("epoch 1 was used"));
+    assert!(refused(begin(&mut state, 1)).contains("epoch 1 was already used"));
     begin(&mut state, 4).unwrap();
-    assert!(refused(begin(&mut state, 5)).contains("recovery 1 is under way"));
+    assert!(refused(begin(&mut state, 5)).contains("recovery 1 is in progress"));
     let reason = "why not".to_owned();
     step(&mut state, RecoveryEntry::Abort { attempt: attempt(4), reason }).unwrap();
-    assert!(refused(begin(&mut state, 4)).contains("epoch 4 was used"));
+    assert!(refused(begin(&mut state, 4)).contains("epoch 4 was already used"));
     assert!(state.has_given_up(attempt(4)) && !state.has_given_up(attempt(5)));
     begin(&mut state, 5).unwrap();
-    assert!(!state.has_given_up(attempt(5)), "it is under way");
+    assert!(!state.has_given_up(attempt(5)), "it is in progress");
     assert_eq!((state.recoveries.len(), state.next_epoch()), (1, Epoch::new(6)));
     assert_eq!(ControlState::default().next_epoch(), Epoch::new(1));
     // Epochs used by another control group.
@@ -173,17 +173,17 @@ fn after_abort_nothing_opens_and_after_open_nothing_aborts() {
     };
     let abort = |epoch: u64| RecoveryEntry::Abort { attempt: attempt(epoch), reason: "x".into() };
     assert!(
-        refused(step(&mut state, open(2))).contains("is gathering by now"),
+        refused(step(&mut state, open(2))).contains("in phase `gathering`"),
         "nothing is chosen"
     );
     chosen(&mut state, 2);
     step(&mut state, abort(2)).unwrap();
-    assert!(refused(step(&mut state, open(2))).contains("not under way"));
+    assert!(refused(step(&mut state, open(2))).contains("not in progress"));
     assert_eq!(state.lineage().unwrap().epoch, Epoch::new(1));
     begin(&mut state, 3).unwrap();
     chosen(&mut state, 3);
     step(&mut state, open(3)).unwrap();
-    assert!(refused(step(&mut state, abort(3))).contains("is opened by now"));
+    assert!(refused(step(&mut state, abort(3))).contains("in phase `opened`"));
     assert_eq!(state.lineage().unwrap().epoch, Epoch::new(3));
     assert!(!state.has_given_up(attempt(3)));
 }
@@ -201,16 +201,16 @@ fn a_report_applies_only_to_its_attempt_and_survives_unreachability() {
     };
     let silent = || RecoveryEntry::Silent { attempt: attempt(2), member, reason: "late".into() };
     step(&mut state, silent()).unwrap();
-    assert!(refused(step(&mut state, attested(1))).contains("not under way"));
+    assert!(refused(step(&mut state, attested(1))).contains("not in progress"));
     step(&mut state, attested(2)).unwrap();
     step(&mut state, silent()).unwrap();
     let recovery = state.recovery.as_ref().unwrap();
     assert!(matches!(recovery.evidence().class(member), lineage::Class::Live(_)));
     let told: Vec<&str> = recovery.timeline.iter().map(|told| told.text.as_str()).collect();
     assert_eq!(told.len(), 3, "{told:?}");
-    assert!(told[2].contains("is held: LIVE"), "{told:?}");
+    assert!(told[2].contains("is stopped and fenced:"), "{told:?}");
     chosen(&mut state, 2);
-    assert!(refused(step(&mut state, attested(2))).contains("is chosen by now"));
+    assert!(refused(step(&mut state, attested(2))).contains("in phase `chosen`"));
 }
 
 /// The old member ID stays on record, so that the old directory is archived instead of reused.
@@ -259,7 +259,7 @@ fn only_a_restore_from_a_backup_clears_awaits_restore() {
     let of_a_log = EntryId { term: Term::new(1), index: Index::new(9) };
     for (epoch, image_end, serves) in [(2, of_a_log, false), (3, EntryId::default(), true)] {
         begin(&mut state, epoch).unwrap();
-        assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("is under way"));
+        assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("is in progress"));
         let (attempt, lineage) = (attempt(epoch), lineage(epoch, &["n1", "n2", "n3"]));
         let choice = Choice { lineage: lineage.identity(), seed: MemberId::new(1), image_end };
         let (loss, is_adopted) = (Loss::Unknown, false);
@@ -269,7 +269,7 @@ fn only_a_restore_from_a_backup_clears_awaits_restore() {
         assert_eq!(state.serving_lineage().is_some(), serves, "epoch {epoch}");
         step(&mut state, RecoveryEntry::Closed { attempt, text: String::new() }).unwrap();
     }
-    assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("formed already"));
+    assert!(refused(add(&mut state, Entry::RestoreAwaited)).contains("already exists"));
 }
 
 #[test]
