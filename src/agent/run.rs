@@ -228,12 +228,11 @@ async fn open_control(
     let raft_transport = Arc::new(RaftTransport::new(raft_peers, transport.handle().clone()));
     let peers = Arc::new(Peers::new(dialer));
     let marks = Marks::new(disk.clone(), records, &file.host);
-    let (control, local_agent) =
-        Control::open_in_group(disk, clock, (&dir, &marks), |local_agent| {
-            raft_transport.learn(local_agent.contacts().iter().cloned());
-            raft_transport.clone()
-        })
-        .await?;
+    let (control, local_agent) = Control::open_in_group(disk, clock, &dir, &marks, |local_agent| {
+        raft_transport.learn(local_agent.contacts().iter().cloned());
+        raft_transport.clone()
+    })
+    .await?;
     raft_transport.attach(control.clone());
     if local_agent.group().is_none() {
         // Without a group there are no nodes to supervise, so fail early on a bad configuration.

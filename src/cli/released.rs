@@ -202,9 +202,9 @@ async fn an_agent_opens_a_released_control_log() {
     let marks = Marks::new(disk.clone(), records.path(), "10.0.34.15");
     // A missing identity file is recreated.
     disk.remove_file(&control.path().join("identity")).unwrap();
-    let place = (control.path(), &marks);
+    let clock = Arc::new(SystemClock);
     let opened =
-        Control::open_in_group(disk, Arc::new(SystemClock), place, |_| Arc::new(Silent)).await;
+        Control::open_in_group(disk, clock, control.path(), &marks, |_| Arc::new(Silent)).await;
     let (control_log, local) = opened.unwrap();
     assert_eq!(control_log.membership().map(|(member, _)| member), Some(local.member));
     assert_eq!((control_log.state().nodes.len(), control_log.state().spec_revision()), (4, 12));

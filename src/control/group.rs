@@ -124,7 +124,8 @@ impl Control {
     pub async fn open_in_group(
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
-        (dir, marks): (&Path, &Marks),
+        dir: &Path,
+        marks: &Marks,
         transport: impl FnOnce(&LocalAgent) -> Arc<dyn Transport>,
     ) -> Result<(Self, LocalAgent), ControlError> {
         let layout = Layout::new(dir);

@@ -102,7 +102,7 @@ async fn a_multi_host_agent_opens_with_all_committed_entries_applied() {
     let marks = Marks::new(disk.clone(), &directory.path().join("records"), "h1");
     let open = async || {
         let clock = Arc::new(SystemClock);
-        Control::open_in_group(disk.clone(), clock, (&dir, &marks), |_| Arc::new(NoOthers)).await
+        Control::open_in_group(disk.clone(), clock, &dir, &marks, |_| Arc::new(NoOthers)).await
     };
     let (control, mut local) = open().await.unwrap();
     let contact =
@@ -135,8 +135,7 @@ async fn a_commit_that_is_canceled_without_a_quorum_leaves_no_waiter() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let marks = Marks::new(disk.clone(), &directory.path().join("records"), "h1");
     let clock = Arc::new(SystemClock);
-    let opened =
-        Control::open_in_group(disk.clone(), clock, (&dir, &marks), |_| Arc::new(NoOthers));
+    let opened = Control::open_in_group(disk.clone(), clock, &dir, &marks, |_| Arc::new(NoOthers));
     let (control, mut local) = opened.await.unwrap();
     let members =
         [(local.member, "h1"), (local.member ^ 1, "unreachable")].map(|(member, host)| {
