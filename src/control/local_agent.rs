@@ -218,9 +218,6 @@ pub(crate) fn read(disk: &dyn Disk, control: &Path) -> Result<Option<LocalAgent>
 }
 
 /// Writes the record durably.
-///
-/// # Errors
-/// The disk's.
 pub(crate) fn write(
     disk: &dyn Disk,
     control: &Path,
