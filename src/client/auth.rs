@@ -1,5 +1,5 @@
-//! A user for clusters whose authentication is on. Tokens are asked for when a member wants one, and again when it does
-//! not take the last one any more; before that nothing is sent.
+//! Token authentication. The client logs in only after a member asks for a token, and again when a
+//! member rejects the current one. The password is not sent before that.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,43 +14,45 @@ use wire::etcdserverpb::AuthenticateRequest;
 
 use crate::{connection::Connection, error::ClientError};
 
-/// Where etcd looks for a token.
+/// The gRPC metadata key that carries the token.
 const METADATA: &str = "token";
 const CALL: &str = "authenticate";
-/// What a member says that wants a token: there is none, it does not know it, or it is older than a change of users.
+/// etcd's errors for a token that is missing, unknown, or older than the last change of users.
 const WANTS_TOKEN: [&str; 3] =
     ["user name is empty", "invalid auth token", "revision of auth store is old"];
-/// What it says when it wants none.
+/// etcd's error for a login while authentication is disabled.
 pub(crate) const WANTS_NONE: &str = "authentication is not enabled";
-/// What it says of a user or a password that is wrong.
+/// etcd's errors for a wrong user name or password.
 pub(crate) const REFUSES: [&str; 2] = ["authentication failed", "user name not found"];
 
-/// Reads the password, each time anew; the error in words.
+/// Reads the current password, or returns an error message.
 type Password = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
 
-/// What a learner says to most calls.
+/// etcd's error for calls that a learner does not serve.
 const LEARNER: &str = "not supported for learner";
-/// How long a password that was refused is not sent again: each try costs a member the time of a hash.
+/// How long to wait before resending a rejected password. Each attempt costs the member a bcrypt
+/// hash.
 const REFUSAL_HOLDS: Duration = Duration::from_secs(1);
 
-/// A user and the newest token; shared by all clients of the same cluster. Neither password nor token is ever printed.
+/// A user and its latest token, shared by all clients of a cluster. The `Debug` output omits the
+/// password and the token.
 pub struct Credential {
     user: String,
     password: Password,
     token: Mutex<Option<Token>>,
     refused: Mutex<Option<Refused>>,
-    /// One login at a time: all others then have its token.
+    /// Serializes logins, so that concurrent calls share one new token.
     login: tokio::sync::Mutex<()>,
 }
 
-/// The last login that was refused.
+/// The last rejected login.
 struct Refused {
     password: String,
     message: String,
     at: Instant,
 }
 
-/// A token as it is sent.
+/// A token, encoded as gRPC metadata.
 pub(crate) type Token = MetadataValue<Ascii>;
 
 impl std::fmt::Debug for Credential {
@@ -60,7 +62,8 @@ impl std::fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// A user whose password is read each time a token is asked for.
+    /// Creates a credential. `password` is called for each login, so a changed password takes
+    /// effect without a restart.
     #[must_use]
     pub fn new(
         user: String,
@@ -79,31 +82,32 @@ impl Credential {
         &self.user
     }
 
-    /// Why its password cannot be had, if so, in words; also while nobody asks for it.
+    /// Tries to read the password, and returns the error message if that fails.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         let reason = (self.password)().err()?;
         Some(ClientError::Password { user: self.user.clone(), reason }.to_string())
     }
 
-    /// Whether a member has taken it: authentication is on there, or was when it was last asked for.
+    /// Whether the last completed login returned a token, which means that authentication was
+    /// enabled.
     #[must_use]
     pub fn is_in_use(&self) -> bool {
         self.token.lock().is_some()
     }
 
-    /// The newest token.
     pub(crate) fn token(&self) -> Option<Token> {
         self.token.lock().clone()
     }
 
-    /// Another token than the one that was not taken; none if the member wants none.
+    /// Returns a token other than `refused`, logging in if necessary. Returns `None` if
+    /// authentication is disabled.
     pub(crate) async fn renew(
         &self,
         connection: &Connection,
         refused: Option<&Token>,
     ) -> Result<Option<Token>, ClientError> {
-        // A member that does not answer holds up the others for no longer than a call.
+        // Bound the wait, so that a login at an unresponsive member cannot block other calls.
         let _turn = tokio::time::timeout(connection.limit(), self.login.lock()).await;
         let newest = self.token();
         if newest.is_some() && newest.as_ref() != refused {
@@ -139,7 +143,7 @@ impl Credential {
         Ok(token)
     }
 
-    /// What was said of this very password a moment ago.
+    /// Returns the member's error if this password was rejected within [`REFUSAL_HOLDS`].
     fn refusal_of(&self, password: &str) -> Option<String> {
         let refused = self.refused.lock();
         let recent = refused.as_ref().filter(|refused| refused.at.elapsed() < REFUSAL_HOLDS)?;
@@ -151,18 +155,18 @@ impl Credential {
     }
 }
 
-/// Whether a member has refused a call, without any effect, because it wants a token, or another one.
+/// Whether the member rejected the call for lack of a valid token. Such a call had no effect.
 pub(crate) fn wants_token(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { message, .. }
         if WANTS_TOKEN.iter().any(|words| message.contains(words)))
 }
 
-/// Whether a learner has refused a login.
+/// Whether the member rejected the call because it is a learner.
 pub(crate) fn is_of_learner(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { message, .. } if message.contains(LEARNER))
 }
 
-/// Puts a token into each call.
+/// An interceptor that adds the token to each request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Bearer(pub(crate) Option<Token>);
 
@@ -210,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_words_about_tokens_ask_for_one() {
+    fn only_token_errors_trigger_a_login() {
         let refused = |message: &str| ClientError::Refused {
             call: "put",
             endpoint: "http://h:1".to_owned(),

@@ -45,7 +45,7 @@ impl Client {
     /// Reads a range without buffering a response larger than `response_bytes_max`.
     ///
     /// # Errors
-    /// Any. A larger response is [`Rejection::TooLarge`].
+    /// A larger response fails with [`Rejection::TooLarge`].
     pub async fn range_within(
         &self,
         request: RangeRequest,

@@ -1,4 +1,5 @@
-//! Follows what changes in a cluster: keys by a watch, leases by their list, users by their revision.
+//! Calls that track changes in a cluster: a watch of all keys, the lease list and the auth
+//! revision.
 
 use base::Revision;
 use tonic::{Code, Status, Streaming};
@@ -31,23 +32,21 @@ pub struct AuthState {
 pub struct Watch(Streaming<WatchResponse>);
 
 impl Watch {
-    /// What comes next. It may be cancelled at any moment.
+    /// Waits for the next response. Cancel-safe.
     ///
     /// # Errors
-    /// The connection's, or that the member ended it.
+    /// Fails if the connection breaks or the member closes the watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         self.0.message().await?.ok_or_else(|| Status::unavailable("the watch ended"))
     }
 }
 
 impl Client {
-    /// Watches all keys from a revision on, that revision included. The first response reports a missing permission. A watch
-    /// cannot log in, so call [`Client::revision`] first.
+    /// Watches all keys, starting at revision `from`. The first response reports a missing
+    /// permission. A watch cannot log in, so call [`Client::revision`] first.
     ///
-    /// Responses are not fragmented, because etcd needs time quadratic in the number of events to split one.
-    ///
-    /// # Errors
-    /// Any.
+    /// Responses are not fragmented, because etcd needs time quadratic in the number of events to
+    /// split one.
     pub async fn watch_all(&self, from: Revision) -> Result<Watch, ClientError> {
         let all = || vec![0].into();
         let create = WatchCreateRequest {
@@ -67,18 +66,12 @@ impl Client {
         Ok(Watch(self.call("watch", call).await?.0))
     }
 
-    /// The revision of the key space, as a quorum knows it.
-    ///
-    /// # Errors
-    /// Any.
+    /// Returns the current revision, using a linearizable read.
     pub async fn revision(&self) -> Result<Revision, ClientError> {
         Ok(self.get(HEALTH_KEY).await?.header.map_or(0, |header| header.revision).into())
     }
 
     /// The ids of all leases.
-    ///
-    /// # Errors
-    /// Any.
     pub async fn leases(&self) -> Result<Vec<i64>, ClientError> {
         let call =
             |to: Connection| async move { to.leases().lease_leases(LeaseLeasesRequest {}).await };
@@ -86,9 +79,6 @@ impl Client {
     }
 
     /// The granted TTL of a lease in seconds, or `None` if the lease no longer exists.
-    ///
-    /// # Errors
-    /// Any.
     pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, ClientError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let call = |to: Connection| async move { to.leases().lease_time_to_live(request).await };
@@ -101,9 +91,6 @@ impl Client {
 
     /// The state of access control, or `None` if the member has no `AuthStatus` call (etcd 3.4). If the member rejects this
     /// client's user, authentication is enabled and the revision is unknown.
-    ///
-    /// # Errors
-    /// Any other.
     pub async fn auth_state(&self) -> Result<Option<AuthState>, ClientError> {
         let call =
             |to: Connection| async move { to.roles().auth_status(AuthStatusRequest {}).await };
@@ -125,9 +112,6 @@ impl Client {
 
     /// Whether authentication is enabled, for members without `AuthStatus`. This is a login with an empty name, which no user can
     /// have. A member with authentication enabled logs the attempt.
-    ///
-    /// # Errors
-    /// Any.
     pub async fn is_auth_enabled(&self) -> Result<bool, ClientError> {
         let call = |to: Connection| async move {
             to.users().authenticate(AuthenticateRequest::default()).await

@@ -1,4 +1,5 @@
-//! Lazy connections to a list of endpoints, and the one way a call is made.
+//! Lazy connections to a list of endpoints. Every call goes through this module, which handles
+//! deadlines, token renewal and failover.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -22,12 +23,12 @@ use crate::{
 /// The first renewal may return a token that another call has just obtained, which a member that restarted since does not know.
 const RENEWALS_MAX: usize = 2;
 
-/// Deadlines.
+/// The timeouts of a [`Client`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientOptions {
-    /// Longest wait for a TCP connection.
+    /// Timeout for establishing a TCP connection.
     pub connect_timeout: Duration,
-    /// Longest wait for an answer, connecting included.
+    /// Timeout for a whole request, including the time to connect.
     pub request_timeout: Duration,
 }
 
@@ -43,14 +44,14 @@ pub struct Client {
     connections: Vec<Connection>,
     options: ClientOptions,
     credential: Option<Arc<Credential>>,
-    /// Where to log in if the member itself is a learner, which lets nobody do so.
+    /// Members to log in at if the endpoint is a learner, which does not serve logins.
     logins: Vec<Connection>,
 }
 
-/// Sends a token with each call.
+/// A channel that adds the token to each request.
 type Calls = InterceptedService<Channel, Bearer>;
 
-/// One endpoint.
+/// A connection to one endpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     url: String,
@@ -60,7 +61,8 @@ pub(crate) struct Connection {
 }
 
 impl Client {
-    /// Prepares connections without TLS; none is dialled before the first call. Must run inside a tokio runtime.
+    /// Creates a client without TLS. Connections are opened on first use. Must be called inside a
+    /// tokio runtime.
     ///
     /// # Errors
     /// [`ClientError::Endpoint`], [`ClientError::NoTls`] or [`ClientError::NoEndpoints`].
@@ -71,7 +73,7 @@ impl Client {
         Self::with_tls(endpoints, options, None)
     }
 
-    /// The same with TLS (see [`crate::tls`]) for endpoints that are `https`; those that are `http` stay plain.
+    /// Like [`Client::new`], but uses `tls` (see [`crate::tls`]) for `https` endpoints.
     ///
     /// # Errors
     /// As [`Client::new`].
@@ -90,10 +92,10 @@ impl Client {
         Ok(Self { connections, options, credential: None, logins: Vec::new() })
     }
 
-    /// A connection to the member that listens on a socket of the file system.
+    /// Connects to a member that listens on a Unix socket.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`]: nobody does.
+    /// [`ClientError::Unreachable`] if the connection fails.
     pub async fn on_socket(socket: PathBuf, options: ClientOptions) -> Result<Self, ClientError> {
         let url = format!("unix://{}", socket.display());
         let channel = on_socket(socket).await.map_err(|error| ClientError::Unreachable {
@@ -106,18 +108,16 @@ impl Client {
         Ok(Self { connections, options, credential: None, logins: Vec::new() })
     }
 
-    /// The endpoints, as given.
     pub fn endpoints(&self) -> impl Iterator<Item = &str> {
         self.connections.iter().map(|connection| connection.url.as_str())
     }
 
-    /// The deadlines.
     #[must_use]
     pub fn options(&self) -> ClientOptions {
         self.options
     }
 
-    /// The same connections with another deadline for answers.
+    /// Returns a client that shares these connections but has a different request timeout.
     #[must_use]
     pub fn with_request_timeout(&self, limit: Duration) -> Self {
         let mut client = self.clone();
@@ -128,24 +128,25 @@ impl Client {
         client
     }
 
-    /// The same connections with a user, for when authentication is on; none is whoever the certificate names.
+    /// Sets the user to log in as when authentication is enabled. With `None`, the client
+    /// certificate's common name is the user.
     #[must_use]
     pub fn with_credential(self, credential: Option<Arc<Credential>>) -> Self {
         Self { credential, ..self }
     }
 
-    /// The same connections with other members of the cluster, whose tokens a learner takes too.
+    /// Sets the members to log in at if the endpoint is a learner. A learner accepts their tokens.
     #[must_use]
     pub fn with_logins_at(self, others: Self) -> Self {
         Self { logins: others.connections, ..self }
     }
 
-    /// Its user, if it was given one.
     pub(crate) fn user(&self) -> Option<&str> {
         self.credential.as_ref().map(|credential| credential.user())
     }
 
-    /// Makes a call at the first endpoint; goes on to the next while a call had no effect.
+    /// Calls the endpoints in order, moving to the next only if the call had no effect. Returns the
+    /// response and the endpoint that sent it.
     pub(crate) async fn call<T, F>(
         &self,
         name: &'static str,
@@ -165,7 +166,8 @@ impl Client {
         Err(last)
     }
 
-    /// One call, with a token where the member wants one; what was refused for want of it had no effect.
+    /// Calls one endpoint, logging in and retrying if it rejects the token. A rejected call had no
+    /// effect, so the retry is safe.
     async fn attempt<T, F>(
         &self,
         name: &'static str,
@@ -278,7 +280,7 @@ impl Connection {
         AuthClient::with_interceptor(self.channel, self.bearer)
     }
 
-    /// Without a token: it asks for one.
+    /// Returns an auth client that sends no token, for logins.
     pub(crate) fn users(self) -> AuthClient<Channel> {
         AuthClient::new(self.channel)
     }
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_server_meets_the_deadline() {
+    async fn an_unresponsive_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let options =
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_endpoints_and_bad_endpoints_are_told_apart() {
+    async fn missing_and_invalid_endpoints_are_distinct_errors() {
         let none = Client::new::<&str>(&[], ClientOptions::default()).unwrap_err();
         assert!(matches!(none, ClientError::NoEndpoints));
         let bad = Client::new(&["http://[::1"], ClientOptions::default()).unwrap_err();

@@ -1,4 +1,4 @@
-//! Connections with TLS for tonic's channels.
+//! TLS and Unix socket connectors for tonic channels.
 
 use std::{
     io,
@@ -14,21 +14,21 @@ use tokio::net::{TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-/// TLS towards members: trusts the bundle `authorities`, shows `identity` if it is asked for a certificate. The files are
-/// read again when they change.
+/// Creates a TLS configuration that trusts the CA bundle `authorities` and presents `identity` on
+/// request. The files are reloaded when they change.
 ///
 /// # Errors
-/// A file cannot be used.
+/// Fails if a file cannot be read or is invalid.
 pub fn tls(authorities: &Path, identity: Option<CertificateFiles>) -> Result<ClientTls, TlsError> {
     let mut settings = ClientSettings::new(identity, Roots::File(authorities.to_owned()));
     settings.protocols = vec!["h2".to_owned()];
     ClientTls::new(settings)
 }
 
-/// A connection to whoever listens on a socket of the file system.
+/// Opens a channel to a Unix socket.
 ///
 /// # Errors
-/// Nobody does.
+/// Fails if nothing listens on it.
 pub async fn on_socket(socket: PathBuf) -> Result<Channel, tonic::transport::Error> {
     let dial = service_fn(move |_| {
         let socket = socket.clone();
@@ -38,7 +38,7 @@ pub async fn on_socket(socket: PathBuf) -> Result<Channel, tonic::transport::Err
     Endpoint::from_static("http://localhost").connect_with_connector(dial).await
 }
 
-/// Opens connections for one channel.
+/// Opens TLS connections for one channel.
 #[derive(Debug, Clone)]
 pub(crate) struct Dialer(ClientTls);
 

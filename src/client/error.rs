@@ -1,4 +1,4 @@
-//! What can go wrong with a call, and what the caller may do about it.
+//! Client errors, classified by whether the call may be retried.
 
 use std::time::Duration;
 
@@ -7,94 +7,67 @@ use tonic::Code;
 /// A failed call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The endpoint is no URL that can be dialled.
+    /// The endpoint is not a valid URL.
     #[error("{endpoint:?} is not an endpoint URL such as http://127.0.0.1:2379")]
     Endpoint {
-        /// What was given.
         endpoint: String,
-        /// Why it is none.
         #[source]
         source: tonic::transport::Error,
     },
-    /// An `https` endpoint, and nothing was said about whom to trust.
+    /// The endpoint uses `https`, but no CA is configured.
     #[error("{endpoint} is reached with TLS, and no certificate authority to trust was given")]
-    NoTls {
-        /// What was given.
-        endpoint: String,
-    },
-    /// No endpoint was given.
+    NoTls { endpoint: String },
     #[error("no endpoints were given")]
     NoEndpoints,
-    /// No connection: the request was not sent.
+    /// The connection failed, so the request was not sent.
     #[error("{call} at {endpoint}: cannot connect: {reason}")]
     Unreachable {
-        /// Name of the call.
         call: &'static str,
-        /// Where it went.
         endpoint: String,
-        /// Innermost reason, for example `Connection refused (os error 111)`.
+        /// The root cause, for example `Connection refused (os error 111)`.
         reason: String,
     },
-    /// No answer in time; a write may or may not happen.
+    /// The request timed out. A write may still take effect.
     #[error("{call} at {endpoint}: no answer within {limit:?}")]
-    Deadline {
-        /// Name of the call.
-        call: &'static str,
-        /// Where it went.
-        endpoint: String,
-        /// How long was waited.
-        limit: Duration,
-    },
-    /// The connection broke while waiting; a write may or may not happen.
+    Deadline { call: &'static str, endpoint: String, limit: Duration },
+    /// The connection broke before the response arrived. A write may still take effect.
     #[error("{call} at {endpoint}: the connection was lost: {reason}")]
     Lost {
-        /// Name of the call.
         call: &'static str,
-        /// Where it went.
         endpoint: String,
-        /// Innermost reason.
+        /// The root cause.
         reason: String,
     },
-    /// The member answered with an error.
+    /// The member returned an error.
     #[error("{call} at {endpoint}: {message}")]
     Refused {
-        /// Name of the call.
         call: &'static str,
-        /// Where it went.
         endpoint: String,
-        /// gRPC code.
         code: Code,
-        /// The member's words, for example `etcdserver: no leader`.
+        /// The member's error text, for example `etcdserver: no leader`.
         message: String,
     },
-    /// Authentication is on, and no user was given, nor is one named by a certificate.
+    /// Authentication is enabled, but neither a credential nor a certificate names a user.
     #[error(
         "the cluster's authentication is on, and there is no user for the manager: give `user` and `password-file` under \
         [auth] in the spec, or a client certificate whose common name is a user (docs/operations/authentication.md)"
     )]
     NoUser,
-    /// The member does not take this user with this password.
+    /// The member rejected the user name or password.
     #[error(
         "{endpoint} refuses the user {user:?} that [auth] in the spec names: {message}; correct the password file, or the \
         user in the cluster"
     )]
     WrongUser {
-        /// Where it went.
         endpoint: String,
-        /// Who.
         user: String,
-        /// The member's words.
+        /// The member's error text.
         message: String,
     },
-    /// The password of the user cannot be had.
+    /// The password cannot be read.
     #[error("the password of the manager's user {user:?} cannot be used: {reason}")]
-    Password {
-        /// Who.
-        user: String,
-        /// Why.
-        reason: String,
-    },
-    /// The user that calls may not do what only administrators may.
+    Password { user: String, reason: String },
+    /// The user lacks the `root` role.
     #[error(
         "the cluster's authentication is on, and {} has no role `root`: give it to that user with `etcdctl user grant-role`, \
         or name another one (docs/operations/authentication.md)",
@@ -104,34 +77,27 @@ pub enum ClientError {
         )
     )]
     NotRoot {
-        /// Who; none if that is a certificate's to say.
+        /// `None` if the user comes from the client certificate.
         user: Option<String>,
     },
-    /// The answer lacks a field it must have.
+    /// The response lacks a required field.
     #[error("{call} at {endpoint}: the answer has no {field}")]
-    Malformed {
-        /// Name of the call.
-        call: &'static str,
-        /// Where it went.
-        endpoint: String,
-        /// What is missing.
-        field: &'static str,
-    },
+    Malformed { call: &'static str, endpoint: String, field: &'static str },
 }
 
-/// What the caller may do about an error.
+/// How the caller should react to an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Advice {
-    /// The request had no effect: the same one may be sent again, there or elsewhere.
+    /// The request had no effect. It can be sent again, to any member.
     Retry,
-    /// A write may have happened: look before sending it again.
+    /// A write may have taken effect. Check the cluster's state before sending it again.
     Look,
-    /// The request or the configuration is wrong: the same one will fail again.
+    /// The request or the configuration is wrong. A retry would fail in the same way.
     Correct,
 }
 
 impl ClientError {
-    /// What the caller may do.
+    /// Classifies the error by whether a retry is safe.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -159,8 +125,8 @@ fn advice_on_refusal(code: Code, message: &str) -> Advice {
     }
 }
 
-/// Turns a tonic status into our error. A status made by the transport carries a source; one that
-/// the member sent does not.
+/// Converts a tonic status. A status created by the transport has a source error; one sent by the
+/// member does not.
 pub(crate) fn from_status(
     call: &'static str,
     endpoint: &str,
@@ -178,7 +144,7 @@ pub(crate) fn from_status(
     let mut connecting = false;
     let mut innermost = source;
     loop {
-        // tonic names a failed dial so and has no public type for it.
+        // tonic has no public type for a failed dial, so match its text.
         connecting |= format!("{innermost:?}").starts_with("ConnectError")
             || innermost.to_string() == "tcp connect error";
         let Some(next) = innermost.source() else { break };
@@ -197,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_without_leader_may_be_asked_again() {
+    fn a_no_leader_error_may_be_retried() {
         let status = tonic::Status::unavailable("etcdserver: no leader");
         let error = from_status("range", "http://h:1", Duration::from_secs(1), &status);
         assert_eq!(error.advice(), Advice::Retry);
@@ -212,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_request_is_to_be_corrected() {
+    fn an_invalid_request_is_not_retried() {
         let status = tonic::Status::invalid_argument("etcdserver: key is not provided");
         let error = from_status("put", "http://h:1", Duration::from_secs(1), &status);
         assert_eq!(error.advice(), Advice::Correct);

@@ -1,5 +1,5 @@
-//! Health as a client sees it: a linearizable read with a deadline, which a quorum must answer; and whether its caller may
-//! change the cluster.
+//! Health and permission checks. A member is healthy if it serves a linearizable read before the
+//! deadline.
 
 use wire::etcdserverpb::{AuthenticateRequest, HashKvRequest, RangeRequest};
 
@@ -11,24 +11,26 @@ use crate::{
 
 /// The key that is read, as `etcdctl endpoint health` does. It need not exist.
 pub const HEALTH_KEY: &str = "health";
-/// What a member says of a caller without the rights; a certificate may name one that is no user at all.
+/// etcd's errors for a caller without the `root` role. A certificate may also name a user that does
+/// not exist.
 const LACKS_ROOT: [&str; 3] = ["permission denied", "user not found", "user name not found"];
-/// What it says once the caller has them.
+/// etcd's error for the permission probe when the caller is authorized.
 const NOTHING_TO_HASH: &str = "is a future revision";
 
 /// A member that answered a linearizable read.
 #[derive(Debug)]
 pub struct Health {
-    /// Why the caller was not given the key: it is nobody that the cluster knows, or has no right to it.
+    /// Set if the read was denied because the user is unknown or lacks permission.
     pub refusal: Option<ClientError>,
 }
 
 impl Client {
-    /// Reads one key linearizably: success means that this member has a leader and a quorum. etcd judges its caller only
-    /// after the quorum has answered, so a refusal for want of rights is an answer too.
+    /// Reads one key linearizably. Success means that the member has a leader and a quorum. etcd
+    /// checks permissions only after the quorum has responded, so a permission error also counts as
+    /// healthy.
     ///
     /// # Errors
-    /// Any other; then the member is not healthy.
+    /// Any other error means that the member is unhealthy.
     pub async fn health(&self) -> Result<Health, ClientError> {
         let request = RangeRequest {
             key: HEALTH_KEY.as_bytes().into(),
@@ -46,12 +48,14 @@ impl Client {
         }
     }
 
-    /// What keeps the caller from changing members and the like, if anything does: while authentication is on that takes a
-    /// user with the role `root`. It asks for the hash of a revision that is yet to come: every version of etcd judges the
-    /// caller before it finds that there is nothing to hash.
+    /// Returns the reason why the client may not administer the cluster, if there is one. With
+    /// authentication enabled, that needs the `root` role.
+    ///
+    /// The probe requests the hash of a future revision. Every etcd version checks permissions
+    /// before it rejects that revision.
     ///
     /// # Errors
-    /// Any that says nothing of rights.
+    /// Returns errors that are unrelated to permissions.
     pub async fn missing_rights(&self) -> Result<Option<ClientError>, ClientError> {
         let request = HashKvRequest { revision: i64::MAX };
         let answer =
@@ -65,11 +69,11 @@ impl Client {
         }
     }
 
-    /// Whether authentication is on, by a login of nobody: etcd 3.4 has no other call that tells one who has all rights. Each
-    /// that is refused is a line in the member's log.
+    /// Detects whether authentication is enabled, by logging in with an empty name. etcd 3.4 offers
+    /// no other way. The member logs each rejected login.
     ///
     /// # Errors
-    /// Any that says nothing of it: in an election, or a learner's.
+    /// Returns inconclusive errors, for example during an election or from a learner.
     pub async fn has_auth(&self) -> Result<bool, ClientError> {
         let login = |to: Connection| async move {
             to.users().authenticate(AuthenticateRequest::default()).await
@@ -86,7 +90,8 @@ impl Client {
         }
     }
 
-    /// What is wrong with the caller; the error itself if it is about something else.
+    /// Returns `Ok` with the reason if `error` concerns the user or its permissions, and
+    /// `Err(error)` otherwise.
     fn refusal(&self, error: ClientError) -> Result<ClientError, ClientError> {
         match error {
             ClientError::NoUser | ClientError::WrongUser { .. } | ClientError::Password { .. } => {

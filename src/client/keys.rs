@@ -1,4 +1,4 @@
-//! Keys: put, get, delete, transactions.
+//! Key-value calls: put, range, delete, transactions and compaction.
 
 use bytes::Bytes;
 use wire::etcdserverpb::{
@@ -12,7 +12,7 @@ impl Client {
     /// Writes one key.
     ///
     /// # Errors
-    /// Any; [`crate::Advice::Look`] means that it may have been written.
+    /// After an error with [`crate::Advice::Look`], the key may have been written.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -27,17 +27,11 @@ impl Client {
     }
 
     /// Reads one key linearizably.
-    ///
-    /// # Errors
-    /// Any.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<RangeResponse, ClientError> {
         self.range(RangeRequest { key: key.into(), ..Default::default() }).await
     }
 
-    /// Reads what the request says.
-    ///
-    /// # Errors
-    /// Any.
+    /// Sends a range request.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
         let answer = self.call("range", |to| {
             let request = request.clone();
@@ -46,10 +40,7 @@ impl Client {
         Ok(answer.await?.0)
     }
 
-    /// How many keys there were at a revision, as this member knows.
-    ///
-    /// # Errors
-    /// Any.
+    /// Counts the keys at `revision`, using a serializable read.
     pub async fn count_keys(&self, revision: base::Revision) -> Result<u64, ClientError> {
         let all = Bytes::from_static(&[0]);
         let (range_end, revision) = (all.clone(), revision.get());
@@ -68,7 +59,7 @@ impl Client {
     /// Deletes one key.
     ///
     /// # Errors
-    /// Any; [`crate::Advice::Look`] means that it may be gone.
+    /// After an error with [`crate::Advice::Look`], the key may have been deleted.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteRangeResponse, ClientError> {
         let request = DeleteRangeRequest { key: key.into(), ..Default::default() };
         let answer = self.call("delete", |to| {
@@ -78,10 +69,10 @@ impl Client {
         Ok(answer.await?.0)
     }
 
-    /// Compares and acts in one step.
+    /// Executes a transaction.
     ///
     /// # Errors
-    /// Any; [`crate::Advice::Look`] means that it may have happened.
+    /// After an error with [`crate::Advice::Look`], the transaction may have been applied.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, ClientError> {
         let answer = self.call("txn", |to| {
             let request = request.clone();
@@ -90,10 +81,8 @@ impl Client {
         Ok(answer.await?.0)
     }
 
-    /// Forgets history below a revision; `physical`: returns once the member that answers has deleted it.
-    ///
-    /// # Errors
-    /// Any.
+    /// Compacts the history before `revision`. With `physical`, waits until the responding member
+    /// has deleted it.
     pub async fn compact(
         &self,
         revision: base::Revision,

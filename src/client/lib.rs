@@ -1,7 +1,11 @@
-//! Talks to any etcd member over its public gRPC API: health, status, members, maintenance, keys.
+//! A gRPC client for the public API of any etcd member: health, status, membership, maintenance,
+//! keys and watches.
 //!
-//! Every call has a deadline, connects at first use and again after a lost connection, and fails
-//! with an error that says what the caller may do.
+//! [`Client`] is the entry point. It connects on first use, reconnects after a failure and applies
+//! a deadline to every call. It moves on to the next endpoint only if the call had no effect. A
+//! [`Credential`] supplies tokens when authentication is enabled. [`ClientError::advice`] tells the
+//! caller whether a retry is safe. The crate spawns no tasks of its own, but needs a tokio runtime.
+//! It deliberately has no call that adds a voter (R6).
 
 mod auth;
 mod bulk;

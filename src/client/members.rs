@@ -13,56 +13,47 @@ use crate::{
     error::ClientError,
 };
 
-/// What a member says about itself; no quorum is asked.
+/// A member's local view of its status, obtained without a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
     pub member: MemberId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its leader; none during an election.
+    /// `None` during an election.
     pub leader: Option<MemberId>,
-    /// Its term.
     pub term: Term,
-    /// Its commit index.
+    /// The commit index.
     pub commit: Index,
-    /// Its applied index; equals `commit` where an old version does not tell.
+    /// The applied index. Equals `commit` for old versions that do not report it.
     pub applied: Index,
-    /// Its key-space revision.
+    /// The revision of the key space.
     pub revision: Revision,
     /// Server version, for example `3.5.1`.
     pub version: String,
     /// Size of the backend file.
     pub db_bytes: u64,
-    /// Of these in use.
+    /// Database bytes in use, excluding free pages.
     pub db_in_use_bytes: u64,
-    /// Whether it cannot vote.
     pub is_learner: bool,
-    /// What it complains about: alarms, no leader.
+    /// Problems that the member reports, such as alarms or a missing leader.
     pub errors: Vec<String>,
 }
 
 /// A member of the cluster's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub id: MemberId,
-    /// Its name; empty until it has started once.
+    /// Empty until the member has started once.
     pub name: String,
-    /// Where its peers reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has started once.
+    /// Empty until the member has started once.
     pub client_urls: Vec<String>,
-    /// Whether it cannot vote.
     pub is_learner: bool,
 }
 
-/// A raised alarm.
+/// An active alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alarm {
-    /// Whose.
     pub member: MemberId,
-    /// Which.
     pub kind: AlarmType,
 }
 
@@ -78,10 +69,7 @@ pub struct KvHash {
 }
 
 impl Client {
-    /// Asks the first member that answers about itself.
-    ///
-    /// # Errors
-    /// Any.
+    /// Returns the status of the first member that responds.
     pub async fn status(&self) -> Result<MemberStatus, ClientError> {
         let call = "status";
         let answer =
@@ -115,10 +103,8 @@ impl Client {
         })
     }
 
-    /// The members; `linearizable` asks a quorum (3.5; a 3.4 member answers from its own view).
-    ///
-    /// # Errors
-    /// Any.
+    /// Lists the members. With `linearizable`, etcd 3.5 consults a quorum; 3.4 always returns its
+    /// local view.
     pub async fn member_list(&self, linearizable: bool) -> Result<Vec<Member>, ClientError> {
         let request = MemberListRequest { linearizable };
         let answer =
@@ -126,10 +112,11 @@ impl Client {
         Ok(members(answer.await?.0.members))
     }
 
-    /// Adds a member without a vote, not started yet; returns its id and all members. Never a voter (R6).
+    /// Adds a learner, and returns its ID and the new member list. Voters are never added directly
+    /// (R6).
     ///
     /// # Errors
-    /// Any. Without an answer it may have been added all the same: list the members.
+    /// After a timeout the learner may have been added anyway; check the member list.
     pub async fn member_add_learner(
         &self,
         peer_urls: &[String],
@@ -148,10 +135,10 @@ impl Client {
         Ok((added.id.into(), members(answer.members)))
     }
 
-    /// Gives a learner its vote.
+    /// Promotes a learner to voter.
     ///
     /// # Errors
-    /// Any; etcd refuses while the learner is not in sync with its leader.
+    /// etcd rejects the call until the learner has caught up with the leader.
     pub async fn member_promote(&self, member: MemberId) -> Result<(), ClientError> {
         let request = MemberPromoteRequest { id: member.get() };
         self.call("member promote", |to| async move { to.cluster().member_promote(request).await })
@@ -159,10 +146,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes a member out for good.
-    ///
-    /// # Errors
-    /// Any.
+    /// Removes a member permanently.
     pub async fn member_remove(&self, member: MemberId) -> Result<(), ClientError> {
         let request = MemberRemoveRequest { id: member.get() };
         self.call("member remove", |to| async move { to.cluster().member_remove(request).await })
@@ -170,10 +154,7 @@ impl Client {
         Ok(())
     }
 
-    /// Changes where a member's peers find it.
-    ///
-    /// # Errors
-    /// Any.
+    /// Changes a member's peer URLs.
     pub async fn member_update(
         &self,
         member: MemberId,
@@ -188,10 +169,11 @@ impl Client {
         Ok(())
     }
 
-    /// Hands leadership over; only the leader does it, so the client must have its endpoint first.
+    /// Transfers leadership. Only the leader serves this call, so its endpoint must be the client's
+    /// first.
     ///
     /// # Errors
-    /// Any; `etcdserver: not leader` if another leads by now.
+    /// `etcdserver: not leader` if the leader has changed.
     pub async fn move_leader(&self, to: MemberId) -> Result<(), ClientError> {
         let request = MoveLeaderRequest { target_id: to.get() };
         self.call("move leader", |to| async move { to.maintenance().move_leader(request).await })
@@ -199,10 +181,7 @@ impl Client {
         Ok(())
     }
 
-    /// The raised alarms.
-    ///
-    /// # Errors
-    /// Any.
+    /// Lists the active alarms.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, ClientError> {
         let request = AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
         let answer = self.call("alarm", |to| async move { to.maintenance().alarm(request).await });
@@ -212,10 +191,7 @@ impl Client {
             .collect())
     }
 
-    /// Lowers an alarm.
-    ///
-    /// # Errors
-    /// Any.
+    /// Clears an alarm.
     pub async fn disarm(&self, alarm: Alarm) -> Result<(), ClientError> {
         let request = AlarmRequest {
             action: AlarmAction::Deactivate.into(),
@@ -226,21 +202,16 @@ impl Client {
         Ok(())
     }
 
-    /// The whole backend of the first member that answers, as a bbolt file in pieces, with its SHA-256 at the end. Each piece says
-    /// how many bytes are left; whoever takes them bounds each wait.
-    ///
-    /// # Errors
-    /// Any.
+    /// Streams a snapshot from the first member that responds: a bbolt file followed by its
+    /// SHA-256. Each chunk reports the remaining bytes. The caller must apply a timeout to each
+    /// chunk.
     pub async fn snapshot(&self) -> Result<Streaming<SnapshotResponse>, ClientError> {
         let call =
             |to: Connection| async move { to.maintenance().snapshot(SnapshotRequest {}).await };
         Ok(self.call("snapshot", call).await?.0)
     }
 
-    /// Hash of the key space at a revision (0: now).
-    ///
-    /// # Errors
-    /// Any.
+    /// Returns the hash of the key space at `revision`, or at the current revision if it is 0.
     pub async fn hash_kv(&self, revision: Revision) -> Result<KvHash, ClientError> {
         let request = HashKvRequest { revision: revision.get() };
         let answer =

@@ -1,17 +1,18 @@
-//! What gives room back to a member, and a write that shows whether there is some.
+//! Defragmentation, and a test write that checks the space quota.
 
 use wire::etcdserverpb::{DefragmentRequest, LeaseGrantRequest, LeaseRevokeRequest};
 
 use crate::{connection::Client, error::ClientError};
 
-/// In seconds: members make no lease shorter than an election.
+/// In seconds. Members raise a TTL that is shorter than an election.
 const LEASE_TTL: i64 = 5;
 
 impl Client {
-    /// Has the first member that answers copy its database into a file without holes. A real etcd does nothing else meanwhile.
+    /// Defragments the database of the first member that responds. Go etcd serves no other requests
+    /// meanwhile.
     ///
     /// # Errors
-    /// Any; mostly that the disk has no room for the copy.
+    /// The usual cause is too little disk space for the copy.
     pub async fn defragment(&self) -> Result<(), ClientError> {
         let answer = self.call("defragment", |to| async move {
             to.maintenance().defragment(DefragmentRequest {}).await
@@ -19,10 +20,11 @@ impl Client {
         answer.await.map(drop)
     }
 
-    /// Writes something that no key shows: a lease, which is revoked again.
+    /// Checks that the cluster accepts writes, without touching any key, by granting and revoking a
+    /// lease.
     ///
     /// # Errors
-    /// Any; that the space quota is full is one.
+    /// Fails if the space quota is exhausted, among other causes.
     pub async fn try_write(&self) -> Result<(), ClientError> {
         let grant = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
         let granted =
