@@ -1,6 +1,8 @@
-//! A certificate authority in a folder, for the manager: `ca.pem` is the bundle that all machines trust (the authority in
-//! use first, older ones after it until a rotation is finished), `ca-key.pem` signs. The key need not be on any machine
-//! that runs a node. See docs/decisions/0010 for where roles are put.
+//! The manager's certificate authority, stored in a directory.
+//!
+//! `ca.pem` is the bundle that all hosts trust: the current CA first, then older ones until a
+//! rotation is finished. `ca-key.pem` is the signing key, which need not be on any host that runs a
+//! node. docs/decisions/0010 describes how certificates carry roles.
 
 use std::{
     net::IpAddr,
@@ -22,51 +24,48 @@ use crate::{
     role::{HOST_URN, ROLE_URN, Role},
 };
 
-/// The bundle in an authority's folder.
+/// The name of the CA bundle in the CA directory.
 pub const BUNDLE_FILE: &str = "ca.pem";
-/// The signing key in an authority's folder.
+/// The name of the signing key in the CA directory.
 pub const KEY_FILE: &str = "ca-key.pem";
-/// Certificates are valid from so long before they were made, for machines whose clocks are behind.
+/// How far the start of a certificate's validity is backdated, for hosts whose clocks are behind.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
-/// How long an authority lives: ten years.
+/// The lifetime of a CA: ten years.
 pub const AUTHORITY_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-/// How long other certificates live unless something else is asked for: one year.
+/// The default lifetime of other certificates: one year.
 pub const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// What a certificate is for.
+/// The intended use of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// An agent of this host (a `host` of the spec): listens and dials.
+    /// The agent on this `host` of the spec, as both server and client.
     Agent(String),
-    /// A node among its peers: listens and dials.
+    /// A node's peer connections, as both server and client.
     Peer,
-    /// A node towards its clients.
+    /// A node's client port.
     Server,
-    /// A client of nodes; with auth on, its common name is the etcd user.
+    /// A client of the nodes. With authentication enabled, the common name is the etcd user.
     Client,
-    /// Somebody who talks to agents.
+    /// A client of the agents, with this role.
     Person(Role),
 }
 
-/// A certificate to be made.
+/// The parameters of a certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Common name.
     pub common_name: String,
-    /// Host names and IP addresses to be valid for.
+    /// The DNS names and IP addresses to include as subject alternative names.
     pub hosts: Vec<String>,
-    /// What for.
     pub purpose: Purpose,
-    /// How long from now.
+    /// The validity period, counted from now.
     pub life: Duration,
 }
 
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The certificate.
     pub certificate: String,
-    /// Its key, PKCS#8.
+    /// The private key, in PKCS#8.
     pub key: String,
 }
 
@@ -77,8 +76,8 @@ impl std::fmt::Debug for Issued {
 }
 
 impl Issued {
-    /// Writes both, durably, for their owner alone. The certificate is written last: a reader that finds it finds its
-    /// key.
+    /// Writes both files durably, readable only by their owner. The key is written first, so a
+    /// reader that finds the certificate also finds its key.
     ///
     /// # Errors
     /// [`TlsError::Write`].
@@ -88,17 +87,17 @@ impl Issued {
     }
 }
 
-/// An authority that signs.
+/// A CA with its signing key.
 #[derive(Debug)]
 pub struct Authority {
     certificate: String,
     key: String,
-    /// PEM of the authorities before it that are still trusted.
+    /// Earlier CA certificates that are still trusted, as PEM.
     older: Vec<String>,
 }
 
 impl Authority {
-    /// Makes one.
+    /// Generates a new CA.
     ///
     /// # Errors
     /// [`TlsError::Issue`].
@@ -111,10 +110,10 @@ impl Authority {
         Ok(Self { certificate, key: key.serialize_pem(), older: Vec::new() })
     }
 
-    /// Reads one from its folder.
+    /// Loads the CA from its directory.
     ///
     /// # Errors
-    /// A file is missing or cannot be used, or key and certificate are no pair.
+    /// Fails if a file is missing or invalid, or if the key does not match the certificate.
     pub fn load(folder: &Path) -> Result<Self, TlsError> {
         let (bundle, key_file) = (folder.join(BUNDLE_FILE), folder.join(KEY_FILE));
         let mut all =
@@ -122,7 +121,7 @@ impl Authority {
         let certificate =
             all.next().ok_or_else(|| TlsError::NoCertificate { file: bundle.clone() })?;
         let older = all.collect();
-        // Read as a key once, for the precise error.
+        // Parse the key first, because this gives more precise errors.
         pem::key(&key_file)?;
         let key = String::from_utf8_lossy(&pem::read(&key_file)?).into_owned();
         let pair = KeyPair::from_pem(&key).map_err(|error| TlsError::BadKey {
@@ -146,7 +145,7 @@ impl Authority {
         Ok(parsed.public_key().subject_public_key.data.as_ref() == pair.public_key_raw())
     }
 
-    /// Writes key and bundle, for their owner alone.
+    /// Writes the key and the bundle, readable only by their owner.
     ///
     /// # Errors
     /// [`TlsError::Write`].
@@ -157,26 +156,26 @@ impl Authority {
         write(disk, &folder.join(BUNDLE_FILE), &self.bundle())
     }
 
-    /// What all machines are to trust, PEM: this authority first, and those before it.
+    /// Returns the PEM bundle that all hosts must trust: this CA, followed by the earlier ones.
     #[must_use]
     pub fn bundle(&self) -> String {
         std::iter::once(&self.certificate).chain(&self.older).map(String::as_str).collect()
     }
 
-    /// Its own certificate, PEM.
+    /// Returns this CA's certificate as PEM.
     #[must_use]
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// How many authorities before this one are still trusted.
+    /// Returns the number of earlier CAs that are still trusted.
     #[must_use]
     pub fn older(&self) -> usize {
         self.older.len()
     }
 
-    /// A new authority that signs from now on, while this one stays trusted: first step of a rotation. The bundle goes
-    /// to all machines before the first certificate that the new one signs.
+    /// Starts a rotation: creates a new CA whose bundle still includes this one. Distribute the
+    /// bundle to all hosts before using any certificate from the new CA.
     ///
     /// # Errors
     /// [`TlsError::Issue`].
@@ -187,15 +186,16 @@ impl Authority {
         Ok(next)
     }
 
-    /// Trusts none of those before: last step of a rotation, when no certificate of theirs is in use.
+    /// Finishes a rotation by removing the earlier CAs from the bundle. None of their certificates
+    /// may still be in use.
     pub fn drop_older(&mut self) {
         self.older.clear();
     }
 
-    /// Makes a certificate with a new key.
+    /// Issues a certificate with a new key.
     ///
     /// # Errors
-    /// [`TlsError::Issue`], for example for a host that is no name.
+    /// [`TlsError::Issue`], for example for an invalid host name.
     pub fn issue(&self, request: &Request, now: SystemTime) -> Result<Issued, TlsError> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
         let key = KeyPair::generate()?;
@@ -218,10 +218,10 @@ impl Authority {
     }
 }
 
-/// The certificates of a PEM file, for reports: subject, names, times.
+/// Parses every certificate in a PEM file.
 ///
 /// # Errors
-/// It cannot be read, or one of them cannot.
+/// Fails if the file cannot be read or a certificate is invalid.
 pub fn inspect(file: &Path) -> Result<Vec<Certificate>, TlsError> {
     let all = pem::certificates(file)?;
     all.iter().map(|der| identity::parse(file, der)).collect()
@@ -229,7 +229,7 @@ pub fn inspect(file: &Path) -> Result<Vec<Certificate>, TlsError> {
 
 fn usages(purpose: &Purpose) -> Vec<ExtendedKeyUsagePurpose> {
     match purpose {
-        // etcd shows a server's certificate as its own client's, too.
+        // etcd also uses its server certificate as a client certificate.
         Purpose::Agent(_) | Purpose::Peer | Purpose::Server => {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
         }
@@ -247,7 +247,7 @@ fn uris(purpose: &Purpose) -> Vec<String> {
     }
 }
 
-/// What all certificates have in common.
+/// Returns the parameters common to all certificates.
 pub(crate) fn params(
     common_name: &str,
     now: SystemTime,

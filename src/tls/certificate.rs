@@ -1,4 +1,4 @@
-//! What is read out of a certificate.
+//! The fields of an X.509 certificate, and its expiry and renewal times.
 
 use std::{
     net::IpAddr,
@@ -10,7 +10,7 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 
 use crate::role::{HOST_URN, ROLE_URN, Role};
 
-/// How long before its end a certificate is complained about.
+/// How long before expiry the warnings start.
 const RENEW_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -23,33 +23,31 @@ pub struct Certificate {
     pub issuer: String,
     /// Common name; empty if it has none.
     pub common_name: String,
-    /// DNS names it is valid for.
+    /// The DNS names among the subject alternative names.
     pub dns: Vec<String>,
-    /// IP addresses it is valid for.
+    /// The IP addresses among the subject alternative names.
     pub ips: Vec<IpAddr>,
-    /// URIs it is valid for.
+    /// The URIs among the subject alternative names.
     pub uris: Vec<String>,
     /// Serial number, big-endian, without leading zeroes.
     pub serial: Vec<u8>,
-    /// Not valid before.
     pub not_before: SystemTime,
-    /// Not valid after.
     pub not_after: SystemTime,
-    /// Whether it may sign others.
+    /// Whether the certificate has `CA:TRUE`.
     pub is_authority: bool,
 }
 
 impl Certificate {
-    /// Reads a certificate's DER.
+    /// Parses a DER certificate.
     ///
     /// # Errors
-    /// What the parser says.
+    /// Returns the parser's message.
     pub fn parse(der: &[u8]) -> Result<Self, String> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         let mut certificate = Self {
             subject: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
-            // Of several Go takes the last: in `CN=Users, CN=ann` that is the holder.
+            // Like Go, use the last common name: in `CN=Users, CN=ann` it names the holder.
             common_name: parsed
                 .subject()
                 .iter_common_name()
@@ -77,22 +75,23 @@ impl Certificate {
         Ok(certificate)
     }
 
-    /// The public key in a certificate's DER, as a `SubjectPublicKeyInfo`.
+    /// Extracts the `SubjectPublicKeyInfo` from a DER certificate.
     ///
     /// # Errors
-    /// What the parser says.
+    /// Returns the parser's message.
     pub fn public_key(der: &[u8]) -> Result<Vec<u8>, String> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         Ok(parsed.public_key().raw.to_vec())
     }
 
-    /// Whether a dialer finds a name in it to compare.
+    /// Whether the certificate has a DNS name or IP address that a client could verify.
     #[must_use]
     pub fn names_a_host(&self) -> bool {
         !self.dns.is_empty() || !self.ips.is_empty()
     }
 
-    /// What its holder may do among agents (docs/decisions/0010); none if it says nothing or several things.
+    /// Returns the holder's role (docs/decisions/0010), or `None` unless the certificate names
+    /// exactly one valid role.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         let mut roles = self.uris.iter().filter_map(|uri| uri.strip_prefix(ROLE_URN));
@@ -100,7 +99,7 @@ impl Certificate {
         role.filter(|_| roles.next().is_none())
     }
 
-    /// The host of the spec whose agent holds it.
+    /// Returns the spec host that an agent's certificate was issued for.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         let mut hosts = self.uris.iter().filter_map(|uri| uri.strip_prefix(HOST_URN));
@@ -114,7 +113,7 @@ impl Certificate {
         self.dns.iter().cloned().chain(self.ips.iter().map(ToString::to_string)).collect()
     }
 
-    /// Whole days until it expires; negative once it has.
+    /// Returns the whole days until expiry; negative if the certificate has expired.
     #[must_use]
     pub fn days_left(&self, now: SystemTime) -> i64 {
         let days =
@@ -125,20 +124,21 @@ impl Certificate {
         }
     }
 
-    /// Whether somebody should renew it: in its last thirty days, or the last third of its life if that is shorter.
+    /// Whether renewal is due: in the last thirty days, or in the last third of the lifetime if
+    /// that is shorter.
     #[must_use]
     pub fn is_near_expiry(&self, now: SystemTime) -> bool {
         let last_days = self.not_after.checked_sub(RENEW_BEFORE).unwrap_or(UNIX_EPOCH);
         now >= self.renew_at().max(last_days)
     }
 
-    /// When it expires, RFC 3339 in UTC.
+    /// Returns the expiry time in RFC 3339 format, in UTC.
     #[must_use]
     pub fn expires(&self) -> String {
         shown(self.not_after)
     }
 
-    /// When it is to be replaced: two thirds through its life.
+    /// Returns the time to renew the certificate: two thirds through its lifetime.
     #[must_use]
     pub fn renew_at(&self) -> SystemTime {
         let life = self.not_after.duration_since(self.not_before).unwrap_or_default();
@@ -146,7 +146,7 @@ impl Certificate {
     }
 }
 
-/// A time as reports show it: RFC 3339 in UTC, whole seconds.
+/// Formats a time as RFC 3339 in UTC, with whole seconds.
 #[must_use]
 pub fn shown(at: SystemTime) -> String {
     let seconds = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -1,5 +1,6 @@
-//! Verifies the certificates that one end shows against a bundle, for handshakes (`verify`) and for files (`check`).
-//! Signatures and paths are left to webpki or `fallback`; this file decides which certificates of the bundle they get.
+//! Verifies a certificate chain against a CA bundle, for handshakes (`verify`) and for files
+//! (`check`). webpki or `fallback` checks signatures and paths; this module selects the trust
+//! anchors that they get.
 
 use rustls::{
     CertificateError, Error, RootCertStore,
@@ -10,7 +11,7 @@ use rustls::{
 
 use crate::{check::Usage, fallback::Leaf, provider, roots::Bundle, settings::Suites};
 
-/// What one end shows, and what for.
+/// A presented certificate chain and its intended use.
 pub(crate) struct Chain<'a> {
     pub(crate) leaf: &'a CertificateDer<'a>,
     pub(crate) intermediates: &'a [CertificateDer<'a>],
@@ -21,15 +22,16 @@ pub(crate) struct Chain<'a> {
 /// Which kinds of leaf are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaves {
-    /// Also those of version 1 or with `CA:TRUE`.
+    /// Like Go, also accept leaves of version 1 or with `CA:TRUE`.
     AsGo,
-    /// Only what webpki accepts. For listeners with a role: an agent owes no compatibility with Go.
+    /// Accept only leaves that webpki accepts. Agents use this, because they need no compatibility
+    /// with Go.
     Strict,
 }
 
 impl Chain<'_> {
-    /// Accepts a leaf that is in the bundle itself, or that leads to a certificate there which may issue at this time.
-    /// Host names and revocation are checked by the callers.
+    /// Accepts a leaf that is in the bundle, or that chains to a bundle certificate that may issue
+    /// at `now`. Callers check host names and revocation.
     pub(crate) fn verify(&self, bundle: &Bundle, now: UnixTime) -> Result<(), Error> {
         if bundle.contains(self.leaf)
             && let Some(leaf) = self.fallback().or_else(|| Leaf::ordinary(self.leaf))
@@ -37,13 +39,14 @@ impl Chain<'_> {
             return leaf.verify_itself(self.usage, now);
         }
         let Err(error) = self.verify_path(bundle.issuers(now), now) else { return Ok(()) };
-        // The chain is refused. The bundle's trust anchor is named only if nothing else is wrong.
+        // The chain is rejected. Blame the trust anchor only if nothing else is wrong.
         self.verify_path(bundle.anchors(), now)?;
         let shown = std::iter::once(self.leaf).chain(self.intermediates);
         Err(bundle.issuer_fault(shown, now).unwrap_or(error))
     }
 
-    /// Accepts a leaf that leads to one of these trust anchors, whatever their own certificates say.
+    /// Accepts a leaf that chains to one of `anchors`, ignoring the anchors' own validity and CA
+    /// flags.
     pub(crate) fn verify_path(&self, anchors: RootCertStore, now: UnixTime) -> Result<(), Error> {
         if let Some(leaf) = self.fallback() {
             leaf.verify_itself(self.usage, now)?;

@@ -1,5 +1,5 @@
-//! Judges certificate files before anything is started with them: readable, a pair, in their time, signed by an authority
-//! of the bundle, good for what they are used for, and valid for the hosts they are shown as.
+//! Validates certificate files before they are used: key match, validity period, issuer, extended
+//! key usage and host names.
 
 use std::{
     io,
@@ -17,24 +17,23 @@ use crate::{
     pem, provider,
     roots::{self, Bundle},
     settings::{CertificateFiles, Suites},
-    verify::{in_words, is_valid_for},
+    verify::{explain, is_valid_for},
 };
 
-/// What a certificate must be good for.
+/// The extended key usage that a certificate must allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
-    /// To listen with (serverAuth).
+    /// `serverAuth`.
     Server,
-    /// To dial with (clientAuth).
+    /// `clientAuth`.
     Client,
-    /// Both.
     Both,
 }
 
-/// Judges one pair of files; returns what the certificate says.
+/// Validates a certificate and its key, and returns the parsed certificate.
 ///
 /// # Errors
-/// The first thing that is wrong, with the file's name and what to do.
+/// Returns the first problem found.
 pub fn check(
     files: &CertificateFiles,
     authorities: &Path,
@@ -56,7 +55,7 @@ pub fn check(
     verified.map_err(|error| TlsError::Untrusted {
         file: file.clone(),
         authorities: authorities.to_owned(),
-        reason: in_words(io::Error::other(error)).to_string(),
+        reason: explain(io::Error::other(error)).to_string(),
     })?;
     if let Some(host) = hosts.iter().find(|host| !is_valid_for(&chain[0], host)) {
         let (host, names) = (host.clone(), certificate.names().join(", "));
@@ -65,21 +64,22 @@ pub fn check(
     Ok(certificate)
 }
 
-/// Whether the first certificate of a file is signed by this authority (PEM), even if one of them has expired.
+/// Whether the first certificate in `file` was signed by the PEM certificate `authority`, even if
+/// either has expired.
 ///
 /// # Errors
-/// The file cannot be read.
+/// Fails if the file cannot be read or parsed.
 pub fn is_signed_by(file: &Path, authority: &str, now: SystemTime) -> Result<bool, TlsError> {
     let chain = pem::certificates(file)?;
     let der = pem::first_certificate(authority.as_bytes(), file)?;
     let certificate = identity::parse(file, &chain[0])?;
-    // A moment of its own life: the question is only who signed it.
+    // Only the signer matters, so verify at a time when the certificate is valid.
     let then = now.clamp(certificate.not_before, certificate.not_after.max(certificate.not_before));
     let chain = chain_of(&chain, Usage::Client);
     Ok(Bundle::new(vec![der]).and_then(|one| chain.verify_path(one.anchors(), unix(then))).is_ok())
 }
 
-/// `certificates` are those of a file, so there is one at least.
+/// `certificates` must not be empty, which `pem::certificates` guarantees.
 fn chain_of<'a>(certificates: &'a [CertificateDer<'a>], usage: Usage) -> Chain<'a> {
     Chain { leaf: &certificates[0], intermediates: &certificates[1..], usage, leaves: Leaves::AsGo }
 }
@@ -88,7 +88,7 @@ fn unix(time: SystemTime) -> UnixTime {
     UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-/// Whether both files can be read and belong together.
+/// Whether both files are readable and the key matches the certificate.
 #[must_use]
 pub fn is_pair(files: &CertificateFiles) -> bool {
     Identity::load(files, &provider::provider(&Suites::default())).is_ok()

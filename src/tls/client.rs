@@ -1,4 +1,4 @@
-//! The dialling end.
+//! The client side of TLS connections.
 
 use std::{io, sync::Arc};
 
@@ -24,14 +24,14 @@ use crate::{
     verify,
 };
 
-/// What is made of the files.
+/// The values that are rebuilt when the files change.
 struct Parts {
     config: Arc<ClientConfig>,
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<Identity>,
 }
 
-/// TLS of one dialer. Cheap to clone; all clones see new files.
+/// A TLS client configuration. Cheap to clone; all clones pick up changed files.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
     parts: Arc<Reloaded<Parts>>,
@@ -39,10 +39,10 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Reads all files.
+    /// Loads the files named in `settings`.
     ///
     /// # Errors
-    /// One of them cannot be used.
+    /// Fails if a file cannot be read or is invalid.
     pub fn new(settings: ClientSettings) -> Result<Self, TlsError> {
         let bundle = roots::file_of(&settings.roots)?;
         let mut files: Vec<_> = bundle.iter().cloned().collect();
@@ -50,50 +50,50 @@ impl ClientTls {
             files.extend([identity.certificate.clone(), identity.key.clone()]);
         }
         let revoked = settings.revoked.clone().map(revocations).transpose()?;
-        let judge = |old: &Parts, new: &Parts| match (&old.identity, &new.identity) {
+        let validate = |old: &Parts, new: &Parts| match (&old.identity, &new.identity) {
             (Some(old), Some(new)) => new.may_follow(old),
             _ => Ok(()),
         };
-        let parts = Reloaded::new(files, move || read(&settings), judge)?;
+        let parts = Reloaded::new(files, move || read(&settings), validate)?;
         Ok(Self { parts: Arc::new(parts), revoked })
     }
 
-    /// Does the handshake on a connection that was just opened to `host` (a name or IP address, brackets allowed). No
-    /// limit of time: the caller has one for the whole dial.
+    /// Performs the handshake on a new connection to `host`, a name or an IP address with optional
+    /// brackets. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The other end is not who it should be, does not let us in, or speaks no TLS.
+    /// Fails if the server's certificate is rejected, or if the server rejects this client or does
+    /// not speak TLS.
     pub async fn connect(&self, host: &str, io: TcpStream) -> io::Result<TlsIo> {
         let name = name_of(host)?;
         let connector = TlsConnector::from(Arc::clone(&self.parts.current().config));
-        let io = connector.connect(name, io).await.map_err(verify::in_words)?;
+        let io = connector.connect(name, io).await.map_err(verify::explain)?;
         let io = TlsIo::Tls(Box::new(io.into()));
-        let judged = not_revoked(self.revoked.as_deref(), io.peer_certificates());
-        judged.map_err(io::Error::other)?;
+        let validated = not_revoked(self.revoked.as_deref(), io.peer_certificates());
+        validated.map_err(io::Error::other)?;
         Ok(io)
     }
 
-    /// Whether the one at the other end of an open connection to `host` would be taken with the files and the time as they
-    /// are now.
+    /// Verifies the server chain of an open connection again, against the current files and time.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason why the server would now be rejected.
     pub fn still_trusts(&self, host: &str, chain: &[CertificateDer<'_>]) -> io::Result<()> {
         let Some((leaf, above)) = chain.split_first() else { return Ok(()) };
         let verifier = Arc::clone(&self.parts.current().verifier);
         let verified =
             verifier.verify_server_cert(leaf, above, &name_of(host)?, &[], UnixTime::now());
-        verified.map_err(|error| verify::in_words(io::Error::other(error)))?;
+        verified.map_err(|error| verify::explain(io::Error::other(error)))?;
         not_revoked(self.revoked.as_deref(), chain).map_err(io::Error::other)
     }
 
-    /// Why files that changed are not in use; none if all are.
+    /// Returns the reason why changed files could not be reloaded, if any.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.parts.fault().or_else(|| self.revoked.as_ref()?.fault())
     }
 
-    /// The configuration of the files as they are now.
+    /// Returns the rustls configuration for the current files.
     #[must_use]
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.parts.current().config)

@@ -1,157 +1,92 @@
-//! What can be wrong with keys, certificates and settings: which file, what, and what to do.
+//! Errors in keys, certificates and TLS settings. Each message names the file, the problem and the
+//! fix.
 
 use std::{io, path::PathBuf};
 
 use crate::role::Role;
 
-/// Something that keeps TLS from being served as it was asked for.
+/// An error in the TLS configuration or its files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file cannot be read.
     #[error("cannot read {}: {source}: {}", file.display(), remedy(source))]
-    Unreadable {
-        /// Which.
-        file: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// No certificate in the file.
+    Unreadable { file: PathBuf, source: io::Error },
     #[error("{} holds no certificate: it must be PEM, with a block that begins with -----BEGIN CERTIFICATE-----", file.display())]
-    NoCertificate {
-        /// Which.
-        file: PathBuf,
-    },
-    /// A certificate that cannot be understood.
+    NoCertificate { file: PathBuf },
     #[error("{} holds a certificate that cannot be read ({reason}): have it issued again", file.display())]
-    BadCertificate {
-        /// Which.
-        file: PathBuf,
-        /// What the parser said.
-        reason: String,
-    },
-    /// No private key in the file.
+    BadCertificate { file: PathBuf, reason: String },
     #[error("{} holds no private key: it must be PEM, PKCS#8, PKCS#1 or SEC1", file.display())]
-    NoKey {
-        /// Which.
-        file: PathBuf,
-    },
-    /// The key needs a passphrase.
+    NoKey { file: PathBuf },
     #[error("the private key in {} is encrypted: store it decrypted, with mode 0600", file.display())]
-    EncryptedKey {
-        /// Which.
-        file: PathBuf,
-    },
-    /// A key that cannot be used.
+    EncryptedKey { file: PathBuf },
     #[error("{} holds a private key that cannot be used ({reason}): use RSA of 2048 bits and more, ECDSA or Ed25519", file.display())]
-    BadKey {
-        /// Which.
-        file: PathBuf,
-        /// What the library said.
-        reason: String,
-    },
-    /// A certificate of somebody else.
+    BadKey { file: PathBuf, reason: String },
+    /// The certificate was issued for another role or host.
     #[error("{} holds no certificate of the {role} of {host}, but of {found}: put this host's own in place", file.display())]
     NotOwn {
-        /// Of the certificate.
         file: PathBuf,
-        /// The role that it has to have.
+        /// The required role.
         role: Role,
-        /// The host that it has to name.
+        /// The required host.
         host: String,
-        /// Its subject.
+        /// The certificate's subject.
         found: String,
     },
-    /// Key and certificate are not of one pair.
     #[error("the private key in {} does not belong to the certificate in {}: put the two files of one pair in place", key.display(), certificate.display())]
-    KeyMismatch {
-        /// Of the certificate.
-        certificate: PathBuf,
-        /// Of the key.
-        key: PathBuf,
-    },
-    /// Its time is over.
+    KeyMismatch { certificate: PathBuf, key: PathBuf },
     #[error("the certificate in {} ({subject}) expired {at}: have a new one issued", file.display())]
     Expired {
-        /// Which.
         file: PathBuf,
-        /// Its subject.
         subject: String,
-        /// When, RFC 3339.
+        /// The expiry time, in RFC 3339 format.
         at: String,
     },
-    /// Its time has not come.
     #[error("the certificate in {} ({subject}) is not valid before {from}: check the clock of this machine, or wait", file.display())]
     NotYetValid {
-        /// Which.
         file: PathBuf,
-        /// Its subject.
         subject: String,
-        /// From when on, RFC 3339.
+        /// The start of validity, in RFC 3339 format.
         from: String,
     },
-    /// Nothing can be dialled by that certificate.
+    /// The certificate has no subject alternative names, so no client can verify it.
     #[error("the certificate in {} ({subject}) names no host: have it issued with subject alternative names (the CN is not looked at)", file.display())]
-    NoNames {
-        /// Which.
-        file: PathBuf,
-        /// Its subject.
-        subject: String,
-    },
-    /// No authority of the bundle signed it, or not for this use.
+    NoNames { file: PathBuf, subject: String },
+    /// No CA in the bundle signed the certificate, or it does not allow the required usage.
     #[error("the certificate in {} is not good by the authorities in {} ({reason}): have it issued by one of them, or put the right bundle in place", file.display(), authorities.display())]
     Untrusted {
-        /// Which.
         file: PathBuf,
-        /// The bundle.
+        /// The CA bundle.
         authorities: PathBuf,
-        /// What the verifier said.
         reason: String,
     },
-    /// It is not valid for a host that it is shown as.
+    /// The certificate lacks a required host name.
     #[error("the certificate in {} ({subject}) is not valid for {host}, only for {names}: have it issued with that name", file.display())]
     LacksHost {
-        /// Which.
         file: PathBuf,
-        /// Its subject.
         subject: String,
-        /// The host.
         host: String,
-        /// What it is valid for.
+        /// The names that the certificate has.
         names: String,
     },
-    /// Others than the owner can read the key.
+    /// The key file is accessible to users other than its owner.
     #[error("the private key in {} has mode {mode:03o}, which lets others read it: chmod 600 it", file.display())]
     OpenKey {
-        /// Which.
         file: PathBuf,
         /// Permission bits.
         mode: u32,
     },
-    /// A revocation list that cannot be understood.
     #[error("{} is no certificate revocation list ({reason}): give one in PEM or DER", file.display())]
-    BadRevocations {
-        /// Which.
-        file: PathBuf,
-        /// What the parser said.
-        reason: String,
-    },
-    /// Nobody is trusted.
+    BadRevocations { file: PathBuf, reason: String },
+    /// The system has no CA bundle.
     #[error("no certificate authority of this machine was found: name the one to trust")]
     NoSystemRoots,
-    /// Settings that cannot go together.
+    /// The settings are invalid or contradict each other.
     #[error("{0}")]
     Settings(String),
-    /// The library made no certificate.
+    /// Generating a certificate or key failed.
     #[error("make a certificate: {0}")]
     Issue(#[from] rcgen::Error),
-    /// A file could not be written.
     #[error("cannot write {}: {source}", file.display())]
-    Write {
-        /// Which.
-        file: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    Write { file: PathBuf, source: io::Error },
 }
 
 fn remedy(error: &io::Error) -> &'static str {

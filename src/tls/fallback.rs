@@ -1,8 +1,10 @@
-//! Verifies the two kinds of leaf that Go accepts and webpki does not. openssl makes both when it has no extensions file:
-//! X.509 version 1 (`openssl x509 -req`) and `CA:TRUE` (`openssl req -x509`).
+//! Verifies the two kinds of leaf that Go accepts and webpki does not. openssl creates both when it
+//! has no extensions file: X.509 version 1 (`openssl x509 -req`) and `CA:TRUE` (`openssl req
+//! -x509`).
 //!
-//! No chain is built here: the leaf is in the bundle, or is signed by an authority that is. Any other leaf that is in the
-//! bundle is verified here too, for webpki would look for its issuer. Called by `chain`; see docs/decisions/0010.
+//! No chain is built here: the leaf must be in the bundle, or be signed directly by a CA in the
+//! bundle. Ordinary leaves that are in the bundle are verified here too, because webpki would
+//! search for their issuer. Called by `chain`; see docs/decisions/0010.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use x509_parser::{
 
 use crate::{certificate::Certificate, check::Usage, provider, settings::Suites, verify::other};
 
-/// A leaf that is not left to webpki, not yet verified.
+/// An unverified leaf that this module handles instead of webpki.
 pub(crate) struct Leaf<'a> {
     der: &'a CertificateDer<'a>,
     parsed: X509Certificate<'a>,
@@ -33,7 +35,7 @@ pub(crate) struct Validity {
     not_after: UnixTime,
 }
 
-/// A chain that Go would go on to verify.
+/// A chain that Go might accept but this module does not support.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a certificate of version 1 or with CA:TRUE must be in the trusted CA file, or be signed \
@@ -46,7 +48,8 @@ struct UnsupportedChain;
 struct UnsupportedAlgorithm;
 
 impl<'a> Leaf<'a> {
-    /// A leaf of version 1 or with `CA:TRUE`. None if it has a role, so no such leaf counts among agents.
+    /// Parses a leaf of version 1 or with `CA:TRUE`. Returns `None` if it has a role, so that
+    /// agents never accept such a leaf.
     pub(crate) fn parse(der: &'a CertificateDer<'a>) -> Option<Self> {
         let parsed = version_1(der).or_else(|| version_3(der).filter(|one| one.is_ca()))?;
         Certificate::parse(der).ok()?.role().is_none().then_some(Self { der, parsed })
@@ -63,7 +66,8 @@ impl<'a> Leaf<'a> {
         Ok(self.verify_usage(usage)?)
     }
 
-    /// Checks that one of `anchors` signed it. `intermediates` only decide which error is returned.
+    /// Checks that one of `anchors` signed the leaf. `intermediates` only affect which error is
+    /// returned.
     pub(crate) fn verify_issuer(
         &self,
         intermediates: &[CertificateDer<'_>],
@@ -74,7 +78,7 @@ impl<'a> Leaf<'a> {
             [] => CertificateError::UnknownIssuer.into(),
             _ => other(UnsupportedChain),
         };
-        // During a rotation several authorities may have the same name.
+        // During a rotation, several CAs may have the same name.
         for anchor in anchors.roots.iter().filter(|anchor| *anchor.subject == *issuer) {
             match self.verify_signed_by(anchor) {
                 Ok(()) => return Ok(()),

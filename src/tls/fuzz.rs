@@ -1,5 +1,6 @@
-//! The fuzz target `certificate`: a leaf that the other end of a handshake shows. An input is the fields of a
-//! certificate's signed part; it is signed here, so that the checks behind the signature are reached.
+//! The fuzz target `certificate`, for leaves received in a handshake. Each input holds the fields
+//! of a certificate's signed part. The target signs it, so that the checks after the signature are
+//! reached.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -18,14 +19,14 @@ use crate::{
     roots::Bundle,
 };
 
-/// The algorithm identifier of Ed25519, whose signatures are the same each time.
+/// The algorithm identifier of Ed25519, whose signatures are deterministic.
 const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
 /// 2027-01-15.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
 static TRUSTED: LazyLock<KeyPair> = LazyLock::new(|| key(1));
 static UNTRUSTED: LazyLock<KeyPair> = LazyLock::new(|| key(2));
-/// The authority `CN=root`, with the trusted key.
+/// The CA `CN=root`, with the trusted key.
 static BUNDLE: LazyLock<Bundle> = LazyLock::new(|| {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

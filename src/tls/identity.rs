@@ -20,7 +20,7 @@ use crate::{
     settings::{CertificateFiles, Own},
 };
 
-/// What one end shows to the other.
+/// A certificate chain and its private key, to present in handshakes.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub(crate) key: Arc<CertifiedKey>,
@@ -29,10 +29,11 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Loads a pair of files.
+    /// Loads a certificate and its key. [`Identity::faults`] reports problems that do not prevent
+    /// their use.
     ///
     /// # Errors
-    /// They cannot be read, or are no pair. What can be used in spite of a fault is told by [`Identity::faults`].
+    /// Fails if a file cannot be read or the key does not match the certificate.
     pub fn load(files: &CertificateFiles, provider: &CryptoProvider) -> Result<Self, TlsError> {
         let chain = pem::certificates(&files.certificate)?;
         let certificate = parse(&files.certificate, &chain[0])?;
@@ -51,7 +52,7 @@ impl Identity {
         Ok(Self { key: Arc::new(key), files: files.clone(), certificate })
     }
 
-    /// The same, which has to be somebody's.
+    /// Like [`Identity::load`], but also requires the role and host in `own`.
     ///
     /// # Errors
     /// As [`Identity::load`], and [`TlsError::NotOwn`].
@@ -77,13 +78,13 @@ impl Identity {
         }
     }
 
-    /// The certificate.
     #[must_use]
     pub fn certificate(&self) -> &Certificate {
         &self.certificate
     }
 
-    /// Whether it may replace the one in use: one that has expired does not replace one that lasts longer.
+    /// Checks that this certificate may replace `other`. An expired certificate never replaces one
+    /// that expires later.
     ///
     /// # Errors
     /// [`TlsError::Expired`]
@@ -97,7 +98,8 @@ impl Identity {
         Err(TlsError::Expired { file, subject, at: shown(new.not_after) })
     }
 
-    /// What is wrong with it now, though it can be shown: its time, its names, its key's permissions.
+    /// Lists problems that do not prevent loading: the validity period, missing names and the key
+    /// file's permissions.
     #[must_use]
     pub fn faults(&self, now: SystemTime) -> Vec<TlsError> {
         let (file, certificate) = (self.files.certificate.clone(), &self.certificate);
@@ -126,7 +128,8 @@ impl Identity {
     }
 }
 
-/// The `SubjectPublicKeyInfo` of a certificate, read as the other end of a handshake reads it.
+/// Extracts the `SubjectPublicKeyInfo` with the parser that the other side of a handshake would
+/// use.
 fn public_key(file: &Path, der: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
     if let Some(parsed) = fallback::version_1(der) {
         return Ok(parsed.public_key().raw.to_vec());
@@ -138,7 +141,7 @@ fn public_key(file: &Path, der: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError
     Ok(parsed.subject_public_key_info().to_vec())
 }
 
-/// Reads a certificate of a file.
+/// Parses a certificate, naming `file` in any error.
 pub(crate) fn parse(file: &Path, der: &[u8]) -> Result<Certificate, TlsError> {
     Certificate::parse(der)
         .map_err(|reason| TlsError::BadCertificate { file: file.to_owned(), reason })

@@ -1,4 +1,5 @@
-//! A connection, with TLS or without: one type for both, chosen by the URL's scheme and never by what happens on the wire.
+//! One stream type for TLS and plain connections. The URL's scheme selects the kind; the bytes
+//! received never do.
 
 use std::{
     io::{self, IoSlice},
@@ -16,22 +17,23 @@ use tokio_rustls::TlsStream;
 /// An open connection.
 #[derive(Debug)]
 pub enum TlsIo {
-    /// Of an `http` URL.
+    /// For an `http` URL.
     Plain(TcpStream),
-    /// Of an `https` URL, its handshake done.
+    /// For an `https` URL, after the handshake.
     Tls(Box<TlsStream<TcpStream>>),
-    /// Of a `unix` URL.
+    /// For a `unix` URL.
     Unix(UnixStream),
 }
 
 impl TlsIo {
-    /// The other end's certificates, its own first; none without TLS or if it showed none.
+    /// Returns the other side's certificate chain, leaf first. Empty without TLS or if none was
+    /// presented.
     #[must_use]
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         self.state().and_then(|state| state.peer_certificates()).unwrap_or_default()
     }
 
-    /// The protocol agreed on (ALPN).
+    /// Returns the protocol negotiated by ALPN.
     #[must_use]
     pub fn protocol(&self) -> Option<&[u8]> {
         self.state()?.alpn_protocol()

@@ -1,6 +1,10 @@
-//! TLS for nodes and agents: certificates from files that are read again when they change, whom to let in, and a small
-//! certificate authority for the manager. Every listener and dialer of the project gets its TLS here, and never falls back
-//! to plain text. The cryptography is aws-lc-rs behind rustls ([`provider`]); see docs/decisions/0010.
+//! TLS for every listener and dialer of nodes and agents, and a small CA for the manager.
+//!
+//! [`ServerTls`] and [`ClientTls`] are built from [`ServerSettings`] and [`ClientSettings`]. They
+//! check their files for changes at each handshake, so certificates rotate without a restart or a
+//! background task. A connection never falls back to plain text. [`check()`] validates files before
+//! use, and [`authority`] issues certificates. The cryptography is rustls with aws-lc-rs
+//! ([`provider`]); see docs/decisions/0010.
 
 pub mod authority;
 mod certificate;

@@ -1,4 +1,4 @@
-//! Listening and accepting as Go does, for every port of the project.
+//! Binds and accepts TCP connections with the same behaviour as Go.
 
 use std::{
     io,
@@ -8,13 +8,10 @@ use std::{
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Connections that wait to be accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// Binds an address. `0.0.0.0` is all addresses of the machine, those of IPv6 too where it has them.
-///
-/// # Errors
-/// The system's.
+/// Binds a listener. As in Go, `0.0.0.0` also covers IPv6 if the host supports it.
 pub fn listen(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if place.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
         let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), place.port());
@@ -22,7 +19,7 @@ pub fn listen(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)
         };
         match bind(all, reuse_port) {
-            // A machine without IPv6.
+            // The host has no IPv6.
             Err(error) if !is_final(&error) => {}
             bound => return bound,
         }
@@ -35,7 +32,7 @@ fn bind(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if place.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         SockRef::from(&socket).set_only_v6(false)?;
     }
-    // Go always sets it: without, a restart would wait for old connections to time out.
+    // Go always sets this. Without it, a restart would wait for old connections to time out.
     socket.set_reuseaddr(true)?;
     if reuse_port {
         socket.set_reuseport(true)?;
@@ -44,10 +41,7 @@ fn bind(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// The next connection, and from where: an IPv4 address as such, also where the listener serves IPv6 as well.
-///
-/// # Errors
-/// The system's.
+/// Accepts a connection. IPv4-mapped addresses are returned as plain IPv4.
 pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (io, from) = listener.accept().await?;
     Ok((io, SocketAddr::new(from.ip().to_canonical(), from.port())))
@@ -58,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_addresses_are_those_of_both_families() {
+    async fn the_unspecified_address_covers_ipv4_and_ipv6() {
         for all in ["0.0.0.0:0", "[::]:0"] {
             let listener = listen(all.parse().unwrap(), false).unwrap();
             let port = listener.local_addr().unwrap().port();

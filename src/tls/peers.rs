@@ -1,11 +1,12 @@
-//! Whether a peer's certificate is of the host that it connects from, as etcd asks it (`checkCertSAN`): an IP address among
-//! its names must be the connection's; else one of its DNS names must belong to that address, forwards or backwards.
+//! Checks that a peer connects from a host in its certificate, like etcd's `checkCertSAN`. The
+//! source address must be one of the certificate's IP addresses, or match one of its DNS names by
+//! forward or reverse lookup.
 
 use std::net::IpAddr;
 
 use crate::certificate::Certificate;
 
-/// The certificate's names and the connection do not fit.
+/// The source address matches none of the certificate's names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WrongHost {
     #[error("tls: certificate is valid for {valid}, not {from}")]
@@ -14,7 +15,7 @@ pub(crate) enum WrongHost {
     Names { from: String, names: Vec<String> },
 }
 
-/// Checks it. A certificate without names passes.
+/// Checks `from` against the certificate's names. A certificate without names passes.
 pub(crate) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(), WrongHost> {
     let from = from.to_canonical();
     if certificate.ips.iter().any(|ip| ip.to_canonical() == from) || !certificate.names_a_host() {
@@ -45,7 +46,7 @@ fn belongs(from: IpAddr, names: &[String]) -> bool {
     })
 }
 
-/// Whether the name of an address is one of the certificate's.
+/// Whether the result of a reverse lookup matches one of `names`, which may be wildcards.
 fn fits(found: &str, names: &[String]) -> bool {
     let found = found.trim_end_matches('.');
     names.iter().any(|name| match name.strip_prefix('*') {
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_is_of_the_host_that_it_comes_from() {
+    async fn a_certificate_must_match_the_source_address() {
         let from: IpAddr = "127.0.0.1".parse().unwrap();
         for (dns, ips, good) in [
             (&[][..], &[][..], true),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_fit_what_an_address_is_called() {
+    fn wildcards_match_reverse_lookups() {
         let names = ["*.a.example".to_owned(), "b.example".to_owned()];
         assert!(fits("n1.a.example.", &names) && fits("b.example", &names));
         assert!(!fits("a.example", &names) && !fits("c.b.example", &names));

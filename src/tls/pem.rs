@@ -10,12 +10,11 @@ use rustls::pki_types::{
 
 use crate::error::TlsError;
 
-/// A whole file.
 pub(crate) fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(file).map_err(|source| TlsError::Unreadable { file: file.to_owned(), source })
 }
 
-/// All certificates of a file, at least one.
+/// Reads all certificates in a file. Fails if there are none.
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read(file)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
@@ -31,7 +30,7 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
 /// The first private key of a file.
 pub(crate) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read(file)?;
-    // An old-style encrypted key has a label like that of a plain one.
+    // A legacy encrypted key has the same label as a plain one.
     let encrypted = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"]
         .iter()
         .any(|mark| text.windows(mark.len()).any(|window| window == mark.as_bytes()));
@@ -45,10 +44,10 @@ pub(crate) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     }
 }
 
-/// A revocation list's DER, whether the file is PEM or DER itself.
+/// Reads a revocation list in PEM or DER format, and returns its DER.
 pub(crate) fn revocations(file: &Path) -> Result<Vec<u8>, TlsError> {
     let text = read(file)?;
-    // No PEM: it must be the list itself.
+    // If the file is not PEM, assume DER.
     Ok(CertificateRevocationListDer::from_pem_slice(&text).map_or(text, |list| list.to_vec()))
 }
 
@@ -60,7 +59,7 @@ pub(crate) fn mode(file: &Path) -> Result<u32, TlsError> {
     Ok(found.permissions().mode() & 0o777)
 }
 
-/// The first certificate of a text that was read from `file`.
+/// Parses the first certificate in `text`, naming `file` in any error.
 pub(crate) fn first_certificate(
     text: &[u8],
     file: &Path,
@@ -71,7 +70,7 @@ pub(crate) fn first_certificate(
     })
 }
 
-/// A certificate as PEM.
+/// Encodes a DER certificate as PEM.
 pub(crate) fn certificate_text(der: &[u8]) -> String {
     let encoded = STANDARD.encode(der);
     let lines: Vec<&str> =

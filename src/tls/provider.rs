@@ -1,4 +1,4 @@
-//! The one place that names the cryptography: aws-lc-rs, with the suites and versions that were asked for.
+//! Selects the cryptography provider (aws-lc-rs), cipher suites and protocol versions.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::{
     settings::{Suites, Version},
 };
 
-/// Suites by the names that Go and the IANA give them. Those of TLS 1.3 cannot be chosen, as in Go.
+/// The supported TLS 1.2 suites, by their Go and IANA names. As in Go, TLS 1.3 suites are not
+/// configurable.
 const OFFERED: &[(&str, CipherSuite)] = &[
     ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
     (
@@ -43,7 +44,8 @@ const OFFERED: &[(&str, CipherSuite)] = &[
     ),
 ];
 
-/// Suites that Go knows (crypto/tls: `CipherSuites` and `InsecureCipherSuites`) and that are not offered here.
+/// Suites that Go knows (`CipherSuites` and `InsecureCipherSuites` in crypto/tls) but rustls does
+/// not support.
 const NOT_OFFERED: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -63,15 +65,16 @@ const NOT_OFFERED: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// Those of TLS 1.3: always offered where that version is.
+/// The TLS 1.3 suites, which are always enabled with that version.
 const OF_TLS_13: &[&str] =
     &["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
 impl Suites {
-    /// Reads the value of `--cipher-suites`, in order of preference. None given is all.
+    /// Parses `--cipher-suites`, in order of preference. An empty list enables all suites.
     ///
     /// # Errors
-    /// In etcd's words for a name that Go does not know; or if none of them is offered.
+    /// Fails with etcd's message for a name that Go does not know, or if none of the suites is
+    /// supported.
     pub fn parse(names: &[String]) -> Result<Self, TlsError> {
         let mut suites = Self::default();
         for name in names {
@@ -93,7 +96,7 @@ impl Suites {
     }
 }
 
-/// The cryptography with these suites; all if none is chosen.
+/// Returns a provider restricted to `suites`, or with all suites if none were chosen.
 #[must_use]
 pub fn provider(suites: &Suites) -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
@@ -106,15 +109,16 @@ pub fn provider(suites: &Suites) -> Arc<CryptoProvider> {
             .filter_map(|name| all.iter().find(|suite| suite.suite() == *name).copied());
         provider.cipher_suites = of_13.chain(chosen).collect();
     }
-    // Elliptic curves first, as Go's servers prefer them; the hybrid group costs a kilobyte a handshake.
+    // Prefer plain elliptic curves, as Go's servers do. The hybrid group adds a kilobyte to each
+    // handshake.
     provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::X25519MLKEM768);
     Arc::new(provider)
 }
 
-/// The versions from `min` to `max`; no `max` is the newest.
+/// Returns the protocol versions from `min` to `max`, where `None` means the newest.
 ///
 /// # Errors
-/// If there is none between.
+/// Fails if `min` is greater than `max`.
 pub fn versions(
     min: Version,
     max: Option<Version>,

@@ -1,5 +1,6 @@
-//! Something made of files, made again when one of them changes. etcd reads certificates at each handshake; here the
-//! files' stamps are looked at, so bundles of authorities are taken as well, and an unusable new file changes nothing.
+//! A value built from files and rebuilt when they change. etcd rereads certificates at each
+//! handshake. This module compares file metadata instead, also reloads CA bundles, and keeps the
+//! old value if the new files are invalid.
 
 use std::{
     fmt,
@@ -16,22 +17,23 @@ use parking_lot::Mutex;
 use crate::error::TlsError;
 
 type Build<T> = dyn Fn() -> Result<T, TlsError> + Send + Sync;
-/// Whether the second may take the place of the first.
-type Judge<T> = fn(&T, &T) -> Result<(), TlsError>;
+/// Checks that the new value (second) may replace the current one (first).
+type Validate<T> = fn(&T, &T) -> Result<(), TlsError>;
 
-/// A value and the files that it was made of.
+/// A value and the files that it is built from.
 pub(crate) struct Reloaded<T> {
     files: Vec<PathBuf>,
     build: Box<Build<T>>,
-    judge: Judge<T>,
-    /// Of the files as they were last tried.
+    validate: Validate<T>,
+    /// The files' stamps at the last attempt to load them.
     tried: Mutex<Vec<Stamp>>,
     current: ArcSwap<T>,
-    /// Why the files as they are now are not in use.
+    /// The error from that attempt, if it failed.
     fault: Mutex<Option<String>>,
 }
 
-/// What changes when a file is written or replaced. Symbolic links are followed, as orchestrators swap them.
+/// File metadata that changes when the file is written or replaced. Symbolic links are followed,
+/// because orchestrators swap them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stamp {
     Absent,
@@ -52,33 +54,34 @@ impl Stamp {
 }
 
 impl<T> Reloaded<T> {
-    /// Makes it for the first time.
+    /// Builds the initial value.
     pub(crate) fn new(
         files: Vec<PathBuf>,
         build: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
-        judge: Judge<T>,
+        validate: Validate<T>,
     ) -> Result<Self, TlsError> {
         let stamps = stamps(&files);
         let first = build()?;
         Ok(Self {
             files,
             build: Box::new(build),
-            judge,
+            validate,
             tried: Mutex::new(stamps),
             current: ArcSwap::from_pointee(first),
             fault: Mutex::new(None),
         })
     }
 
-    /// Why the files as they are now are not in use; none if they are.
+    /// Returns the reason why the current files could not be loaded, if any.
     pub(crate) fn fault(&self) -> Option<String> {
         drop(self.current());
         self.fault.lock().clone()
     }
 
-    /// The value of the files as they are; that of before where they cannot be used.
+    /// Returns the value, rebuilding it first if the files have changed. Keeps the previous value
+    /// if that fails.
     pub(crate) fn current(&self) -> Arc<T> {
-        // Stamps first: what is written while the files are read changes them again.
+        // Take the stamps first, so that a write during the read triggers another reload.
         let stamps = stamps(&self.files);
         let mut tried = self.tried.lock();
         if *tried != stamps {
@@ -89,9 +92,9 @@ impl<T> Reloaded<T> {
                 names.join(",")
             };
             let built = (self.build)();
-            let judged =
-                built.and_then(|new| (self.judge)(&self.current.load(), &new).map(|()| new));
-            match judged {
+            let validated =
+                built.and_then(|new| (self.validate)(&self.current.load(), &new).map(|()| new));
+            match validated {
                 Ok(value) => {
                     self.current.store(Arc::new(value));
                     *self.fault.lock() = None;
@@ -100,7 +103,8 @@ impl<T> Reloaded<T> {
                 Err(error) => {
                     let why = ErrorChain(&error).to_string();
                     let text = "TLS files changed and cannot be used; the old ones stay in use";
-                    // Half of a new pair is there for a moment; a pair of somebody else is a mistake.
+                    // A half-replaced pair is normal for a moment. Another host's certificate is a
+                    // mistake.
                     if matches!(error, TlsError::NotOwn { .. }) {
                         tracing::error!(files = files(), error = why, "{text}");
                     } else {

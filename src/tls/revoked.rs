@@ -1,5 +1,5 @@
-//! Certificate revocation lists, read as etcd reads them: a certificate of the chain whose serial number is listed is
-//! refused, whoever signed either.
+//! Certificate revocation lists. As in etcd, a chain is rejected if any of its serial numbers is
+//! listed, regardless of the issuer.
 
 use std::{collections::BTreeSet, path::Path};
 

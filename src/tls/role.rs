@@ -1,25 +1,26 @@
-//! Roles among agents and their operators, as certificates carry them.
+//! The roles that certificates grant to agents and their clients.
 
 use std::fmt;
 
-/// A URI in the subject alternative names says the role: this, and `agent`, `operator` or `reader` after it.
+/// The prefix of the URI subject alternative name that holds the role: `agent`, `operator` or
+/// `reader`.
 pub const ROLE_URN: &str = "urn:etcd-manager:role:";
-/// Another says the host of the spec that an agent is for.
+/// The prefix of the URI subject alternative name that holds an agent's host.
 pub const HOST_URN: &str = "urn:etcd-manager:host:";
 
-/// What the holder of a certificate may do.
+/// The permissions of a certificate's holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Role {
-    /// Look: status, events, plans.
+    /// May read status, events and plans.
     Reader,
-    /// Change the cluster as well.
+    /// May also change the cluster.
     Operator,
-    /// Take part in the agents' control group.
+    /// May participate in the control group.
     Agent,
 }
 
 impl Role {
-    /// The word in the certificate.
+    /// Returns the role's name as it appears in certificates.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -29,7 +30,6 @@ impl Role {
         }
     }
 
-    /// Reads the word.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         [Self::Reader, Self::Operator, Self::Agent].into_iter().find(|role| role.as_str() == word)

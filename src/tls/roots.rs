@@ -1,5 +1,5 @@
-//! Whom to trust: a bundle of certificates, and which of them may issue others. The rules are Go's; see
-//! docs/decisions/0010.
+//! CA bundles, and the rules for which of their certificates may issue others. The rules are Go's;
+//! see docs/decisions/0010.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use crate::{
     verify::{other, untimely},
 };
 
-/// Where distributions keep the authorities that they trust (the places that Go looks at).
+/// The locations of the system CA bundle, as searched by Go.
 const SYSTEM_BUNDLES: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -35,7 +35,7 @@ pub(crate) struct Bundle(Vec<Trusted>);
 #[derive(Debug)]
 struct Trusted {
     der: CertificateDer<'static>,
-    /// Name, key and name constraints: all that webpki knows of an issuer.
+    /// The name, key and name constraints, which is all that webpki knows of an issuer.
     anchor: TrustAnchor<'static>,
     /// `CN=…, O=…`, for errors.
     subject: String,
@@ -43,7 +43,7 @@ struct Trusted {
     may_sign: bool,
 }
 
-/// Why a certificate of the bundle issues nothing.
+/// The reason why a certificate in the bundle may not issue others.
 #[derive(Debug, thiserror::Error)]
 enum IssuerFault {
     #[error(
@@ -60,7 +60,7 @@ impl Bundle {
         certificates.into_iter().map(Trusted::parse).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether this very certificate is in it.
+    /// Whether the bundle contains exactly this certificate.
     pub(crate) fn contains(&self, der: &CertificateDer<'_>) -> bool {
         self.0.iter().any(|trusted| trusted.der == *der)
     }
@@ -76,7 +76,7 @@ impl Bundle {
         issuers.map(|trusted| trusted.anchor.clone()).collect()
     }
 
-    /// What is wrong with a certificate of the bundle that one of `shown` names as its issuer.
+    /// Explains why a bundle certificate that `shown` names as an issuer may not issue.
     pub(crate) fn issuer_fault<'a>(
         &self,
         shown: impl Iterator<Item = &'a CertificateDer<'a>>,
@@ -114,7 +114,8 @@ impl Trusted {
     }
 }
 
-/// Whether a certificate may sign others: by its extensions, or because it is of a version that has none.
+/// Whether the certificate's extensions allow it to sign others. Version 1 has no extensions and
+/// may always sign.
 fn may_sign(certificate: &X509Certificate<'_>) -> bool {
     let is_authority = certificate.version() == X509Version::V1 || certificate.is_ca();
     let signs_certificates = certificate.key_usage().is_ok_and(|listed| {
@@ -123,7 +124,7 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
     is_authority && signs_certificates
 }
 
-/// Every certificate of a bundle.
+/// Loads a bundle. Fails if any certificate is invalid.
 pub(crate) fn load(file: &Path) -> Result<Bundle, TlsError> {
     Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
         file: file.to_owned(),
@@ -131,7 +132,7 @@ pub(crate) fn load(file: &Path) -> Result<Bundle, TlsError> {
     })
 }
 
-/// The file that says whom to trust; none if anyone is.
+/// Returns the path of the bundle, or `None` if every certificate is trusted.
 pub(crate) fn file_of(roots: &Roots) -> Result<Option<PathBuf>, TlsError> {
     match roots {
         Roots::File(file) => Ok(Some(file.clone())),
@@ -143,7 +144,7 @@ pub(crate) fn file_of(roots: &Roots) -> Result<Option<PathBuf>, TlsError> {
     }
 }
 
-/// The machine's bundle: a certificate that cannot be read is left out, as by Go.
+/// Loads the system bundle, skipping invalid certificates as Go does.
 pub(crate) fn load_system(file: &Path) -> Result<Bundle, TlsError> {
     let parsed = pem::certificates(file)?.into_iter().filter_map(|der| Trusted::parse(der).ok());
     let trusted: Vec<Trusted> = parsed.collect();

@@ -1,4 +1,5 @@
-//! `--auto-tls` and `--peer-auto-tls`: a certificate that signs itself, made once and found again at each start.
+//! The self-signed certificates of `--auto-tls` and `--peer-auto-tls`, generated once and reused at
+//! each start.
 
 use std::{
     net::IpAddr,
@@ -20,11 +21,11 @@ use crate::{
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The pair of files in `folder`, made if they are not there or expired: `cert.pem` and `key.pem`, as etcd names them.
-/// `hosts` are those of the listeners; `years` the value of `--self-signed-cert-validity`.
+/// Returns `cert.pem` and `key.pem` (etcd's names) in `folder`, generating them if they are missing
+/// or expired. `hosts` are the listeners' hosts, and `years` is `--self-signed-cert-validity`.
 ///
 /// # Errors
-/// The folder cannot be written, or what is there cannot be read.
+/// Fails if `years` is 0, the directory is not writable or an existing certificate cannot be read.
 pub fn ensure(
     disk: &dyn Disk,
     folder: &Path,

@@ -1,4 +1,5 @@
-//! The listening end: a handshake with the files as they are now, and then what etcd asks of the other end's certificate.
+//! The server side of TLS connections: the handshake, followed by etcd's checks of the client
+//! certificate.
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -25,36 +26,35 @@ use crate::{
     verify,
 };
 
-/// How long a handshake may take, checks of the certificate included.
+/// The timeout for a handshake, including the certificate checks.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Interval of TCP keep-alive probes, as etcd sets it.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Why a connection was not let in.
+/// The reason why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The handshake failed; the text is the library's.
+    /// The handshake failed.
     #[error("{0}")]
     Handshake(io::Error),
-    /// It took too long.
     #[error("TLS handshake timeout ({HANDSHAKE_LIMIT:?})")]
     Timeout,
-    /// Its serial number is on the revocation list; etcd's words.
+    /// The serial number is on the revocation list. The text is etcd's.
     #[error("transport: certificate serial {0} revoked")]
     Revoked(String),
-    /// It is not of the host that it comes from; Go's words.
+    /// The certificate does not match the source address. The text is Go's.
     #[error("{0}")]
     WrongHost(String),
-    /// It cannot be understood.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read: {0}")]
     BadCertificate(String),
 }
 
-/// Makes an accepted connection ready to be read: by a handshake where there is TLS, as it is where there is none.
+/// Sets socket options on an accepted connection, and performs the handshake if `tls` is given.
 ///
 /// # Errors
-/// The other end is not let in.
+/// Fails if the client is rejected.
 pub async fn admit(
     tls: Option<&ServerTls>,
     io: TcpStream,
@@ -72,20 +72,20 @@ pub async fn admit(
     }
 }
 
-/// Has the kernel close connections to hosts that are gone.
+/// Makes the kernel close connections to hosts that have disappeared.
 fn set_keepalive(io: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     SockRef::from(io).set_tcp_keepalive(&keepalive)
 }
 
-/// What is made of the files.
+/// The values that are rebuilt when the files change.
 struct Parts {
     config: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
     identity: Identity,
 }
 
-/// TLS of one listener. Cheap to clone; all clones see new files.
+/// A TLS server configuration. Cheap to clone; all clones pick up changed files.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     parts: Arc<Reloaded<Parts>>,
@@ -94,10 +94,10 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Reads all files.
+    /// Loads the files named in `settings`.
     ///
     /// # Errors
-    /// One of them cannot be used.
+    /// Fails if a file cannot be read or is invalid.
     pub fn new(settings: ServerSettings) -> Result<Self, TlsError> {
         let mut files = vec![settings.identity.certificate.clone(), settings.identity.key.clone()];
         let mut revoked = None;
@@ -109,20 +109,20 @@ impl ServerTls {
             revoked = list.clone().map(revocations).transpose()?;
             from_its_host = *host;
         }
-        let judge = |old: &Parts, new: &Parts| new.identity.may_follow(&old.identity);
-        let parts = Reloaded::new(files, move || read(&settings), judge)?;
+        let validate = |old: &Parts, new: &Parts| new.identity.may_follow(&old.identity);
+        let parts = Reloaded::new(files, move || read(&settings), validate)?;
         Ok(Self { parts: Arc::new(parts), revoked, from_its_host })
     }
 
-    /// Does the handshake of an accepted connection.
+    /// Performs the handshake on an accepted connection.
     ///
     /// # Errors
-    /// The other end is not let in.
+    /// Fails if the client is rejected.
     pub async fn accept(&self, io: TcpStream, from: SocketAddr) -> Result<TlsIo, HandshakeError> {
         let accept = async {
             let acceptor = TlsAcceptor::from(Arc::clone(&self.parts.current().config));
             let io = acceptor.accept(io).await;
-            let io = io.map_err(|error| HandshakeError::Handshake(verify::in_words(error)))?;
+            let io = io.map_err(|error| HandshakeError::Handshake(verify::explain(error)))?;
             let io = TlsIo::Tls(Box::new(io.into()));
             self.check(io.peer_certificates(), from).await?;
             Ok(io)
@@ -133,27 +133,27 @@ impl ServerTls {
         }
     }
 
-    /// The configuration of the files as they are now, for listeners that do the handshake themselves. Then what is
-    /// looked at after it (revoked certificates, the host) is not.
+    /// Returns the rustls configuration for the current files. A listener that uses it directly
+    /// skips the revocation and source address checks.
     #[must_use]
     pub fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.parts.current().config)
     }
 
-    /// Whether the one at the other end of an open connection would be let in with the files and the time as they are now.
+    /// Verifies the client chain of an open connection again, against the current files and time.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason why the client would now be rejected.
     pub fn still_admits(&self, chain: &[CertificateDer<'_>]) -> Result<(), HandshakeError> {
         let Some((leaf, above)) = chain.split_first() else { return Ok(()) };
         let verifier = Arc::clone(&self.parts.current().verifier);
         let verified = verifier.verify_client_cert(leaf, above, UnixTime::now());
-        let failed = |error| HandshakeError::Handshake(verify::in_words(io::Error::other(error)));
+        let failed = |error| HandshakeError::Handshake(verify::explain(io::Error::other(error)));
         verified.map_err(failed)?;
         not_revoked(self.revoked.as_deref(), chain)
     }
 
-    /// Why files that changed are not in use; none if all are.
+    /// Returns the reason why changed files could not be reloaded, if any.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.parts.fault().or_else(|| self.revoked.as_ref()?.fault())
@@ -174,7 +174,7 @@ impl ServerTls {
     }
 }
 
-/// Whether none of a chain is on the list.
+/// Fails if any certificate in `chain` is revoked.
 pub(crate) fn not_revoked(
     revoked: Option<&Reloaded<Revoked>>,
     chain: &[CertificateDer<'_>],
@@ -209,7 +209,8 @@ fn read(settings: &ServerSettings) -> Result<Parts, TlsError> {
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity.key))));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would not be verified again: not against a new bundle, nor against the clock.
+    // Disable resumption: a resumed session would not be verified against the current bundle and
+    // time.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Parts { config: Arc::new(config), verifier, identity })

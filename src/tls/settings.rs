@@ -1,4 +1,4 @@
-//! What a listener or a dialer is to do, before any file is read.
+//! The settings of TLS servers and clients. They name files but do not read them.
 
 use std::path::PathBuf;
 
@@ -9,29 +9,28 @@ use crate::{error::TlsError, role::Role};
 /// A certificate (with its chain) and its key, both PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate, its issuers after it.
+    /// The certificate, followed by its issuers.
     pub certificate: PathBuf,
-    /// The private key.
     pub key: PathBuf,
 }
 
-/// Which of the certificates that are signed by a trusted authority are let in.
+/// A further restriction on certificates that a trusted CA has signed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Allowed {
-    /// All.
+    /// No restriction.
     #[default]
     Any,
-    /// Those whose subject has one of these common names, to the letter.
+    /// The common name must equal one of these exactly.
     CommonNames(Vec<String>),
-    /// Those that are valid for one of these hosts or IP addresses.
+    /// The certificate must be valid for one of these host names or IP addresses.
     Hosts(Vec<String>),
 }
 
 impl Allowed {
-    /// From etcd's two lists.
+    /// Builds the restriction from etcd's lists of allowed common names and host names.
     ///
     /// # Errors
-    /// Both are given; in etcd's words.
+    /// Fails with etcd's message if both lists are given.
     pub fn from_lists(names: &[String], hosts: &[String]) -> Result<Self, TlsError> {
         match (names.is_empty(), hosts.is_empty()) {
             (true, true) => Ok(Self::Any),
@@ -44,88 +43,81 @@ impl Allowed {
     }
 }
 
-/// What a listener wants of those who connect.
+/// The authentication that a server requires of its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Clients {
-    /// No certificate.
+    /// No client certificate is requested.
     Anonymous,
-    /// A certificate.
+    /// A client certificate is required.
     Certified {
-        /// Bundle of the authorities trusted, PEM.
+        /// The trusted CA bundle, in PEM format.
         authorities: PathBuf,
-        /// Which of the certificates.
         allowed: Allowed,
-        /// Revoked certificates; looked at by serial number, as etcd does.
+        /// A revocation list. As in etcd, only serial numbers are compared.
         revoked: Option<PathBuf>,
-        /// Whether the certificate's IP addresses and hosts (if it has any) must be where the connection comes from. etcd
-        /// wants it of peers, not of clients.
+        /// Whether the source address must match the certificate's names, if it has any. etcd
+        /// requires this of peers but not of clients.
         from_its_host: bool,
     },
 }
 
-/// Whose certificate the own one has to be, at each reading of its file.
+/// The role and host that the local certificate must have. Checked at each reload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Own {
-    /// Its role.
     pub role: Role,
-    /// Its host, without brackets.
+    /// The host, without brackets.
     pub host: String,
 }
 
-/// A listener.
+/// The settings of a TLS server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerSettings {
-    /// What it shows.
+    /// The server's certificate and key.
     pub identity: CertificateFiles,
-    /// Whose that has to be; none is anybody's.
+    /// The role and host required of `identity`, if any.
     pub own: Option<Own>,
-    /// Whom it lets in.
     pub clients: Clients,
     /// Suites for TLS 1.2.
     pub suites: Suites,
-    /// Oldest version.
     pub min: Version,
-    /// Newest version; none is the newest there is.
+    /// `None` means the newest supported version.
     pub max: Option<Version>,
 }
 
-/// Whom a dialer trusts.
+/// The CAs that a client trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Roots {
-    /// The authorities of a bundle, PEM.
+    /// The CAs in this PEM bundle.
     File(PathBuf),
-    /// Those of this machine.
+    /// The system's CAs.
     System,
-    /// Anyone: self-signed certificates among members, as etcd's `--peer-auto-tls` does. Keeps listeners out, not
-    /// men in the middle.
+    /// Any certificate, as with etcd's `--peer-auto-tls`. This protects against eavesdropping but
+    /// not against a man in the middle.
     Anyone,
 }
 
-/// A dialer.
+/// The settings of a TLS client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// What it shows if it is asked; none is nothing.
+    /// The client certificate and key, if any.
     pub identity: Option<CertificateFiles>,
-    /// Whose that has to be; none is anybody's.
+    /// The role and host required of `identity`, if any.
     pub own: Option<Own>,
-    /// Revoked certificates; looked at by serial number.
+    /// A revocation list. Only serial numbers are compared.
     pub revoked: Option<PathBuf>,
-    /// Whom it trusts.
     pub roots: Roots,
-    /// Which of the certificates.
     pub allowed: Allowed,
-    /// Protocols to offer (ALPN), in order of preference; none is no offer.
+    /// The ALPN protocols to offer, in order of preference; may be empty.
     pub protocols: Vec<String>,
     /// Suites for TLS 1.2.
     pub suites: Suites,
-    /// Oldest version.
     pub min: Version,
-    /// Newest version; none is the newest there is.
+    /// `None` means the newest supported version.
     pub max: Option<Version>,
 }
 
 impl ClientSettings {
-    /// Shows `identity` and trusts `roots`; all else is left to defaults.
+    /// Creates settings with defaults for everything but `identity` and `roots`.
     #[must_use]
     pub fn new(identity: Option<CertificateFiles>, roots: Roots) -> Self {
         Self {
@@ -143,7 +135,7 @@ impl ClientSettings {
 }
 
 impl ServerSettings {
-    /// Mutual TLS: shows `identity`, lets in what `authorities` have signed.
+    /// Creates settings for mutual TLS that accept any client certificate signed by `authorities`.
     #[must_use]
     pub fn mutual(identity: CertificateFiles, authorities: PathBuf) -> Self {
         let clients = Clients::Certified {
@@ -157,17 +149,17 @@ impl ServerSettings {
     }
 }
 
-/// Suites of TLS 1.2 that were asked for; made by [`Suites::parse`].
+/// The requested TLS 1.2 cipher suites. Created by [`Suites::parse`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Suites {
-    /// In order of preference; empty is all.
+    /// In order of preference. Empty enables all suites.
     pub(crate) chosen: Vec<CipherSuite>,
-    /// Asked for and not offered.
+    /// Requested but unsupported.
     pub(crate) left_out: Vec<String>,
 }
 
 impl Suites {
-    /// Names that were asked for and are not offered.
+    /// Returns the requested suites that are not supported.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         &self.left_out
@@ -177,18 +169,16 @@ impl Suites {
 /// A version of TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Version {
-    /// 1.2
     #[default]
     Tls12,
-    /// 1.3
     Tls13,
 }
 
 impl Version {
-    /// Reads `TLS1.2` or `TLS1.3`; an empty text is none.
+    /// Parses `TLS1.2` or `TLS1.3`. Returns `None` for an empty string.
     ///
     /// # Errors
-    /// In etcd's words.
+    /// Fails with etcd's message for any other text.
     pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),

@@ -1,4 +1,4 @@
-//! Tests of the whole: real files, real handshakes over loopback.
+//! Fixtures for tests with real files and real handshakes over loopback.
 
 mod fallback;
 mod files;
@@ -28,7 +28,7 @@ use crate::{
     *,
 };
 
-/// A folder with an authority and what it issued.
+/// A directory with a CA and the certificates that it issued.
 struct Pki {
     folder: TempDir,
     authority: Authority,
@@ -41,7 +41,7 @@ fn now() -> SystemTime {
 #[expect(clippy::disallowed_methods, reason = "a test's file need not be durable")]
 fn put(file: &Path, text: &str) {
     use std::os::unix::fs::PermissionsExt;
-    // A new file, as a tool would put it in place.
+    // Replace the file by renaming, as deployment tools do.
     let draft = file.with_extension("new");
     fs::write(&draft, text).unwrap();
     fs::set_permissions(&draft, fs::Permissions::from_mode(0o600)).unwrap();
@@ -105,7 +105,8 @@ impl Pki {
     }
 }
 
-/// One connection of `client` to `server` as `host`: what each end says, having sent a byte each way.
+/// Connects `client` to `server` and sends a byte each way. Returns the chain or error seen by the
+/// server and by the client.
 async fn meet(
     server: &ServerTls,
     client: &ClientTls,

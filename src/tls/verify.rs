@@ -1,4 +1,5 @@
-//! Verification of the other end: its chain (`chain`), its host name, and then etcd's lists of allowed names.
+//! The rustls verifiers. They check the other side's chain (`chain`), its host name and etcd's
+//! lists of allowed names.
 
 use std::{
     fmt, io,
@@ -30,12 +31,12 @@ use crate::{
     settings::{Allowed, Own},
 };
 
-/// In etcd's words.
+/// The text is etcd's.
 #[derive(Debug, thiserror::Error)]
 #[error("client certificate authentication failed")]
 struct NotAllowed;
 
-/// In Go's words.
+/// The text is Go's.
 #[derive(Debug, thiserror::Error)]
 #[error("x509: certificate is not valid for any names, but wanted to match {0}")]
 struct NoNames(String);
@@ -66,9 +67,9 @@ fn verify_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), E
     verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
 }
 
-/// A failed handshake with its reason in words: rustls shows those of ours as they are in memory, and what the other end
-/// complains about stands in Go's words, which people search logs for.
-pub(crate) fn in_words(error: io::Error) -> io::Error {
+/// Rewrites a handshake error for operators. rustls prints custom errors in `Debug` form, and
+/// operators search logs for Go's wording of TLS alerts.
+pub(crate) fn explain(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let words = match inner {
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.0.to_string(),
@@ -77,14 +78,14 @@ pub(crate) fn in_words(error: io::Error) -> io::Error {
             None => return error,
         },
         Some(Error::AlertReceived(alert)) => {
-            format!("remote error: tls: {}", alert_in_words(*alert))
+            format!("remote error: tls: {}", describe_alert(*alert))
         }
         _ => return error,
     };
     io::Error::new(error.kind(), words)
 }
 
-/// Go's words for a certificate outside its validity period; none for another error.
+/// Returns Go's message for a certificate outside its validity period, or `None` for other errors.
 pub(crate) fn untimely(error: &CertificateError) -> Option<String> {
     let (now, relation, limit) = match *error {
         CertificateError::ExpiredContext { time, not_after } => (time, "after", not_after),
@@ -99,7 +100,7 @@ pub(crate) fn untimely(error: &CertificateError) -> Option<String> {
     ))
 }
 
-fn alert_in_words(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::BadCertificate => "bad certificate",
         AlertDescription::UnsupportedCertificate => "unsupported certificate",
@@ -121,7 +122,7 @@ pub(crate) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Er
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }
 
-/// Lets in who has a certificate of the roots that is allowed.
+/// Returns a verifier that accepts client certificates that chain to `roots` and satisfy `allowed`.
 pub(crate) fn clients(
     roots: Bundle,
     allowed: Allowed,
@@ -135,7 +136,7 @@ pub(crate) fn clients(
 
 struct Clients {
     roots: Bundle,
-    /// Those of `roots`, by which a client chooses its certificate.
+    /// The subjects of `roots`, which a client uses to select its certificate.
     subjects: Vec<DistinguishedName>,
     leaves: Leaves,
     allowed: Allowed,
@@ -190,8 +191,9 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-/// Accepts a listener that has a certificate of the roots for the dialled name, and that is allowed. Without roots
-/// every certificate is accepted; that its holder has its key is verified all the same.
+/// Returns a verifier that accepts server certificates that chain to `roots`, match the dialled
+/// name and satisfy `allowed`. Without `roots`, the chain and name are not checked, but the server
+/// must still prove that it holds the key.
 pub(crate) fn servers(
     roots: Option<Bundle>,
     allowed: Allowed,

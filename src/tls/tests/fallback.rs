@@ -103,25 +103,25 @@ fn sign_version_1(fields: &[&[u8]], key: &KeyPair) -> String {
 }
 
 impl Pair {
-    /// Puts another certificate after its own, as a chain or a bundle.
+    /// Appends another certificate to this one's file, forming a chain or a bundle.
     fn followed_by(self, next: &Self) -> Self {
         put(&self.files.certificate, &format!("{}{}", self.pem, next.pem));
         self
     }
 
-    /// A listener that shows and trusts this certificate.
+    /// Returns server settings that present and trust this certificate.
     fn listener(&self) -> ServerSettings {
         ServerSettings::mutual(self.files.clone(), self.files.certificate.clone())
     }
 
-    /// A dialer that shows this certificate and trusts anyone.
+    /// Returns a client that presents this certificate and trusts any server.
     fn dialer(&self, version: Version) -> ClientTls {
         let settings = ClientSettings::new(Some(self.files.clone()), Roots::Anyone);
         ClientTls::new(ClientSettings { min: version, max: Some(version), ..settings }).unwrap()
     }
 }
 
-/// Asserts what a listener says of a client, in both versions of TLS.
+/// Asserts the server's verdict on a client certificate, in both TLS versions.
 async fn as_client(leaf: &Pair, listener: ServerSettings, expected: Result<(), &str>) {
     let server = ServerTls::new(listener).unwrap();
     for version in VERSIONS {
@@ -129,7 +129,7 @@ async fn as_client(leaf: &Pair, listener: ServerSettings, expected: Result<(), &
     }
 }
 
-/// Asserts what a dialer says of a server, in both versions of TLS.
+/// Asserts the client's verdict on a server certificate, in both TLS versions.
 async fn as_server(leaf: &Pair, trusted: &Pair, expected: Result<(), &str>) {
     let roots = Roots::File(trusted.files.certificate.clone());
     let client = ClientTls::new(ClientSettings::new(None, roots)).unwrap();
@@ -153,7 +153,8 @@ fn assert_outcome<T>(found: Result<T, impl ToString>, expected: Result<(), &str>
     }
 }
 
-/// Shows `leaf` and signs with the key of `holder`, first as client and then as server, past the checks of own files.
+/// Presents `leaf` but signs with the key of `holder`, as client and as server. Bypasses the local
+/// check that the key matches.
 async fn assert_handshakes_fail(leaf: &Pair, holder: &Pair, trusted: &Pair, reason: &str) {
     let holder = Identity::load(&holder.files, &provider::provider(&Suites::default())).unwrap();
     let chain = pem::certificates(&leaf.files.certificate).unwrap();

@@ -1,9 +1,9 @@
-//! Who is let in, and who is not.
+//! Tests of which connections are accepted and rejected.
 
 use super::*;
 
 #[tokio::test]
-async fn both_ends_with_certificates_of_one_authority_meet() {
+async fn certificates_from_one_ca_complete_a_mutual_handshake() {
     let pki = Pki::new();
     let server = pki.server();
     let identity = pki.issue("alice", &[], Purpose::Person(Role::Operator));
@@ -14,7 +14,7 @@ async fn both_ends_with_certificates_of_one_authority_meet() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_or_with_a_foreign_or_expired_one_nobody_is_let_in() {
+async fn a_missing_foreign_or_expired_certificate_is_rejected() {
     let (pki, foreign) = (Pki::new(), Pki::named("foreign"));
     let server = pki.server();
     let stranger = foreign.issue("stranger", &[], Purpose::Client);
@@ -33,7 +33,7 @@ async fn without_a_certificate_or_with_a_foreign_or_expired_one_nobody_is_let_in
 }
 
 #[tokio::test]
-async fn only_listed_names_and_hosts_are_let_in() {
+async fn only_allowed_names_and_hosts_are_accepted() {
     let pki = Pki::new();
     let identity = pki.issue("n", &["127.0.0.1"], Purpose::Server);
     let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
@@ -62,7 +62,7 @@ async fn only_listed_names_and_hosts_are_let_in() {
 }
 
 #[tokio::test]
-async fn a_dialer_wants_the_name_and_the_authority_and_the_allowed_name() {
+async fn a_client_checks_the_host_name_ca_and_allowed_names() {
     let (pki, foreign) = (Pki::new(), Pki::named("foreign"));
     let server = pki.server();
     let identity = pki.issue("c", &[], Purpose::Client);
@@ -122,7 +122,7 @@ async fn a_revoked_certificate_is_refused_and_the_list_is_read_again() {
     assert!(refused.starts_with("transport: certificate serial"), "{refused}");
     let chain = pem::certificates(&pki.path("r.pem")).unwrap();
     assert!(server.still_admits(&chain).is_err(), "an open connection with it is closed");
-    // A dialer takes no revoked listener either.
+    // A client also rejects a revoked server.
     let shown = pem::certificates(&pki.path("n.pem")).unwrap();
     let serial = authority::inspect(&pki.path("n.pem")).unwrap()[0].serial.clone();
     let mut settings = ClientSettings::new(None, Roots::File(pki.bundle()));
@@ -137,7 +137,7 @@ async fn a_revoked_certificate_is_refused_and_the_list_is_read_again() {
 }
 
 #[tokio::test]
-async fn versions_and_suites_are_kept_to() {
+async fn configured_versions_and_suites_are_enforced() {
     let pki = Pki::new();
     let identity = pki.issue("n", &["127.0.0.1"], Purpose::Server);
     let mut settings = ServerSettings::mutual(identity.clone(), pki.bundle());
@@ -150,7 +150,7 @@ async fn versions_and_suites_are_kept_to() {
     meet(&pki.server(), &ClientTls::new(old).unwrap(), "127.0.0.1").await.0.unwrap();
 }
 
-/// etcd's own `--auto-tls` makes keys on P-521: such a certificate must be shown and verified.
+/// etcd's `--auto-tls` generates P-521 keys, so these must work on both sides.
 #[tokio::test]
 async fn keys_that_etcd_generates_itself_are_served() {
     let pki = Pki::new();
@@ -175,7 +175,7 @@ async fn keys_that_etcd_generates_itself_are_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handshake_that_never_comes_ends() {
+async fn a_stalled_handshake_times_out() {
     let pki = Pki::new();
     let server = pki.server();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -186,7 +186,7 @@ async fn a_handshake_that_never_comes_ends() {
 }
 
 #[tokio::test]
-async fn hosts_that_fall_silent_are_asked_after() {
+async fn accepted_connections_use_tcp_keepalive() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (io, from) = listener.accept().await.unwrap();

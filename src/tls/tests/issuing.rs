@@ -1,4 +1,4 @@
-//! The manager's authority.
+//! Tests of the manager's CA.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::authority::{BUNDLE_FILE, KEY_FILE};
 
 #[test]
-fn an_authority_is_kept_for_its_owner_alone_and_found_again() {
+fn a_ca_is_saved_privately_and_loaded_again() {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().join("pki");
     let authority = Authority::create("c1", now()).unwrap();
@@ -47,7 +47,7 @@ fn roles_hosts_names_and_times_are_in_the_certificate() {
 }
 
 #[test]
-fn an_unclear_role_is_none() {
+fn an_ambiguous_role_is_ignored() {
     let certificate = |uris: &[&str]| {
         let pki = Pki::new();
         let files = pki.issue("x", &[], Purpose::Peer);
@@ -63,7 +63,7 @@ fn an_unclear_role_is_none() {
 }
 
 #[tokio::test]
-async fn during_a_rotation_certificates_of_both_authorities_are_let_in() {
+async fn both_cas_are_trusted_during_a_rotation() {
     let mut pki = Pki::new();
     let server = pki.server();
     let old = pki.client(Some(pki.issue("old", &[], Purpose::Client)));
@@ -73,7 +73,7 @@ async fn during_a_rotation_certificates_of_both_authorities_are_let_in() {
     let new = pki.client(Some(pki.issue("new", &[], Purpose::Client)));
     meet(&server, &old, "127.0.0.1").await.0.unwrap();
     meet(&server, &new, "127.0.0.1").await.0.unwrap();
-    // The last step, once the server shows a certificate of the new authority.
+    // Finish the rotation once the server presents a certificate from the new CA.
     pki.issue("server", &["127.0.0.1"], Purpose::Server);
     pki.authority.drop_older();
     put(&pki.bundle(), &pki.authority.bundle());

@@ -1,4 +1,4 @@
-//! New files are taken without a restart; unusable ones change nothing.
+//! Tests that changed files are reloaded, and that invalid ones are ignored.
 
 use super::*;
 
@@ -28,7 +28,7 @@ async fn a_new_bundle_is_trusted_by_listeners_and_dialers() {
 }
 
 #[tokio::test]
-async fn a_broken_new_file_keeps_the_old_one_in_use_until_it_is_mended() {
+async fn an_invalid_new_file_is_ignored_until_it_is_fixed() {
     let pki = Pki::new();
     let server = pki.server();
     let client = pki.client(Some(pki.issue("c", &[], Purpose::Client)));
@@ -51,7 +51,7 @@ async fn a_broken_new_file_keeps_the_old_one_in_use_until_it_is_mended() {
     assert_eq!(shown().await, first, "one that has expired");
     put(&pki.path("server.pem"), &kept[0]);
     put(&pki.path("server-key.pem"), &kept[1]);
-    // A pair is put in place one file after the other.
+    // The two files of a pair are replaced one at a time.
     let next = pki.issue("next", &["127.0.0.1"], Purpose::Server);
     put(&pki.path("server.pem"), &fs::read_to_string(&next.certificate).unwrap());
     assert_eq!(shown().await, first, "half of a pair");
@@ -59,7 +59,7 @@ async fn a_broken_new_file_keeps_the_old_one_in_use_until_it_is_mended() {
     assert_ne!(shown().await, first);
 }
 
-/// Otherwise a client that is trusted no more could come back by its session.
+/// Otherwise a client that is no longer trusted could resume its session.
 #[tokio::test]
 async fn no_session_is_resumed() {
     let pki = Pki::new();
@@ -69,7 +69,7 @@ async fn no_session_is_resumed() {
 }
 
 #[tokio::test]
-async fn a_new_certificate_of_somebody_else_is_not_taken() {
+async fn a_certificate_for_another_host_or_role_is_not_reloaded() {
     let pki = Pki::new();
     let issue = |name: &str, purpose| pki.issue(name, &["127.0.0.1"], purpose);
     let own = Own { role: Role::Agent, host: "h1".to_owned() };
@@ -81,7 +81,7 @@ async fn a_new_certificate_of_somebody_else_is_not_taken() {
     let shown = async || meet(&server, &client, "127.0.0.1").await.1.unwrap()[0].serial.clone();
     let first = shown().await;
     assert_eq!(server.fault(), None);
-    // The same names and authority: only the host, or the role, is another's.
+    // Same names and CA, but a different host or role.
     for purpose in [Purpose::Agent("h2".to_owned()), Purpose::Peer] {
         issue("own", purpose);
         assert_eq!(shown().await, first);
@@ -100,7 +100,7 @@ async fn a_new_certificate_of_somebody_else_is_not_taken() {
 }
 
 #[tokio::test]
-async fn open_connections_are_judged_by_the_files_as_they_are_now() {
+async fn open_connections_are_verified_against_the_current_files() {
     let (pki, other) = (Pki::new(), Pki::named("foreign"));
     let server = pki.server();
     let files = pki.issue("c", &[], Purpose::Client);

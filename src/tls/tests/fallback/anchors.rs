@@ -69,7 +69,7 @@ async fn an_intermediate_does_not_outlive_its_root() {
 }
 
 #[tokio::test]
-async fn a_renewed_authority_issues_beside_its_expired_copy_if_it_has_the_same_key() {
+async fn a_renewed_ca_with_the_same_key_works_alongside_its_expired_copy() {
     for kind in LEAVES {
         let old = draft(Kind::CaTrue, "root").with(expired).sign(None);
         let leaf = draft(kind, "leaf").sign(Some(&old));
