@@ -1,5 +1,6 @@
-//! The table of etcd's flags as of 3.5.21: name, type, default, and which versions know them. By it a command line, variables
-//! and a configuration file are read, and a spec's flags are checked.
+//! etcd's flags as of 3.5.21, with their types, defaults and versions. The table drives the parsing
+//! of command lines, environment variables and configuration files, and the validation of flags in
+//! a spec.
 
 mod arguments;
 mod file;
@@ -19,19 +20,20 @@ pub use value::{
 };
 pub use variables::read_variables;
 
-/// A variable of `etcd-node` that is no flag of etcd: the id of a cluster that is formed only to have a backup restored into it, and
-/// whose members serve no keys. The restored cluster has another id, so a node serves that even if it is started with its old environment.
+/// An `etcd-node` environment variable with no etcd equivalent. It holds the ID of a cluster that
+/// was formed only to receive a restore; members of that cluster serve no keys. The restored
+/// cluster has a new ID, so a node serves it even with its old environment.
 pub const AWAITS_RESTORE: &str = "EM_AWAITS_RESTORE";
 
-/// Another one: how much memory may be held for all clients together.
+/// An `etcd-node` environment variable that limits the memory held for all clients together.
 pub const CLIENT_MEMORY: &str = "EM_CLIENT_MEMORY_MIB";
 
-/// The value of [`CLIENT_MEMORY`] in bytes.
+/// Parses the value of [`CLIENT_MEMORY`] into bytes.
 ///
 /// # Errors
-/// What to give instead.
+/// Returns a description of the valid values.
 pub fn parse_client_memory(value: &str) -> Result<usize, &'static str> {
-    // Less would not hold a few requests of the largest size.
+    // A smaller limit would not hold a few requests of the maximum size.
     let mib = value.trim().parse::<usize>().ok().filter(|mib| *mib >= 32);
     mib.and_then(|mib| mib.checked_mul(1024 * 1024))
         .ok_or("give a whole number of MiB, 32 at least")
@@ -42,41 +44,37 @@ pub fn parse_client_memory(value: &str) -> Result<usize, &'static str> {
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
-    /// What its value must look like.
     pub kind: Kind,
-    /// The value that 3.5 takes where none is given, as it would be written on a command line.
+    /// The default in etcd 3.5, in command-line syntax.
     pub default: &'static str,
-    /// The versions that know it.
+    /// The etcd versions that have the flag.
     pub since: Since,
-    /// Where it stands in the help.
+    /// The flag's section in the help.
     pub section: Section,
-    /// What it does, in one line.
+    /// A one-line description.
     pub help: &'static str,
 }
 
-/// What a flag's value must look like.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// `true` or `false`, or nothing at all for true.
+    /// `true` or `false`. A flag without a value is true.
     Bool,
     /// A whole number from `min` to `max`.
     Integer {
-        /// Smallest legal value.
         min: i64,
-        /// Largest legal value.
         max: i64,
     },
-    /// A duration as Go writes it: `100ms`, `1h30m`; a bare `0` is one too.
+    /// A Go duration such as `100ms`, `1h30m` or `0`.
     Duration,
-    /// Any text.
     Text,
-    /// A path of a file or folder; empty where none is meant.
+    /// The path of a file or directory; may be empty.
     Path,
-    /// URLs with scheme and port and nothing behind it, separated by commas; empty if none.
+    /// Comma-separated URLs with a scheme and port but no path; may be empty.
     Urls,
     /// `name=URL` pairs separated by commas.
     Members,
-    /// Texts separated by commas.
+    /// Comma-separated strings.
     List,
     /// A number (of hours or revisions) or a duration.
     Retention,
@@ -84,44 +82,33 @@ pub enum Kind {
     OneOf(&'static [&'static str]),
 }
 
-/// Which versions know a flag.
+/// The etcd versions that have a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Since {
-    /// Whether 3.4.23 does.
+    /// Whether 3.4.23 has it.
     pub v3_4: bool,
-    /// The first patch level of 3.5 that does.
+    /// The first 3.5 patch release that has it.
     pub v3_5_patch: u8,
 }
 
 /// The sections of etcd's help, in its order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Section {
-    /// The member itself.
     Member,
-    /// Its cluster.
     Clustering,
-    /// TLS and HTTP access.
     Security,
-    /// Users and tokens.
     Auth,
-    /// Metrics and profiles.
     Monitoring,
-    /// Its log.
     Logging,
-    /// Tracing.
     Tracing,
-    /// The old proxy mode.
     Proxy,
-    /// Not yet settled upstream.
     Experimental,
-    /// Dangerous.
     Unsafe,
-    /// About the program itself.
     Program,
 }
 
 impl Section {
-    /// The heading.
+    /// Returns the section's heading.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -141,13 +128,13 @@ impl Section {
 }
 
 impl Flag {
-    /// The environment variable that stands for it: `ETCD_DATA_DIR` for `data-dir`.
+    /// Returns the flag's environment variable, for example `ETCD_DATA_DIR` for `data-dir`.
     #[must_use]
     pub fn environment_name(&self) -> String {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// The value that a version of etcd takes where none is given.
+    /// Returns the flag's default in the given etcd version.
     #[must_use]
     pub fn default_of(&self, version: &str) -> &'static str {
         match self.name {
@@ -157,7 +144,7 @@ impl Flag {
         }
     }
 
-    /// Whether two legal values of it mean the same.
+    /// Whether two valid values of this flag are equivalent.
     #[must_use]
     pub fn is_same(&self, one: &str, other: &str) -> bool {
         match self.kind {
@@ -182,46 +169,46 @@ impl Flag {
         }
     }
 
-    /// Checks a value by the flag's kind.
+    /// Validates a value against the flag's type.
     ///
     /// # Errors
-    /// What is wrong with the value; the text stands well after `invalid value "..": `.
+    /// Returns a reason that reads well after `invalid value "..": `.
     pub fn validate(&self, value: &str) -> Result<(), InvalidValue> {
         value::check(self.kind, value)
     }
 }
 
-/// Why settings cannot be used. Nothing was touched.
+/// An error in the command line, environment or configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The reason, in etcd's words where it has some.
+    /// The message, using etcd's text where one exists.
     pub text: String,
-    /// Exit status: 2 for a command line that cannot be read, 1 for settings that cannot be used.
+    /// The exit status: 2 for a usage error, 1 for invalid settings.
     pub exit: u8,
 }
 
 impl Refusal {
-    /// A command line that cannot be read.
+    /// Creates a usage error (exit status 2).
     #[must_use]
     pub const fn usage(text: String) -> Self {
         Self { text, exit: 2 }
     }
 
-    /// Settings that cannot be used.
+    /// Creates an error for invalid settings (exit status 1).
     #[must_use]
     pub const fn invalid(text: String) -> Self {
         Self { text, exit: 1 }
     }
 }
 
-/// The flag of that name (without dashes).
+/// Looks up a flag by its name without leading dashes.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
     ALL.iter().find(|flag| flag.name == name)
 }
 
-/// The known flag that a misspelt one was probably meant to be; none if nothing is near.
+/// Suggests the flag closest to a misspelt name, if any is close.
 #[must_use]
 pub fn nearest(given: &str) -> Option<&'static str> {
     let given = given.trim_start_matches('-').to_lowercase().replace('_', "-");

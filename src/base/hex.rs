@@ -1,6 +1,6 @@
-//! Digests as people read them.
+//! Hexadecimal encoding.
 
-/// Two small letters a byte.
+/// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

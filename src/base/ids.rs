@@ -1,4 +1,4 @@
-//! Identifiers and positions as newtypes, so that two of them cannot be swapped unseen.
+//! Newtypes for identifiers and log positions, so that the compiler catches mix-ups.
 
 use std::{fmt, num::ParseIntError, str::FromStr};
 
@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an id: one to sixteen hexadecimal digits are")]
 pub struct ParseIdError {
-    /// What was given.
     pub text: String,
     #[source]
     source: ParseIntError,
@@ -17,20 +16,18 @@ pub struct ParseIdError {
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        ///
-        /// In files and messages it stands as it prints: hexadecimal digits in a string.
+        /// Serialized as a string of hexadecimal digits.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
         pub struct $name(u64);
 
         impl $name {
-            /// Wraps the number.
             #[must_use]
             pub const fn new(id: u64) -> Self {
                 Self(id)
             }
 
-            /// The number, as it stands in protobuf messages.
+            /// Returns the raw number, as used in protobuf messages.
             #[must_use]
             pub const fn get(self) -> u64 {
                 self.0
@@ -91,8 +88,7 @@ macro_rules! hex_id {
 macro_rules! position {
     ($(#[$doc:meta])* $name:ident, $inner:ty) => {
         $(#[$doc])*
-        ///
-        /// In files and messages it stands as a number.
+        /// Serialized as a number.
         #[derive(
             Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
         )]
@@ -100,13 +96,12 @@ macro_rules! position {
         pub struct $name($inner);
 
         impl $name {
-            /// Wraps the number.
             #[must_use]
             pub const fn new(number: $inner) -> Self {
                 Self(number)
             }
 
-            /// The number, as it stands in protobuf messages.
+            /// Returns the raw number, as used in protobuf messages.
             #[must_use]
             pub const fn get(self) -> $inner {
                 self.0
@@ -128,11 +123,11 @@ macro_rules! position {
 }
 
 hex_id!(
-    /// A raft member. Zero is no member.
+    /// The ID of a raft member. Zero means none.
     MemberId
 );
 hex_id!(
-    /// An etcd cluster: hash of its bootstrap members.
+    /// The ID of an etcd cluster: a hash of its bootstrap members.
     ClusterId
 );
 position!(
@@ -151,13 +146,14 @@ position!(
     i64
 );
 position!(
-    /// A generation of a cluster's lineage; each recovery takes a higher one.
+    /// The number of a cluster generation. Each recovery uses a higher one.
     Epoch,
     u64
 );
 
 impl Revision {
-    /// The revision in a key of etcd's bucket `key`: `MAIN_SUB`, 8 bytes each, and one more letter of a deletion.
+    /// Extracts the main revision from a key in etcd's `key` bucket. The format is `MAIN_SUB` with
+    /// 8 bytes each, plus one marker byte for a deletion.
     #[must_use]
     pub fn of_row(key: &[u8]) -> Option<Self> {
         let (main, rest) = key.split_first_chunk()?;

@@ -1,4 +1,8 @@
-//! What every other crate shares: identifiers, the clock, limits, error chains and the table of etcd's flags. No IO.
+//! Basic types shared by every other crate: identifiers such as [`MemberId`] and [`Revision`], the
+//! [`Clock`], size [`limits`], formatting helpers such as [`ErrorChain`], and the table and parsers
+//! of etcd's [`flags`].
+//!
+//! The crate does no file or network I/O and starts no threads or tasks.
 
 mod clock;
 mod error;

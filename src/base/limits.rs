@@ -1,12 +1,12 @@
-//! The limits of the product in one place: queues, messages, retries, files. Units are in the names.
+//! Size limits for queues, messages and files.
 
 /// Largest client request etcd accepts by default (`--max-request-bytes`).
 pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
-/// What gRPC allows on top of a request for its framing.
+/// The allowance for gRPC framing on top of a request.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 /// A proposal is refused with "too many requests" when this many committed entries wait to be applied.
 pub const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
-/// Most entries' bytes in one raft append message.
+/// The maximum size of the entries in one raft append message.
 pub const APPEND_BYTES_MAX: u64 = 1024 * 1024;
 /// Append messages in flight to one follower.
 pub const APPENDS_INFLIGHT_MAX: usize = 512;
@@ -22,14 +22,15 @@ pub const PEER_MESSAGE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
 /// Default space quota of the backend.
 pub const QUOTA_BACKEND_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
-/// Largest gRPC answer, as in etcd (2^31 - 1).
+/// The largest gRPC response, as in etcd (2^31 - 1).
 pub const GRPC_SEND_BYTES_MAX: usize = 2_147_483_647;
-/// Bytes of proposed and uncommitted entries above which a leader refuses more.
+/// A leader rejects proposals while its uncommitted entries exceed this size.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Bytes of committed entries handed to the apply thread at a time.
 pub const COMMITTED_BYTES_PER_BATCH_MAX: u64 = 16 * 1024 * 1024;
-/// Replies waiting on one watch stream; beyond this its watchers fall behind and read the history later.
+/// Responses queued on one watch stream. Beyond this, its watchers fall behind and catch up from
+/// the history.
 pub const WATCH_OUTBOX_BYTES: usize = 1024 * 1024;
-/// How many log entries a node reserves ahead of its acknowledgements: the most that a recovery without its log must fear
-/// to have lost.
+/// Log entries that a node reserves ahead of its acknowledgements. This bounds the possible loss in
+/// a recovery that lacks the node's log.
 pub const RESERVED_ENTRIES: u64 = 10_000;

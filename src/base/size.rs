@@ -1,6 +1,6 @@
-//! Sizes as people read them.
+//! Human-readable byte sizes.
 
-/// `20.5 MiB`
+/// Formats a size with a binary unit, for example `20.5 MiB`.
 #[must_use]
 pub fn shown_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_well() {
+    fn sizes_use_binary_units() {
         assert_eq!(shown_bytes(1023), "1023 B");
         assert_eq!(shown_bytes(20_480), "20.0 KiB");
         assert_eq!(shown_bytes(1_572_864), "1.5 MiB");

@@ -1,6 +1,6 @@
-//! Rows as a table for people.
+//! Plain-text tables.
 
-/// Each column is as wide as its widest cell; a line ends with its last letter.
+/// Formats rows as left-aligned columns, without trailing spaces.
 #[must_use]
 pub fn table(rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = Vec::new();

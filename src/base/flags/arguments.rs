@@ -3,21 +3,20 @@
 
 use crate::flags::{Flag, Given, IGNORED, Kind, Refusal, find};
 
-/// What the command line asks for.
+/// A parsed command line.
 #[derive(Debug)]
 pub struct Arguments {
-    /// The flags.
     pub given: Given,
-    /// Whether it asks for help; then nothing behind that was read.
+    /// Whether help was requested. Arguments after that flag are not parsed.
     pub help: bool,
-    /// Flags of old that were accepted and mean nothing.
+    /// Obsolete flags that were accepted and ignored.
     pub ignored: Vec<String>,
 }
 
-/// Reads all arguments (without the program's name).
+/// Parses the arguments, excluding the program name.
 ///
 /// # Errors
-/// As Go words them; status 2, or 1 for what stands after the flags.
+/// Returns Go's message, with exit status 2 for usage errors and 1 for positional arguments.
 pub fn read_arguments(arguments: &[String]) -> Result<Arguments, Refusal> {
     let mut read = Arguments { given: Given::default(), help: false, ignored: Vec::new() };
     let mut rest = arguments.iter();
@@ -55,7 +54,7 @@ pub fn read_arguments(arguments: &[String]) -> Result<Arguments, Refusal> {
     Ok(read)
 }
 
-/// The argument without its dashes; nothing if it is no flag.
+/// Strips the leading dashes. Returns `None` if the argument is not a flag.
 fn bare(argument: &str) -> Result<Option<&str>, Refusal> {
     let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
         return Ok(None);
@@ -74,7 +73,7 @@ fn check(flag: &Flag, value: &str) -> Result<(), Refusal> {
         Kind::Bool => {
             Refusal::usage(format!("invalid boolean value {value:?} for -{name}: parse error"))
         }
-        // etcd reads these only after the command line, and then ends with status 1.
+        // etcd validates these after parsing the command line, and exits with status 1.
         Kind::Members => Refusal::invalid(format!("error setting up initial cluster: {error}")),
         Kind::Retention => Refusal::invalid(format!("error parsing CompactionRetention: {error}")),
         _ if name == "auto-compaction-mode" => {
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_go_refuses_is_refused_in_its_words() {
+    fn invalid_arguments_fail_with_gos_messages() {
         for (arguments, exit, text) in [
             (&["--nope"][..], 2, "flag provided but not defined: -nope"),
             (&["--name"], 2, "flag needs an argument: -name"),

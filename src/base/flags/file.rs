@@ -1,5 +1,5 @@
-//! Reads `--config-file`: YAML whose keys are flag names, with TLS settings nested. Where such a
-//! file is given, etcd looks at no flag and no variable.
+//! Parses `--config-file`: YAML whose keys are flag names, with nested TLS settings. With this
+//! file, etcd ignores all flags and environment variables.
 
 use serde_yaml_ng::Value;
 
@@ -21,14 +21,14 @@ const SECURITY: &[(&str, &str, &str)] = &[
     ("trusted-ca-file", "trusted-ca-file", "peer-trusted-ca-file"),
     ("auto-tls", "auto-tls", "peer-auto-tls"),
     ("allowed-hostname", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
-    // etcd has the key for clients too, without a flag of that meaning.
+    // etcd accepts this key for clients too, but has no corresponding flag.
     ("allowed-cn", CLIENT_ALLOWED_CN, "peer-cert-allowed-cn"),
 ];
 
-/// The settings of a file's text, and what is to be logged.
+/// Parses a configuration file, and returns the settings and warnings to log.
 ///
 /// # Errors
-/// It is not YAML, or a value is not legal.
+/// Fails on invalid YAML or an invalid value.
 pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
     let document = yaml::parse(text)
         .map_err(|error| Refusal::invalid(format!("error converting YAML to JSON: {error}")))?;
@@ -117,7 +117,7 @@ impl Reader {
                 text = digits;
             }
         }
-        // An empty text is what Go takes for a key that is not there.
+        // Go treats an empty string like a missing key.
         if text.is_empty() {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl Reader {
     }
 }
 
-/// A plain value or a list of such, as it would stand on a command line.
+/// Converts a scalar or a list of scalars to command-line syntax.
 fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::Null => Some(String::new()),
@@ -190,7 +190,7 @@ client-transport-security:
     }
 
     #[test]
-    fn the_spellings_that_go_takes_mean_the_same() {
+    fn yaml_spellings_accepted_by_go_are_equivalent() {
         for text in [
             "\u{feff}snapshot-count: 5000\r\npre-vote: False\r\n",
             "snapshot-count: 5_000\npre-vote: no",

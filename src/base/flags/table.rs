@@ -1,5 +1,5 @@
-//! The rows of the flag table, by section. Facts: etcd's own flag definitions of 3.4.23, 3.5.1 and
-//! 3.5.21; helps are our words.
+//! The flag table, by section. Names, types and defaults come from etcd 3.4.23, 3.5.1 and 3.5.21;
+//! the help texts are ours.
 
 use super::{Flag, Kind, Section, Since};
 
@@ -281,7 +281,7 @@ table! {
     }
 }
 
-/// Flags of etcd 0.4 that still are accepted, with a warning, and mean nothing.
+/// Flags of etcd 0.4 that are still accepted, but ignored with a warning.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",

@@ -1,11 +1,11 @@
-//! The flag table against itself and against Go's reading of values.
+//! Tests that the flag table is consistent and that values are parsed as in Go.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use super::*;
 
 #[test]
-fn every_default_is_a_legal_value_and_every_name_stands_once() {
+fn defaults_are_valid_and_names_are_unique() {
     let mut names = BTreeSet::new();
     for flag in ALL {
         assert!(names.insert(flag.name), "{} stands twice", flag.name);
@@ -95,7 +95,7 @@ fn an_initial_cluster_is_pairs_of_name_and_url() {
 }
 
 #[test]
-fn words_and_truth_values_are_exact() {
+fn enumerations_and_booleans_must_match_exactly() {
     let state = find("initial-cluster-state").unwrap();
     assert_eq!(state.validate("existing"), Ok(()));
     assert_eq!(state.validate("old").unwrap_err().to_string(), "must be one of new, existing");

@@ -1,14 +1,14 @@
-//! Reads flag values as Go's flag package and etcd do; what Go refuses is refused here.
+//! Parses flag values by the rules of Go's flag package and etcd.
 
 use std::time::Duration;
 
 use super::Kind;
 
-/// What is wrong with a flag's value.
+/// An invalid flag value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct InvalidValue {
-    /// For the user, without the value itself where that is short.
+    /// The message for the user. It usually omits the value, which the caller prints.
     pub reason: String,
 }
 
@@ -16,7 +16,7 @@ fn invalid<T>(reason: impl Into<String>) -> Result<T, InvalidValue> {
     Err(InvalidValue { reason: reason.into() })
 }
 
-/// Nanoseconds of Go's units, the longer name first where one begins another.
+/// Go's duration units in nanoseconds. `ms` must come before its prefix `m`.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -45,10 +45,10 @@ pub(super) fn check(kind: Kind, value: &str) -> Result<(), InvalidValue> {
     }
 }
 
-/// A truth value as Go reads it.
+/// Parses a boolean as Go does.
 ///
 /// # Errors
-/// The text is none.
+/// Fails on any other text.
 pub fn parse_bool(text: &str) -> Result<bool, InvalidValue> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -57,10 +57,10 @@ pub fn parse_bool(text: &str) -> Result<bool, InvalidValue> {
     }
 }
 
-/// A whole number within bounds: decimal, or with a prefix `0x`, `0o`, `0b` as Go has them.
+/// Parses an integer in `min..=max`. Accepts decimal and Go's prefixes `0x`, `0o` and `0b`.
 ///
 /// # Errors
-/// The text is none, or it is out of bounds.
+/// Fails if the text is not an integer or is out of range.
 pub fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64, InvalidValue> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -85,10 +85,10 @@ pub fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64, InvalidValue
     }
 }
 
-/// A duration as Go writes it, such as `1h30m` or `1.5s`; `0` is one too.
+/// Parses a Go duration such as `1h30m`, `1.5s` or `0`.
 ///
 /// # Errors
-/// The text is none, is negative, or is longer than Go can hold (292 years).
+/// Fails if the text is malformed, negative or above Go's maximum of 292 years.
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     if text == "0" || text == "+0" || text == "-0" {
         return Ok(Duration::ZERO);
@@ -119,7 +119,7 @@ fn sum_units(text: &str) -> Option<u64> {
     Some(total)
 }
 
-/// `number` (with at most one point) units of `nanos` each.
+/// Multiplies the decimal `number` by `nanos`.
 fn scale(number: &str, nanos: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
@@ -135,11 +135,11 @@ fn scale(number: &str, nanos: u64) -> Option<u64> {
     Some(total)
 }
 
-/// A retention: a bare number, or a duration. The number is returned as it is, for the mode
-/// decides whether it counts hours or revisions.
+/// Parses a retention as a bare number (inner `Ok`) or a duration (inner `Err`). The compaction
+/// mode decides whether a number means hours or revisions.
 ///
 /// # Errors
-/// The text is neither.
+/// Fails if the text is neither.
 pub fn parse_retention(text: &str) -> Result<Result<u64, Duration>, InvalidValue> {
     if let Ok(number) = parse_integer(text, 0, i64::MAX) {
         return Ok(Ok(number.unsigned_abs()));
@@ -150,10 +150,10 @@ pub fn parse_retention(text: &str) -> Result<Result<u64, Duration>, InvalidValue
     }
 }
 
-/// A URL as etcd takes it, split into scheme and address (`host:port`, or a path for `unix`).
+/// Splits an etcd URL into its scheme and address: `host:port`, or a path for `unix`.
 ///
 /// # Errors
-/// The scheme is unknown, the port is missing, or something stands behind it.
+/// Fails on an unknown scheme, a missing port or a trailing path.
 pub fn parse_url(text: &str) -> Result<(&str, &str), InvalidValue> {
     let text = text.trim();
     let Some((scheme, rest)) = text.split_once("://") else {
@@ -180,10 +180,10 @@ pub fn parse_url(text: &str) -> Result<(&str, &str), InvalidValue> {
     }
 }
 
-/// `name=URL` pairs in the order given; a name may come several times.
+/// Parses `name=URL` pairs in order. A name may repeat.
 ///
 /// # Errors
-/// A pair is malformed.
+/// Fails if a pair is malformed.
 pub fn parse_members(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
     let mut pairs = Vec::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -196,7 +196,8 @@ pub fn parse_members(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
         parse_url(url)?;
         pairs.push((name.trim(), url.trim()));
     }
-    // Variables that were not set must not make a cluster of one.
+    // A list of only commas, as left by unset shell variables, must not form a single-member
+    // cluster.
     if pairs.is_empty() && !text.is_empty() {
         return invalid("names no member");
     }

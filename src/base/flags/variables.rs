@@ -1,11 +1,12 @@
-//! Fills in what the command line left open from the environment, as etcd does.
+//! Reads flags from `ETCD_*` environment variables, as etcd does.
 
 use crate::flags::{ALL, Given, Refusal};
 
-/// Takes `ETCD_*` variables; returns what is to be logged.
+/// Adds the `ETCD_*` variables to `given`, and returns warnings to log.
 ///
 /// # Errors
-/// A bad value, or a variable of a flag that was given as well: etcd 3.5 stops then too.
+/// Fails on an invalid value. Like etcd 3.5, also fails if a variable's flag is on the command line
+/// too.
 pub fn read_variables(
     given: &mut Given,
     environment: &[(String, String)],
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_fill_what_the_command_line_left_open() {
+    fn variables_set_flags_missing_from_the_command_line() {
         let mut given = read_arguments(&["--name=a".to_owned()]).unwrap().given;
         let environment = variables(&[
             ("ETCD_DATA_DIR", "/d"),
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_beside_its_flag_or_with_a_bad_value_stops_the_start() {
+    fn a_conflicting_or_invalid_variable_is_an_error() {
         let mut given = read_arguments(&["--name=a".to_owned()]).unwrap().given;
         let refusal = read_variables(&mut given, &variables(&[("ETCD_NAME", "b")])).unwrap_err();
         assert_eq!(refusal.exit, 1);

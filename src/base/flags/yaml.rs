@@ -1,4 +1,4 @@
-//! YAML as Go's reader takes it, where the library is stricter.
+//! Parses YAML as leniently as Go's library does.
 
 use std::fmt;
 
@@ -8,11 +8,12 @@ use serde::{
 };
 use serde_yaml_ng::{Error, Mapping, Value};
 
-/// The first document, with `<<` merged and keys in lower case, for Go ignores their case. Of a key that stands twice the last value counts.
+/// Parses the first document, merging `<<` and lowercasing keys because Go ignores their case. If a
+/// key repeats, the last value wins.
 pub(super) fn parse(text: &str) -> Result<Value, Error> {
     let first =
         || serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
-    // `Value` takes no doubled key, and `Node` no tag.
+    // `Value` rejects duplicate keys, and `Node` rejects tags.
     let value = match first().map(Value::deserialize) {
         Some(Ok(value)) => value,
         _ => first().map(Node::deserialize).transpose()?.map_or(Value::Null, Node::into_value),
@@ -20,7 +21,7 @@ pub(super) fn parse(text: &str) -> Result<Value, Error> {
     normalized(value)
 }
 
-/// From the leaves up, so that what is merged may itself merge.
+/// Lowercases keys and applies merges bottom-up, so that merged mappings may contain merges.
 fn normalized(value: Value) -> Result<Value, Error> {
     match value {
         Value::Sequence(items) => items.into_iter().map(normalized).collect(),
@@ -37,7 +38,7 @@ fn normalized(value: Value) -> Result<Value, Error> {
     }
 }
 
-/// The truth values that only YAML 1.1 has.
+/// Parses the boolean spellings that only YAML 1.1 has.
 pub(super) fn truth(word: &str) -> Option<bool> {
     match word.to_ascii_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),
@@ -46,7 +47,7 @@ pub(super) fn truth(word: &str) -> Option<bool> {
     }
 }
 
-/// The digits of a whole number that is written as `10_000`, or was read from `1e4`.
+/// Returns the digits of an integer written as `10_000`, or parsed from `1e4`.
 pub(super) fn whole_number(text: &str) -> Option<String> {
     let digits = text.strip_suffix(".0").unwrap_or(text).replace('_', "");
     digits.parse::<i128>().is_ok().then_some(digits)
