@@ -1,6 +1,8 @@
-//! Folders that data lies in: how one is taken out of use without losing it (R4), and how another takes its place. Most are
-//! renamed. A mount point cannot be, nor a folder whose parent is another's; a link must go on leading somewhere, and the
-//! files of others are to stay. Such a folder stays itself, and only its content moves.
+//! Archives data directories without deleting anything (R4), and moves replacements into place.
+//!
+//! Usually the directory itself is renamed. That is not possible if it is a mount point or a
+//! symbolic link, if its parent is not writable, or if it contains unrelated files. In these cases
+//! the directory stays and only its content moves.
 
 use std::{
     fs,
@@ -15,21 +17,21 @@ use nix::{
 
 use crate::{Disk, RealDisk, folder_bytes, is_one_file_system, mounts::mount_points};
 
-/// Name of the folder that takes what is put away.
+/// The name of the directory that holds archives.
 pub const ARCHIVE: &str = "archive";
-/// More archives of one label than this are a mistake in a loop.
+/// More archives with one label than this indicate a runaway loop.
 const SAME_LABEL_MAX: u32 = 10_000;
-/// What is being put away of a folder that stays, in it.
+/// The subdirectory that collects the content of a directory while it is archived in place.
 const LEAVING: &str = ".leaving";
-/// Ends the name of a folder whose content is on its way into another.
+/// The suffix of a directory whose content is being moved into another.
 const FILLING: &str = ".filling";
 
-/// Renames `folder` (or a file) to `archive_root/label`, or `label.1`, `label.2` … if that is
-/// taken, and returns where it is now. Nothing is deleted or overwritten (R4).
+/// Renames a directory or file to `archive_root/label` and returns the new path. If the name is
+/// taken, uses `label.1`, `label.2` and so on. Nothing is deleted or overwritten (R4).
 ///
 /// # Errors
 /// `InvalidInput` if `label` is not a plain name, `CrossesDevices` if the archive is on another
-/// file system, `AlreadyExists` if all names of the label are taken; else the system's.
+/// file system, `AlreadyExists` if no name is free, or another I/O error.
 pub fn archive(
     disk: &dyn Disk,
     folder: &Path,
@@ -56,29 +58,30 @@ pub fn archive(
     Err(ErrorKind::AlreadyExists.into())
 }
 
-/// Whether something in a data dir is neither etcd's nor what was put away: the file system's own folder, a filer's
-/// snapshots, the dot files of a home directory. `.touch` is etcd's, by which it tries whether it may write there.
+/// Whether an entry of a data directory must be left in place: `lost+found`, the archive, or a dot
+/// file such as a filer's snapshots. `.touch` is an exception, because etcd creates it to test
+/// write access.
 #[must_use]
 pub fn is_of_others(name: &str) -> bool {
     name == "lost+found" || name == ARCHIVE || (name.starts_with('.') && name != ".touch")
 }
 
-/// A folder that data lies in, or will.
+/// A data directory, which need not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Folder {
-    /// Where a link leads.
+    /// The path, with a final symbolic link resolved.
     path: PathBuf,
-    /// Only its content can move.
+    /// Whether the directory must stay, so that only its content can move.
     stays: bool,
-    /// Nothing can be renamed to a place beside it: a file system is mounted there, or the folder above is another's.
+    /// Whether the directory is a mount point or its parent is not writable.
     is_immovable: bool,
 }
 
 impl Folder {
-    /// Looks at what is there.
+    /// Inspects `path` to determine how it can be moved.
     ///
     /// # Errors
-    /// The system's; `NotADirectory` for a file.
+    /// `NotADirectory` for a file, or another I/O error.
     pub fn find(path: &Path) -> io::Result<Self> {
         let plain = Self { path: path.to_owned(), stays: false, is_immovable: false };
         let is_link = match fs::symlink_metadata(path) {
@@ -88,7 +91,7 @@ impl Folder {
         };
         let real = match path.canonicalize() {
             Ok(real) => real,
-            // A disk that is not mounted, most likely: nothing may be made in its place.
+            // A dangling link, probably to an unmounted disk. Nothing may be created in its place.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Self { stays: true, ..plain });
             }
@@ -101,7 +104,7 @@ impl Folder {
         Ok(Self { path, stays: is_link || is_immovable || has_others, is_immovable })
     }
 
-    /// The same for something that will be put there: what exists stays.
+    /// Like [`Folder::find`], for a destination: an existing directory is never renamed.
     ///
     /// # Errors
     /// As [`Folder::find`].
@@ -110,31 +113,32 @@ impl Folder {
         Ok(Self { stays: found.stays || found.path.try_exists()?, ..found })
     }
 
-    /// One that is a mount point, wherever that is.
+    /// Treats `path` as a mount point without inspecting it.
     #[must_use]
     pub fn mounted(path: &Path) -> Self {
         Self { path: path.to_owned(), stays: true, is_immovable: true }
     }
 
-    /// Where it is, with links followed.
+    /// Returns the path, with a final symbolic link resolved.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether only its content can move.
+    /// Whether the directory must stay, so that only its content can move.
     #[must_use]
     pub const fn stays(&self) -> bool {
         self.stays
     }
 
-    /// Whether nothing can be renamed to a place beside it.
+    /// Whether the directory is a mount point or its parent is not writable.
     #[must_use]
     pub const fn is_immovable(&self) -> bool {
         self.is_immovable
     }
 
-    /// A place on its file system for something that belongs to it: `NAME.ENDING` beside it, or `.ENDING` in it.
+    /// Returns a path for related data on the same file system: the sibling `NAME.ENDING`, or the
+    /// child `.ENDING` if the directory is immovable.
     #[must_use]
     pub fn beside(&self, ending: &str) -> PathBuf {
         if self.is_immovable {
@@ -145,13 +149,13 @@ impl Folder {
         self.path.with_file_name(name)
     }
 
-    /// Where its archives are: beside it, or in it.
+    /// Returns the archive directory: a sibling, or a child if the directory is immovable.
     #[must_use]
     pub fn archive_root(&self) -> PathBuf {
         if self.is_immovable { self.path.join(ARCHIVE) } else { self.path.with_file_name(ARCHIVE) }
     }
 
-    /// What is to be put away of it.
+    /// Lists the entries that archiving would move.
     fn content(&self, disk: &dyn Disk) -> io::Result<Vec<crate::DirItem>> {
         match disk.list(&self.path) {
             Ok(items) => Ok(items.into_iter().filter(|item| !is_of_others(&item.name)).collect()),
@@ -160,35 +164,24 @@ impl Folder {
         }
     }
 
-    /// Whether it is there; one that stays, whether anything but others' files is in it.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Whether the directory exists. One that must stay counts only if it has content to archive.
     pub fn is_used(&self, disk: &dyn Disk) -> io::Result<bool> {
         if self.stays { Ok(!self.content(disk)?.is_empty()) } else { disk.exists(&self.path) }
     }
 
-    /// Whether it is being put away piece by piece: what is left in it is not whole.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Whether archiving in place has started and not finished, so that the remaining content is
+    /// incomplete.
     pub fn is_leaving(&self, disk: &dyn Disk) -> io::Result<bool> {
         disk.exists(&self.path.join(LEAVING))
     }
 
-    /// Bytes of what would be put away.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the size of the content that archiving would move.
     pub fn bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
         let content = self.content(disk)?.into_iter();
         content.map(|it| if it.is_dir { folder_bytes(&it.path) } else { Ok(it.len) }).sum()
     }
 
-    /// Where another file system is mounted in it. That goes along wherever it is renamed to.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns a mount point inside the directory, if any. A rename would move it too.
     pub fn mounted_inside(&self) -> io::Result<Option<PathBuf>> {
         if !self.path.try_exists()? {
             return Ok(None);
@@ -200,10 +193,7 @@ impl Folder {
         Ok(mount_points()?.into_iter().find(is_inside))
     }
 
-    /// Why it cannot be made, if it is not there, as far as that can be seen before.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns a foreseeable reason why a missing directory cannot be created.
     pub fn obstacle(&self) -> io::Result<Option<String>> {
         if self.path.try_exists()? {
             return Ok(None);
@@ -215,10 +205,7 @@ impl Folder {
         Ok(above.and_then(|above| refusal(above).map(|error| not_written(above, error))))
     }
 
-    /// Why it cannot be put away, as far as that can be seen before.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns a foreseeable reason why the directory cannot be archived.
     pub fn hindrance(&self) -> io::Result<Option<String>> {
         if !self.path.try_exists()? {
             return Ok(None);
@@ -240,8 +227,8 @@ impl Folder {
         Ok(None)
     }
 
-    /// Puts it away under this label, and returns where it is; nothing if there was nothing. Cut off in the middle, the same
-    /// again brings it to its end.
+    /// Archives the directory under `label`. Returns the archive's path, or `None` if there was
+    /// nothing to archive. If interrupted, calling it again completes the work.
     ///
     /// # Errors
     /// As [`archive`].
@@ -258,7 +245,8 @@ impl Folder {
             let before = disk.list(&leaving)?;
             let is_again = |name: &str| before.iter().any(|item| item.name == name);
             if content.iter().any(|item| is_again(&item.name)) {
-                // It was used again since.
+                // The directory was reused after the interruption, so archive the two parts
+                // separately.
                 archive(disk, &leaving, &root, label)?;
                 is_begun = false;
             }
@@ -273,11 +261,8 @@ impl Folder {
         archive(disk, &leaving, &root, label).map(Some)
     }
 
-    /// Gives its place to a folder that was made [beside](Self::beside) it; nothing is there any more. Cut off in the middle,
-    /// the same again brings it to its end.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Moves `from`, a directory created [beside](Self::beside) this one, into its place. This
+    /// directory must already be archived. If interrupted, calling it again completes the work.
     pub fn fill(&self, disk: &dyn Disk, from: &Path) -> io::Result<()> {
         if !self.stays {
             return disk.rename(from, &self.path);
@@ -292,16 +277,14 @@ impl Folder {
         disk.remove_empty_dir(&filling)
     }
 
-    /// Whether the content of such a folder is on its way: some of it may be in its place.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Whether [`Folder::fill`] from `from` was interrupted, so that only part of the content may
+    /// be in place.
     pub fn is_filling(&self, disk: &dyn Disk, from: &Path) -> io::Result<bool> {
         Ok(self.stays && disk.exists(&filling(from))?)
     }
 }
 
-/// Why nothing can be written in a folder that is there, or that would be made, as far as that can be seen before.
+/// Returns a foreseeable reason why `folder` cannot be created or written to.
 #[must_use]
 pub fn not_writable(folder: &Path) -> Option<String> {
     let there = folder.ancestors().find(|above| above.exists())?;
@@ -311,7 +294,7 @@ pub fn not_writable(folder: &Path) -> Option<String> {
     refusal(there).map(|error| not_written(there, error))
 }
 
-/// Why this process cannot make or rename anything in a folder.
+/// Returns the error that prevents this process from creating or renaming entries in `folder`.
 fn refusal(folder: &Path) -> Option<Errno> {
     eaccess(folder, AccessFlags::W_OK | AccessFlags::X_OK).err()
 }
@@ -343,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_goes_on_leading_where_it_led() {
+    fn a_symbolic_link_keeps_its_target() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path().canonicalize().unwrap();
         let (link, real) = (root.join("n1"), root.join("disk/etcd"));
@@ -360,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_stay_where_they_are() {
+    fn unrelated_files_stay_in_place() {
         let root = tempfile::tempdir().unwrap();
         let home = root.path().join("etcd");
         for name in [".bashrc", ".snapshot/hourly.0/x", "lost+found/1", "member/snap/db", ".touch"]
@@ -375,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_will_keep_a_folder_where_it_is_is_seen_before() {
+    fn obstacles_to_archiving_are_detected_in_advance() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("n1");
         put(&RealDisk, &dir.join("member/snap/db"), "store");
@@ -392,7 +375,7 @@ mod tests {
         assert_eq!(obstacle(&root.path().join("a/b")), None);
     }
 
-    /// R4: whatever step is the last, all of it is found, and the same again ends it.
+    /// R4: a crash at any step loses nothing, and repeating the call completes it.
     #[test]
     fn a_mount_point_is_emptied_and_filled_wherever_power_goes() {
         let home = Path::new("/disk");

@@ -1,4 +1,4 @@
-//! Replaces a file that belongs to an operator: durably, and with the owner, group and mode that it had.
+//! Replaces an operator's file durably, preserving its owner, group and mode.
 
 use std::{
     ffi::OsString,
@@ -10,12 +10,12 @@ use std::{
 
 use crate::{Disk, RealDisk};
 
-/// Replaces the content of a file that holds `before` by `after`. A link is followed, so it stays one. After a crash the
-/// old or the new content is there in full.
+/// Replaces the file's content with `after`, provided that it still equals `before`. Symbolic links
+/// are followed and preserved. A crash or error leaves either the old or the new content.
 ///
 /// # Errors
-/// `AlreadyExists` if another edit of the file is under way (`NAME.edit` lies beside it); `InvalidData` if it no longer
-/// holds `before`; else the system's. Then the old content is there, or the new one.
+/// `AlreadyExists` if `NAME.edit` shows that another edit is in progress, `InvalidData` if the
+/// content has changed, or another I/O error.
 pub fn replace_keeping(path: &Path, before: &[u8], after: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     if !path.is_file() {
@@ -30,7 +30,7 @@ pub fn replace_keeping(path: &Path, before: &[u8], after: &[u8]) -> io::Result<(
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
     let done = fill(&mut file, &path, before, after);
     if let Err(error) = done.and_then(|()| RealDisk.rename(&draft, &path)) {
-        // What is left of it is ours alone.
+        // This call created the draft, so it is safe to remove.
         drop(fs::remove_file(&draft));
         return Err(error);
     }
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_wrote_meanwhile_is_not_overwritten() {
+    fn a_concurrent_change_is_not_overwritten() {
         let (root, path) = file("theirs");
         let refused = replace_keeping(&path, b"old", b"new").unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::InvalidData);

@@ -1,5 +1,12 @@
-//! The door to the file system. Everything durable goes through a [`Disk`]: the real one, or the
-//! simulated one that loses what was not synced.
+//! File system access with explicit durability.
+//!
+//! Durable state goes through the [`Disk`] trait. [`RealDisk`] is the operating system's file
+//! system, and [`sim::SimDisk`] is an in-memory one that loses unsynced data in crash tests.
+//! [`replace()`] and [`replace_checked`] update whole files atomically. [`Folder`] archives and
+//! replaces data directories without deleting them, and [`purge()`] is the only way to delete one
+//! (R4).
+//!
+//! All calls block, and the crate starts no threads.
 
 mod folder;
 mod keep;
@@ -30,126 +37,96 @@ pub use replace::{
 pub use tree::{copy_tree, is_one_file_system};
 pub use unwritten::open_unwritten;
 
-/// A folder tree with files that can be made durable. Paths are absolute or relative to the
-/// process; modes are 0700 for folders and 0600 for files.
+/// A file system whose changes can be made durable. Relative paths start at the working directory.
+/// Directories are created with mode 0700, and files with 0600.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Opens a file.
     ///
     /// # Errors
-    /// `NotFound` unless created, `AlreadyExists` with [`Open::CreateNew`]; else the system's.
+    /// `NotFound` if it is missing and not to be created, `AlreadyExists` with [`Open::CreateNew`],
+    /// or another I/O error.
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>>;
-    /// Names in a folder, sorted bytewise.
+    /// Lists a directory, sorted bytewise by name.
     ///
     /// # Errors
-    /// `NotFound` if there is no such folder; else the system's.
+    /// `NotFound` if the directory is missing, or another I/O error.
     fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>>;
-    /// Makes a folder and its parents, and makes their names durable.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Creates a directory and its parents durably.
     fn create_dir_all(&self, folder: &Path) -> io::Result<()>;
-    /// Renames a file or folder over whatever file is there, in one step, and syncs both parent
-    /// folders. A folder is never replaced.
+    /// Renames a file or directory atomically and syncs both parents. Replaces a file at `to`, but
+    /// never a directory.
     ///
     /// # Errors
-    /// `AlreadyExists` if a folder is there; else the system's, and then either name may be found
-    /// after a crash.
+    /// `AlreadyExists` if `to` is a directory. After other errors, a crash may leave either name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file (never a folder) and syncs its parent.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Removes a file and syncs its parent.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder that is empty and syncs its parent.
+    /// Removes an empty directory and syncs its parent.
     ///
     /// # Errors
-    /// `DirectoryNotEmpty`; else the system's.
+    /// `DirectoryNotEmpty`, or another I/O error.
     fn remove_empty_dir(&self, folder: &Path) -> io::Result<()>;
-    /// Makes the names in a folder durable.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, folder: &Path) -> io::Result<()>;
-    /// Whether something is there.
+    /// Whether `path` exists.
     ///
     /// # Errors
-    /// Any failure but `NotFound`: "cannot tell" is not "no".
+    /// Every failure other than `NotFound` is an error, never `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Takes the exclusive lock of a file (made if absent); it is held until dropped. It is the
-    /// kind of lock that etcd takes on its WAL files (an open file description lock on Linux).
+    /// Locks a file exclusively until the guard is dropped, creating it if needed. This is the kind
+    /// of lock that etcd takes on WAL files: an open file description lock on Linux.
     ///
     /// # Errors
-    /// `WouldBlock` if another holds it; else the system's.
+    /// `WouldBlock` if the file is already locked, or another I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
-    /// Takes a lock of an existing file that others may share, but that no [`Disk::lock`] goes with; it is
-    /// held until dropped. Opens the file for reading only, so a folder that is looked into stays as it is.
+    /// Takes a shared lock on an existing file until the guard is dropped. Opens the file
+    /// read-only, so that inspecting a directory does not change it.
     ///
     /// # Errors
-    /// `NotFound`; `WouldBlock` if another holds the exclusive lock; else the system's.
+    /// `NotFound`, `WouldBlock` if the file is locked exclusively, or another I/O error.
     fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
-    /// Bytes free for this process in the file system of `path`.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the bytes available to this process on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Gives a file or folder to the owner and the group of `like`. Only root can do that: for anyone else, and where
-    /// there are no owners, nothing happens.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Gives `path` the owner and group of `like`. Does nothing unless the process is root and the
+    /// file system has owners.
     fn chown_like(&self, path: &Path, like: &Path) -> io::Result<()> {
         let _ = (path, like);
         Ok(())
     }
 }
 
-/// An open file. Reads and writes name their position, so a file can be shared.
+/// An open file. Reads and writes take an offset, so threads can share it.
 pub trait DiskFile: Debug + Send + Sync {
-    /// Reads into `buffer` from `offset`; fewer bytes only at the end of the file.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Fills `buffer` from `offset`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     ///
     /// # Errors
-    /// The system's; then any part of it may have been written.
+    /// After an error, any part of `bytes` may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Length in bytes.
-    ///
-    /// # Errors
-    /// The system's.
     fn len(&self) -> io::Result<u64>;
-    /// Bytes of disk space taken: less than the length where the file has holes.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Returns the allocated size, which is less than the length for a sparse file.
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.len()
     }
-    /// Whether there are no bytes.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Cuts or grows (with zeroes) to `bytes`.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Truncates the file to `bytes`, or extends it with zeroes.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
-    /// Grows to `bytes` without a hole: that much of the disk is taken.
+    /// Extends the file to `bytes` and allocates the disk space.
     ///
     /// # Errors
-    /// The system's; then part of it may be taken.
+    /// After an error, part of the space may be allocated.
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         self.set_len(bytes)
     }
-    /// Makes content and length durable (fdatasync).
+    /// Makes the content and length durable (fdatasync).
     ///
     /// # Errors
-    /// The system's; afterwards the handle must not be trusted any more.
+    /// After an error, unsynced data may be lost and the handle must not be used again.
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -159,7 +136,7 @@ pub trait DiskLock: Debug + Send + Sync {
     fn path(&self) -> &Path;
 }
 
-/// How a file is opened; always for reading, and for writing too unless `Read`.
+/// How to open a file. Every mode allows reading, and all but `Read` allow writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {
     /// An existing file, for reading only.
@@ -172,15 +149,14 @@ pub enum Open {
     CreateNew,
 }
 
-/// One name in a folder.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirItem {
     /// Full path.
     pub path: PathBuf,
     /// Last component.
     pub name: String,
-    /// Whether it is a folder.
     pub is_dir: bool,
-    /// Length in bytes (0 for folders).
+    /// The length in bytes; 0 for a directory.
     pub len: u64,
 }

@@ -1,17 +1,14 @@
-//! What is mounted where, by the kernel's own list.
+//! Reads the kernel's list of mount points.
 
 use std::{ffi::OsString, fs, io, os::unix::ffi::OsStringExt, path::PathBuf};
 
-/// All mount points that this process sees. A file system mounted from within the same one has its device number, so a
-/// comparison of these would miss it.
-///
-/// # Errors
-/// The system's.
+/// Lists the mount points that this process sees. Comparing device numbers would miss bind mounts
+/// within one file system.
 pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(parse(&fs::read("/proc/self/mountinfo")?))
 }
 
-/// The fifth field of each line; blanks and the like are in it as `\040`.
+/// Extracts the fifth field of each line. Special characters are octal escapes such as `\040`.
 fn parse(table: &[u8]) -> Vec<PathBuf> {
     let fields = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4).map(unescape);
     table.split(|byte| *byte == b'\n').filter_map(fields).collect()
@@ -40,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_points_are_read_with_their_blanks() {
+    fn escaped_mount_points_are_decoded() {
         let table = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
             35 22 8:17 /sub /var/lib/my\\040disk\\134 rw,noatime shared:1 - xfs /dev/sdb1 rw\n";
         assert_eq!(parse(table), [PathBuf::from("/"), PathBuf::from("/var/lib/my disk\\")]);

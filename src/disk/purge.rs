@@ -1,4 +1,5 @@
-//! The one way to delete a folder: an archive that an operator names (R4). Never a live one, never through a link.
+//! Deletes an archive at an operator's request, which is the only way to delete a data directory
+//! (R4). Never deletes a directory that is in use, and never follows links.
 
 use std::{
     fs,
@@ -8,17 +9,19 @@ use std::{
 
 use crate::{Disk, DiskLock, RealDisk, mounts::mount_points};
 
-/// What an archive is called while it is deleted: a part of it may be gone.
+/// The suffix of an archive while it is being deleted, and so may be incomplete.
 pub const PURGING: &str = ".purging";
-/// Folders within folders.
+/// The maximum directory depth.
 const DEPTH_MAX: usize = 32;
 
-/// Deletes the folder `name` in an archive folder. All locks that etcd or a node takes in a data dir are held meanwhile.
+/// Deletes the directory `name` in `archive_root`, while holding every lock that etcd or a node
+/// would take in it.
 ///
 /// # Errors
-/// `InvalidInput` if `name` is not a plain name or one of both is a link or no folder; `WouldBlock` if a process holds a
-/// lock in it; `CrossesDevices` if something is mounted in it: then nothing was deleted. Else the system's, and what is
-/// left is called `NAME.purging`.
+/// Deletes nothing and returns `InvalidInput` if `name` is not a plain name or either path is not a
+/// real directory, `WouldBlock` if a process holds a lock inside, or `CrossesDevices` if a file
+/// system is mounted inside. After a failure during deletion, the remainder is named
+/// `NAME.purging`.
 pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." || name.contains('/') {
         return Err(ErrorKind::InvalidInput.into());
@@ -30,7 +33,8 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
     }
-    // Device numbers cannot tell: they differ within one overlayfs, and a bind mount has the same.
+    // Device numbers are unreliable here: they differ within one overlayfs, and a bind mount shares
+    // them.
     let real = folder.canonicalize()?;
     if let Some(mount) = mount_points()?.into_iter().find(|mount| mount.starts_with(&real)) {
         let text = format!("something is mounted on {}", mount.display());
@@ -50,15 +54,12 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     RealDisk.sync_dir(archive_root)
 }
 
-/// Bytes of all files in a folder; links are not followed.
-///
-/// # Errors
-/// The system's.
+/// Returns the total size of the files below `folder`, without following links.
 pub fn folder_bytes(folder: &Path) -> io::Result<u64> {
     let mut bytes = 0_u64;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        // Of the entry itself, whatever it points to.
+        // This does not follow symbolic links.
         let attributes = entry.metadata()?;
         let more =
             if attributes.is_dir() { folder_bytes(&entry.path())? } else { attributes.len() };
@@ -115,7 +116,7 @@ mod tests {
 
     /// R4
     #[test]
-    fn an_archive_goes_and_what_its_links_point_to_stays() {
+    fn purging_does_not_follow_links() {
         let (root, archive) = archived();
         fs::create_dir_all(root.path().join("live")).unwrap();
         fs::File::create(root.path().join("live/kept")).unwrap();

@@ -1,4 +1,4 @@
-//! The machine's own file system behind [`Disk`].
+//! The [`Disk`] implementation for the operating system's file system.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -18,7 +18,7 @@ use crate::{DirItem, Disk, DiskFile, DiskLock, Open};
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// The real disk. Stateless: any number of them may be used side by side.
+/// The operating system's file system. Stateless, so instances are interchangeable.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -33,7 +33,7 @@ impl Disk for RealDisk {
             let entry = entry?;
             let attributes = match entry.metadata() {
                 Ok(attributes) => attributes,
-                // Removed by another since the listing began.
+                // The entry was removed during the listing.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
@@ -57,7 +57,7 @@ impl Disk for RealDisk {
         for path in missing.into_iter().rev() {
             match DirBuilder::new().mode(FOLDER_MODE).create(path) {
                 Ok(()) => {}
-                // Made by another in the meantime.
+                // Another thread or process created it concurrently.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
                 Err(error) => return Err(error),
             }
@@ -66,7 +66,7 @@ impl Disk for RealDisk {
         Ok(())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the door")]
+    #[expect(clippy::disallowed_methods, reason = "the one permitted caller")]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         match fs::symlink_metadata(to) {
             Ok(there) if there.is_dir() => return Err(ErrorKind::AlreadyExists.into()),
@@ -191,7 +191,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        // stat counts in blocks of 512 bytes, whatever the file system's own are.
+        // stat counts 512-byte blocks, regardless of the file system's block size.
         Ok(self.0.metadata()?.blocks().saturating_mul(512))
     }
 

@@ -1,4 +1,4 @@
-//! Whole files, read and replaced so that a reader finds the old or the new content, never a mix.
+//! Reads and atomically replaces whole files, optionally with a checksum.
 
 use std::{
     ffi::OsString,
@@ -10,27 +10,21 @@ use crate::{Disk, Open};
 
 /// First word of the header line of a checked file; the number is the format's version.
 const CHECKED_MAGIC: &str = "checked-1";
-/// A header line is shorter than this.
+/// The maximum length of the header line.
 const HEADER_BYTES_MAX: usize = 64;
 const COPY_CHUNK_BYTES: usize = 256 * 1024;
 
-/// A checked file that is there but cannot be relied on: never to be taken for "absent" (R13).
+/// A checksummed file may exist but cannot be trusted. Never treat this as a missing file (R13).
 #[derive(Debug, thiserror::Error)]
 pub enum CheckedError {
-    /// Retry, or see to the disk.
+    /// An I/O error, which may be transient.
     #[error("cannot read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The content is not what was written; a human must look.
+    Read { path: PathBuf, source: io::Error },
+    /// The content is corrupt. An operator must intervene.
     #[error("{} is damaged: {what}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// The check that failed.
         what: &'static str,
     },
 }
@@ -38,7 +32,7 @@ pub enum CheckedError {
 /// Reads a whole file.
 ///
 /// # Errors
-/// `NotFound` if it is absent; else the system's.
+/// `NotFound` if it is missing, or another I/O error.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path, Open::Read)?;
     let mut content = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
@@ -47,10 +41,10 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Copies a file to a new or replaced one, and makes it and its name durable.
+/// Copies a file durably, overwriting `to`.
 ///
 /// # Errors
-/// The system's; then a part of the copy may be there.
+/// After an error, a partial copy may remain.
 pub fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let source = disk.open(from, Open::Read)?;
     let target = disk.open(to, Open::Create)?;
@@ -69,11 +63,11 @@ pub fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.sync_dir(folder_of(to)?)
 }
 
-/// Replaces a file's content durably: a `.tmp` beside it is written, synced and renamed over it.
-/// After a crash the old or the new content is there in full (R13). One writer at a time.
+/// Replaces a file durably by writing, syncing and renaming `NAME.tmp`. A crash or error leaves
+/// either the old or the new content (R13). Callers must not replace one file concurrently.
 ///
 /// # Errors
-/// The system's; then the old content is there, or the new one.
+/// Returns any I/O error.
 pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = OsString::from(path.file_name().ok_or(ErrorKind::InvalidInput)?);
     name.push(".tmp");
@@ -94,16 +88,17 @@ pub fn replace_checked(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Resu
     replace(disk, path, &with_checksum(content))
 }
 
-/// What [`replace_checked`] writes.
+/// Prepends the header that [`replace_checked`] writes.
 #[must_use]
 pub fn with_checksum(content: &[u8]) -> Vec<u8> {
     [header(content).as_bytes(), content].concat()
 }
 
-/// Reads what [`replace_checked`] wrote; `None` only if there is certainly no such file (R13).
+/// Reads a file written by [`replace_checked`]. Returns `None` only if the file does not exist
+/// (R13).
 ///
 /// # Errors
-/// [`CheckedError`] if it cannot be read or is not what was written.
+/// [`CheckedError`] if the file is unreadable or corrupt.
 pub fn read_checked(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, CheckedError> {
     match read(disk, path) {
         Ok(framed) => without_checksum(framed, path).map(Some),
@@ -112,10 +107,10 @@ pub fn read_checked(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Che
     }
 }
 
-/// The reverse of [`with_checksum`], for what was read from `path`.
+/// Verifies and strips the header added by [`with_checksum`]. `path` is used only in errors.
 ///
 /// # Errors
-/// It is not what was written.
+/// [`CheckedError::Damaged`] if the content is corrupt.
 pub fn without_checksum(mut framed: Vec<u8>, path: &Path) -> Result<Vec<u8>, CheckedError> {
     let damaged = |what| CheckedError::Damaged { path: path.to_owned(), what };
     let end = framed

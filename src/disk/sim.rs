@@ -1,9 +1,9 @@
-//! A disk in memory that loses what was not synced, for crash tests of everything durable.
+//! An in-memory disk that loses unsynced data, for crash tests.
 //!
-//! What it promises is what a journalling file system does, and no more: synced content and synced
-//! names stay. Of un-synced content any set of 512-byte sectors may have reached the disk, in any
-//! order; a new length may come without its bytes (they read as zero). Each un-synced change of
-//! names came whole or not at all, never without the earlier changes of the same name.
+//! It gives only the guarantees of a journalling file system. Synced content and directory entries
+//! survive a crash. Any subset of unsynced 512-byte sectors may survive, and a new length may
+//! survive without its data, which then reads as zeroes. An unsynced create, rename or removal is
+//! atomic, and survives only if earlier changes to the same name do.
 
 mod content;
 mod faults;
@@ -35,9 +35,9 @@ struct State {
     tree: Tree,
     faults: Faults,
     locked: Vec<NodeId>,
-    /// One for each holder.
+    /// One element per holder of a shared lock.
     shared: Vec<NodeId>,
-    /// Counts crashes; handles of an earlier life are dead.
+    /// The number of crashes so far. Handles opened before a crash are invalid.
     life: u64,
 }
 
@@ -48,8 +48,8 @@ impl SimDisk {
         Self::default()
     }
 
-    /// Loses power and comes back: un-synced changes are kept or lost by `seed`; open files and
-    /// locks are dead; faults and the byte limit are gone.
+    /// Simulates a power failure and a reboot. `seed` decides which unsynced changes survive. Open
+    /// files and locks become invalid, and faults and the size limit are cleared.
     pub fn crash(&self, seed: u64) {
         let mut state = self.state();
         state.tree.crash(&mut Random::new(seed));
@@ -64,8 +64,8 @@ impl SimDisk {
         self.state().faults.fail_write(nth, fault);
     }
 
-    /// Fails the `nth` sync of a file from now (1 is the next). A part of what it should have made
-    /// durable may be; the rest never will, even if a later sync succeeds (as on Linux).
+    /// Fails the `nth` file sync from now (1 is the next). Part of the pending data may become
+    /// durable. As on Linux, the rest never does, even if a later sync succeeds.
     pub fn fail_sync(&self, nth: u64, fault: Fault) {
         self.state().faults.fail_sync(nth, fault);
     }
@@ -75,18 +75,19 @@ impl SimDisk {
         self.state().faults.unreadable.push(file.to_owned());
     }
 
-    /// Limits the sum of all file lengths; `None` lifts it.
+    /// Limits the total length of all files; `None` removes the limit.
     pub fn limit_bytes(&self, limit: Option<u64>) {
         self.state().faults.limit_bytes = limit;
     }
 
-    /// After this many more changing operations everything fails until [`SimDisk::crash`]. The
-    /// operation it hits is left half done.
+    /// Cuts the power after this many more mutating operations. The next one is left half done, and
+    /// everything fails until [`SimDisk::crash`].
     pub fn power_off_after(&self, operations: u64) {
         self.state().faults.power_off_after(operations);
     }
 
-    /// Changing operations so far, to choose a point for [`SimDisk::power_off_after`].
+    /// Returns the number of mutating operations so far, to help choose a value for
+    /// [`SimDisk::power_off_after`].
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state().faults.operations()
@@ -104,12 +105,12 @@ impl fmt::Debug for SimDisk {
 }
 
 impl State {
-    /// Bytes in use, if it matters.
+    /// Returns the bytes in use, or 0 if there is no limit to check them against.
     fn used_bytes(&self) -> u64 {
         if self.faults.limit_bytes.is_some() { self.tree.bytes() } else { 0 }
     }
 
-    /// Syncs a folder as an operation of its own, so that power can go before it.
+    /// Syncs a directory as a separate operation, so that power can fail just before it.
     fn sync_names(&mut self, folder: &Path) -> io::Result<()> {
         self.faults.change()?;
         self.tree.sync_dir(folder)

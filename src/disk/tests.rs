@@ -1,4 +1,4 @@
-//! What every disk promises, checked on the real and on the simulated one.
+//! Tests of the [`Disk`] contract, run on both the real and the simulated disk.
 
 mod crash;
 mod real;
@@ -10,7 +10,7 @@ use super::{
     replace_checked, sim::SimDisk,
 };
 
-/// One test per line and disk: `name => function(disk, root)`.
+/// Generates a test on each disk for every named `function(disk, root)`.
 macro_rules! on_both_disks {
     ($($name:ident),* $(,)?) => {
         mod on_real_disk {
@@ -190,7 +190,7 @@ fn replaced_content_is_read_back(disk: &dyn Disk, root: &Path) {
     }
     let names: Vec<_> = disk.list(root).unwrap().into_iter().map(|item| item.name).collect();
     assert_eq!(names, ["f"], "no draft is left");
-    // A draft of a crashed earlier attempt is no obstacle and leaves no trace.
+    // A temporary file left by an earlier crash is overwritten.
     disk.open(&root.join("f.tmp"), Open::Create).unwrap().write_at(&[9; 100], 0).unwrap();
     replace(disk, &path, b"new").unwrap();
     assert_eq!(read(disk, &path).unwrap(), b"new");

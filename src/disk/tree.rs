@@ -1,5 +1,5 @@
-//! Copies a folder of a stopped process to another file system, durably and checked. On the machine's own file systems
-//! only: owners and modes go along.
+//! Copies a stopped process's directory to another file system, durably and with verification.
+//! Works only on the real disk, and preserves owners and modes.
 
 use std::{
     collections::BTreeSet,
@@ -11,16 +11,17 @@ use std::{
 
 use crate::{Disk, Open, RealDisk, is_of_others, replace};
 
-/// Folders within folders.
+/// The maximum directory depth.
 const DEPTH_MAX: usize = 32;
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Makes `to` the same as `from`, save what others have in that: what is there of an earlier try is overwritten, and files
-/// that `from` does not have go. All of it is durable at the end, and was read again and compared by length and CRC-32C.
+/// Copies `from` to `to`, skipping top-level entries for which [`is_of_others`] holds. Files left
+/// by an earlier attempt are overwritten or removed. Each file is synced, read back and compared by
+/// length and CRC-32C.
 ///
 /// # Errors
-/// `InvalidInput` for anything but files and folders (links, pipes); `InvalidData` if what was written is not what is
-/// read; else the system's. Then a part may be there.
+/// `InvalidInput` for special files such as links and pipes, `InvalidData` if verification fails,
+/// or another I/O error. A partial copy may remain.
 pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     copy_folder(from, to, DEPTH_MAX, &is_of_others)?;
     RealDisk.sync_dir(to.parent().ok_or(io::ErrorKind::InvalidInput)?)
@@ -58,7 +59,7 @@ fn copy_folder(
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
     }
-    // Of an earlier try whose source has moved on.
+    // Remove files left by an earlier attempt that the source no longer has.
     for entry in fs::read_dir(to)? {
         let entry = entry?;
         if !names.contains(&entry.file_name()) && !entry.metadata()?.is_dir() {
@@ -68,7 +69,7 @@ fn copy_folder(
     RealDisk.sync_dir(to)
 }
 
-/// Owner and mode.
+/// Copies the owner, group and mode.
 fn like(from: &Path, to: &Path) -> io::Result<()> {
     let (wanted, found) = (fs::metadata(from)?, fs::metadata(to)?);
     if (wanted.uid(), wanted.gid()) != (found.uid(), found.gid()) {
@@ -77,7 +78,7 @@ fn like(from: &Path, to: &Path) -> io::Result<()> {
     fs::set_permissions(to, wanted.permissions())
 }
 
-/// Length and CRC-32C.
+/// Returns the file's length and CRC-32C.
 fn sum(path: &Path) -> io::Result<(u64, u32)> {
     let file = RealDisk.open(path, Open::Read)?;
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -92,10 +93,7 @@ fn sum(path: &Path) -> io::Result<(u64, u32)> {
     }
 }
 
-/// Whether a folder can be renamed to a place whose nearest folder that exists is `near`: both are of one file system.
-///
-/// # Errors
-/// The system's.
+/// Whether two existing paths are on the same file system, so that a rename between them can work.
 pub fn is_one_file_system(folder: &Path, near: &Path) -> io::Result<bool> {
     Ok(fs::metadata(folder)?.dev() == fs::metadata(near)?.dev())
 }
@@ -112,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_cut_short_is_made_whole_and_has_nothing_of_the_earlier_try() {
+    fn an_interrupted_copy_is_completed_without_leftovers() {
         let root = tempfile::tempdir().unwrap();
         let (from, to) = (root.path().join("n1"), root.path().join("new/n1.moving"));
         write(&from.join("member/wal/0.wal"), "now");

@@ -1,18 +1,19 @@
-//! Reads files that others may be writing: not before they have closed them.
+//! Uses file leases to avoid reading a file that another process is still writing.
 
 use std::{fs::File, io, os::fd::AsRawFd, path::Path};
 
 use nix::{errno::Errno, libc};
 
-/// Names the signal by which a lease is called back (`fcntl(2)`). By default that is SIGIO, which ends a process.
+/// Sets the signal that announces a lease break (`fcntl(2)`). The default, SIGIO, would terminate
+/// the process.
 const F_SETSIG: libc::c_int = 10;
 
-/// Opens a file for reading that nobody has open for writing. Who wants to open it so meanwhile waits until the result is
-/// dropped. A file system without leases, such as NFS, keeps nobody waiting and does not tell who writes; nor does a file
-/// of another owner, unless root asks.
+/// Opens a file for reading, provided that no process has it open for writing. New writers block
+/// until the file is dropped. There is no such protection on file systems without leases, such as
+/// NFS, or for another user's file unless this process is root.
 ///
 /// # Errors
-/// `WouldBlock` while somebody has it open for writing; else the system's.
+/// `WouldBlock` if the file is open for writing, or another I/O error.
 pub fn open_unwritten(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // SIGURG is ignored unless it is handled.
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_when_its_writer_has_closed_it_and_no_other_writes_meanwhile() {
+    fn a_file_opens_only_without_writers_and_blocks_new_ones() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.toml");
         let mut writer = File::create(&path).unwrap();

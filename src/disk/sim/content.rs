@@ -1,4 +1,4 @@
-//! The bytes of a simulated file: what readers see, what is durable, and what lies between.
+//! The content of a simulated file: the visible bytes, the durable bytes and the pending changes.
 
 use super::random::Random;
 
@@ -54,15 +54,16 @@ impl Content {
         }
     }
 
-    /// Loses power: a random part of the pending changes is durable, the rest is gone.
+    /// Simulates a power failure: a random part of the pending changes survives.
     pub(super) fn crash(&mut self, random: &mut Random) {
         self.lose_some(random);
         self.now.clone_from(&self.durable);
     }
 
-    /// A failed sync: as [`Content::crash`], but readers go on seeing the lost changes.
+    /// Simulates a failed sync: like [`Content::crash`], but the lost changes stay visible to
+    /// readers.
     ///
-    /// Lengths change in order, so they reach the disk up to some change; sectors come one by one.
+    /// A prefix of the length changes survives. Each sector survives independently.
     pub(super) fn lose_some(&mut self, random: &mut Random) {
         let lengths_kept = random.up_to(self.pending.len());
         let mut len = self.durable.len();
@@ -98,7 +99,8 @@ fn put(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     content[offset..end].copy_from_slice(bytes);
 }
 
-/// The beginning of a write that failed after `count` bytes: it ends at a sector's border.
+/// Returns the part of a write that survives a failure after `count` bytes, rounded down to a
+/// sector boundary.
 pub(super) fn whole_sectors(offset: usize, bytes: &[u8], count: usize) -> &[u8] {
     if count == bytes.len() {
         return bytes;
@@ -107,7 +109,7 @@ pub(super) fn whole_sectors(offset: usize, bytes: &[u8], count: usize) -> &[u8] 
     &bytes[..count.saturating_sub(beyond)]
 }
 
-/// Cuts a write at the disk's sector borders.
+/// Splits a write at sector boundaries.
 fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let first = (SECTOR_BYTES - offset % SECTOR_BYTES).min(bytes.len());
     let (head, rest) = bytes.split_at(first);
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_lost_stays_lost_although_a_later_one_succeeds() {
+    fn a_later_sync_does_not_recover_data_lost_by_a_failed_one() {
         let mut lost = 0;
         for seed in 0..64 {
             let mut content = Content::default();

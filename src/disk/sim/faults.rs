@@ -1,4 +1,4 @@
-//! When and how the simulated disk fails.
+//! Fault injection for the simulated disk.
 
 use std::{
     io::{self, ErrorKind},
@@ -9,7 +9,7 @@ use nix::errno::Errno;
 
 use super::random::Random;
 
-/// Bytes free without a limit: a terabyte.
+/// The capacity when no limit is set: one tebibyte.
 const FREE_BYTES_UNLIMITED: u64 = 1 << 40;
 
 /// The error of an injected failure.
@@ -30,7 +30,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// Failures to come, and the counters that trigger them.
+/// Scheduled failures and the counters that trigger them.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     /// Decides how much of a failing operation happens.
@@ -70,13 +70,13 @@ impl Faults {
         }
     }
 
-    /// Counts a changing operation; the one that meets the end of power fails.
+    /// Counts a mutating operation, and fails if the power is off.
     pub(super) fn change(&mut self) -> io::Result<()> {
         self.operations += 1;
         self.powered()
     }
 
-    /// Decides a write: how many of its bytes are written, and what the caller is told.
+    /// Returns how many bytes of a write reach the file, and the result for the caller.
     pub(super) fn write(
         &mut self,
         bytes: usize,
@@ -103,7 +103,7 @@ impl Faults {
         }
     }
 
-    /// Whether the disk has room for that many bytes more.
+    /// Fails with `ENOSPC` unless `bytes` more bytes fit.
     pub(super) fn grow(&self, bytes: usize, used: u64) -> io::Result<()> {
         let fits = u64::try_from(bytes).is_ok_and(|bytes| bytes <= self.free_bytes(used));
         if bytes == 0 || fits { Ok(()) } else { Err(Fault::Enospc.into()) }
@@ -113,7 +113,7 @@ impl Faults {
         self.limit_bytes.unwrap_or(FREE_BYTES_UNLIMITED).saturating_sub(used)
     }
 
-    /// Counts a sync of a file; a fault if it has to fail.
+    /// Counts a file sync, and returns the fault scheduled for it, if any.
     pub(super) fn sync(&mut self) -> Option<Fault> {
         self.syncs += 1;
         self.failing_sync.filter(|(at, _)| *at == self.syncs).map(|(_, fault)| fault)

@@ -1,4 +1,4 @@
-//! The names of the simulated disk: folders, what is in them now, and what of it is durable.
+//! The directory tree of the simulated disk, with its visible and durable entries.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,17 +11,17 @@ use nix::errno::Errno;
 use super::{content::Content, random::Random};
 use crate::DirItem;
 
-/// Identifies a file or folder whatever its name.
+/// Identifies a file or directory independently of its name, like an inode number.
 pub(super) type NodeId = u64;
 
 const ROOT: NodeId = 0;
 
-/// All folders and files.
+/// All directories and files.
 #[derive(Debug)]
 pub(super) struct Tree {
     nodes: BTreeMap<NodeId, Node>,
     next: NodeId,
-    /// Changes of names since their folders were synced, in order.
+    /// Unsynced changes to directory entries, in order.
     pending: Vec<NameChange>,
 }
 
@@ -31,7 +31,7 @@ enum Node {
     Folder { now: BTreeMap<String, NodeId>, durable: BTreeMap<String, NodeId> },
 }
 
-/// A node leaves one name, gets one, or both at once.
+/// A creation (`to` only), removal (`from` only) or rename (both).
 #[derive(Debug, Clone)]
 struct NameChange {
     node: NodeId,
@@ -55,7 +55,7 @@ fn new_folder() -> Node {
     Node::Folder { now: BTreeMap::new(), durable: BTreeMap::new() }
 }
 
-/// The folder a path lies in; an empty path is the root.
+/// Returns the parent directory, or the root if there is none.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or_else(|| Path::new("/"))
 }
@@ -95,7 +95,7 @@ impl Tree {
         }
     }
 
-    /// Length of all files together, also of removed ones (an open handle may keep them).
+    /// Returns the total length of all files that have a name.
     pub(super) fn bytes(&self) -> u64 {
         let named: BTreeSet<NodeId> = self
             .nodes
@@ -162,7 +162,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes the names in a folder durable, and with them those that changed together with them.
+    /// Makes a directory's entries durable, along with those of directories linked to it by pending
+    /// renames.
     pub(super) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
         let mut folders = BTreeSet::from([self.folder(path)?]);
         loop {
@@ -187,7 +188,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Loses power: see the promise at the head of the module.
+    /// Simulates a power failure, with the guarantees described in the `sim` module.
     pub(super) fn crash(&mut self, random: &mut Random) {
         let mut lost: BTreeSet<(NodeId, String)> = BTreeSet::new();
         for change in std::mem::take(&mut self.pending) {
@@ -261,7 +262,7 @@ impl Tree {
         }
     }
 
-    /// The names as they are now, and as they are durable.
+    /// Returns a directory's visible and durable entries.
     fn names_mut(
         &mut self,
         folder: NodeId,
@@ -272,7 +273,7 @@ impl Tree {
         }
     }
 
-    /// Folder and last name of a path; the folder must exist.
+    /// Splits a path into its parent directory, which must exist, and its file name.
     fn place(&self, path: &Path) -> io::Result<(NodeId, String)> {
         let name =
             path.file_name().and_then(|name| name.to_str()).ok_or(ErrorKind::InvalidInput)?;

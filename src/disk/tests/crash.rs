@@ -1,4 +1,4 @@
-//! What the simulated disk keeps, loses and refuses.
+//! Tests of the simulated disk's crash and fault behaviour.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -15,7 +15,7 @@ fn disk_with_root() -> (SimDisk, &'static Path) {
     (disk, Path::new("/root"))
 }
 
-/// How many of 100 seeds keep a property.
+/// Counts the seeds out of 100 for which `property` holds.
 fn seeds_where(property: impl Fn(u64) -> bool) -> usize {
     (0..100).filter(|seed| property(*seed)).count()
 }
@@ -59,7 +59,7 @@ fn a_length_may_come_without_its_bytes() {
 }
 
 #[test]
-fn handles_and_locks_of_before_the_crash_are_dead() {
+fn a_crash_invalidates_handles_and_locks() {
     let (disk, root) = disk_with_root();
     let file = disk.open(&root.join("f"), Open::Create).unwrap();
     disk.sync_dir(root).unwrap();
@@ -122,7 +122,7 @@ fn without_power_nothing_works_until_the_crash() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Whenever power goes, a checked file holds the last acknowledged content or the next one.
+    /// After a power failure at any point, a checksummed file has its old or its new content.
     #[test]
     fn a_replaced_file_is_old_or_new_wherever_power_goes_r13(
         first in proptest::collection::vec(any::<u8>(), 0..3000),

@@ -1,11 +1,11 @@
-//! What only the real disk has: modes, and locks between processes.
+//! Tests specific to the real disk: file modes and relative paths.
 
 use std::os::unix::fs::PermissionsExt;
 
 use crate::{Disk, Open, RealDisk, replace};
 
 #[test]
-fn folders_and_files_are_for_their_owner_only() {
+fn directories_and_files_are_private_to_their_owner() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("a/b");
     RealDisk.create_dir_all(&folder).unwrap();
@@ -22,7 +22,7 @@ fn folders_and_files_are_for_their_owner_only() {
 }
 
 #[test]
-fn relative_paths_without_a_folder_work() {
+fn a_bare_file_name_works_as_a_path() {
     let name = format!("target-of-disk-test-{}", std::process::id());
     let path = std::path::Path::new(&name);
     replace(&RealDisk, path, b"x").unwrap();
