@@ -1,5 +1,5 @@
-//! Generates the message types and the gRPC services from `proto/*.proto`, without any system protoc, and the
-//! descriptors of the client API, by which the JSON gateway goes.
+//! Generates message types and gRPC services from `proto/*.proto` without a system protoc. Also
+//! writes the client API's descriptors, which drive the JSON gateway.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -22,7 +22,7 @@ const FILES: [&str; 16] = [
     "backup.proto",
 ];
 
-/// The client API: its methods say in `google.api.http` where the JSON gateway serves them.
+/// The client API. Each method's `google.api.http` option gives its path in the JSON gateway.
 const API: [&str; 3] = ["rpc.proto", "lock.proto", "election.proto"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script: cargo tells it where to write")]

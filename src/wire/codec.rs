@@ -1,4 +1,4 @@
-//! The codec of all gRPC services and clients: prost's, with buffers that begin small.
+//! The codec of all gRPC services and clients: prost's, with small initial buffers.
 
 use std::marker::PhantomData;
 
@@ -6,10 +6,11 @@ use prost::Message;
 use tonic::codec::BufferSettings;
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Every call gets two buffers, which grow as needed. With tonic's 8 KiB each, the allocator takes them from the arena
-/// that all threads share; up to a kilobyte it has a cache for each thread.
+/// Every call allocates two buffers, which grow as needed. At tonic's default of 8 KiB, they come
+/// from the allocator's shared arena. Sizes up to a kilobyte come from a per-thread cache.
 const BUFFER_BYTES: usize = 1000;
-/// Messages of a stream that are ready together are handed on in pieces of this size: tonic's default.
+/// Stream messages that are ready together are sent in batches of this size, which is tonic's
+/// default.
 const YIELD_BYTES: usize = 32 * 1024;
 
 /// Encodes `T` and decodes `U`. Named by the generated code.

@@ -1,9 +1,11 @@
-//! The messages that cross a wire or stand on a disk, generated from `proto/`. No logic.
+//! Protobuf messages and gRPC services for the network and on-disk formats, generated from
+//! `proto/`. The crate has no logic or tasks of its own.
 //!
-//! One module per protobuf package, named as etcd names it. In `raftpb`, `walpb`, `snappb` and
-//! `v2pb` (proto2) every scalar that Go marks non-nullable is written even when it is zero, so an
-//! encoded message equals Go's byte for byte. `bytes` fields are [`bytes::Bytes`]: a decoded field
-//! may keep the whole receive buffer alive, so copy what is stored for long.
+//! There is one module per protobuf package, with etcd's name where it has one. In `raftpb`,
+//! `walpb`, `snappb` and `v2pb` (proto2), every scalar that Go marks non-nullable is written even
+//! when it is zero, so encoded messages equal Go's byte for byte. `bytes` fields are
+//! [`bytes::Bytes`]. A decoded field may keep the whole receive buffer alive, so copy it before
+//! storing it for long.
 
 mod codec;
 
@@ -40,9 +42,9 @@ package!(/** The lock service. */ v3lockpb, "v3lockpb");
 package!(/** The election service. */ v3electionpb, "v3electionpb");
 package!(/** The health service of gRPC. */ healthpb, "grpc.health.v1");
 package!(/** Traces for an OpenTelemetry collector. */ otlp, "opentelemetry.proto.collector.trace.v1");
-package!(/** What the command line asks of the local agent. */ agentpb, "agentpb");
-package!(/** What backups hold besides snapshots. */ backuppb, "backuppb");
+package!(/** The API of the agents. */ agentpb, "agentpb");
+package!(/** The format of backup deltas. */ backuppb, "backuppb");
 
-/// Descriptors of the client API (an encoded `google.protobuf.FileDescriptorSet`, imports included), with the
-/// `google.api.http` options that say where the JSON gateway serves a method.
+/// Descriptors of the client API, as an encoded `google.protobuf.FileDescriptorSet` with imports.
+/// The `google.api.http` options give each method's path in the JSON gateway.
 pub const API_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/api.bin"));
