@@ -37,7 +37,7 @@ impl Watch {
     /// # Errors
     /// Fails if the connection breaks or the member closes the watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
-        self.0.message().await?.ok_or_else(|| Status::unavailable("the watch ended"))
+        self.0.message().await?.ok_or_else(|| Status::unavailable("the member closed the watch"))
     }
 }
 

@@ -8,14 +8,14 @@ use tonic::Code;
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The endpoint is not a valid URL.
-    #[error("{endpoint:?} is not an endpoint URL such as http://127.0.0.1:2379")]
+    #[error("invalid endpoint {endpoint:?}: expected a URL such as http://127.0.0.1:2379")]
     Endpoint {
         endpoint: String,
         #[source]
         source: tonic::transport::Error,
     },
     /// The endpoint uses `https`, but no CA is configured.
-    #[error("{endpoint} is reached with TLS, and no certificate authority to trust was given")]
+    #[error("cannot connect to {endpoint}: it uses TLS, but no CA certificate is configured")]
     NoTls { endpoint: String },
     #[error("no endpoints were given")]
     NoEndpoints,
@@ -28,7 +28,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The request timed out. A write may still take effect.
-    #[error("{call} at {endpoint}: no answer within {limit:?}")]
+    #[error("{call} at {endpoint}: no response within {limit:?}")]
     Deadline { call: &'static str, endpoint: String, limit: Duration },
     /// The connection broke before the response arrived. A write may still take effect.
     #[error("{call} at {endpoint}: the connection was lost: {reason}")]
@@ -49,14 +49,15 @@ pub enum ClientError {
     },
     /// Authentication is enabled, but neither a credential nor a certificate names a user.
     #[error(
-        "the cluster's authentication is on, and there is no user for the manager: give `user` and `password-file` under \
-        [auth] in the spec, or a client certificate whose common name is a user (docs/operations/authentication.md)"
+        "authentication is enabled, but the manager has no user. Set `user` and `password-file` \
+         under [auth] in the spec, or use a client certificate whose common name is an etcd user \
+         (docs/operations/authentication.md)"
     )]
     NoUser,
     /// The member rejected the user name or password.
     #[error(
-        "{endpoint} refuses the user {user:?} that [auth] in the spec names: {message}; correct the password file, or the \
-        user in the cluster"
+        "{endpoint} rejected user {user:?} from [auth] in the spec: {message}. Correct the \
+         password file, or the user in the cluster"
     )]
     WrongUser {
         endpoint: String,
@@ -65,14 +66,14 @@ pub enum ClientError {
         message: String,
     },
     /// The password cannot be read.
-    #[error("the password of the manager's user {user:?} cannot be used: {reason}")]
+    #[error("cannot read the password of the manager's user {user:?}: {reason}")]
     Password { user: String, reason: String },
     /// The user lacks the `root` role.
     #[error(
-        "the cluster's authentication is on, and {} has no role `root`: give it to that user with `etcdctl user grant-role`, \
-        or name another one (docs/operations/authentication.md)",
+        "authentication is enabled, but {} lacks the role `root`. Grant it with `etcdctl user \
+         grant-role`, or configure another user (docs/operations/authentication.md)",
         .user.as_ref().map_or_else(
-            || "whoever the manager's certificate names".to_owned(),
+            || "the user in the manager's certificate".to_owned(),
             |user| format!("the manager's user {user:?}"),
         )
     )]
@@ -81,7 +82,7 @@ pub enum ClientError {
         user: Option<String>,
     },
     /// The response lacks a required field.
-    #[error("{call} at {endpoint}: the answer has no {field}")]
+    #[error("{call} at {endpoint}: the response has no valid {field}")]
     Malformed { call: &'static str, endpoint: String, field: &'static str },
 }
 

@@ -63,7 +63,7 @@ fn flags(snapshot_count: u32) -> String {
 
 /// No member is changed without a user. Nodes are restarted where etcd tells everybody who leads.
 fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
-    let nobody = "there is no user for the manager";
+    let nobody = "the manager has no user";
     status_says(managed, nobody)?;
     managed.write_spec_of(&[0, 1, 2, 3], &spec(kind, "")?)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
@@ -116,7 +116,7 @@ fn a_user_needs_the_role_root(
     let auth = format!("[auth]\nuser = \"ann\"\npassword-file = \"{}\"\n", file.display());
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &format!("{auth}{flags}"))?)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("\"ann\" has no role `root`"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("\"ann\" lacks the role `root`"), "{said:?}");
     ctl::ok(version, &url, &["--user", USER, "user", "grant-role", "ann", "root"])?;
     done(managed, &["apply", "cluster.toml"])?;
     Ok(())
@@ -143,7 +143,7 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     managed.write_spec_of(&[0, 1, 2], &same)?;
     write_secret(&secret, "wrong\n", 0o600)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("refuses the user \"root\""), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains("rejected user \"root\""), "{said:?}");
     write_secret(&secret, PASSWORD, 0o644)?;
     status_says(&managed, "chmod 600")?;
     write_secret(&secret, &format!("{PASSWORD}\n"), 0o600)?;

@@ -114,7 +114,7 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
 
     add_root(&managed)?;
     etcdctl(&managed, "auth enable")?;
-    await_warning(&managed, "are not recorded: n1: the cluster's authentication is on")?;
+    await_warning(&managed, "are not recorded: n1: authentication is enabled")?;
     await_warning(&managed, "no backup has the changes to users, roles or authentication")?;
     ensure!(managed.ended(&dry_run, 0)?.contains(DISABLES));
 

@@ -30,7 +30,7 @@ fn a_new_host_joins_while_authentication_is_on_if_it_has_the_password() -> Resul
     let add = ["member", "add", "n18", "--host", "10.0.34.18"];
     wait::until_blocking(SOON, "the agents have logged in, and miss a password", || {
         let said = hosts.run(&[&add[..], &["--dry-run"]].concat())?;
-        let told = "cannot create the member on 10.0.34.18: the password of the manager's user \"root\" cannot be used: /etc/secret: No such file";
+        let told = "cannot create the member on 10.0.34.18: cannot read the password of the manager's user \"root\": /etc/secret: No such file";
         ensure!(said.out.contains(told), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
