@@ -39,12 +39,12 @@ pub(crate) struct Validity {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a certificate of version 1 or with CA:TRUE must be in the trusted CA file, or be signed \
-     directly by an authority in that file that has no name constraints"
+     directly by a CA in that file that has no name constraints"
 )]
 struct UnsupportedChain;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the signature algorithm is not supported, or does not fit the key")]
+#[error("the signature algorithm is not supported, or does not match the key")]
 struct UnsupportedAlgorithm;
 
 impl<'a> Leaf<'a> {

@@ -88,7 +88,8 @@ impl Suites {
         }
         if suites.chosen.is_empty() && !suites.left_out.is_empty() {
             return Err(TlsError::Settings(format!(
-                "none of the TLS cipher suites {} is offered by this program: name at least one with ECDHE and GCM or CHACHA20",
+                "none of the TLS cipher suites {} is supported. List at least one with ECDHE and \
+                 GCM or CHACHA20",
                 suites.left_out.join(",")
             )));
         }

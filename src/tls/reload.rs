@@ -98,11 +98,11 @@ impl<T> Reloaded<T> {
                 Ok(value) => {
                     self.current.store(Arc::new(value));
                     *self.fault.lock() = None;
-                    tracing::info!(files = files(), "TLS files changed and are in use");
+                    tracing::info!(files = files(), "reloaded TLS files");
                 }
                 Err(error) => {
                     let why = ErrorChain(&error).to_string();
-                    let text = "TLS files changed and cannot be used; the old ones stay in use";
+                    let text = "cannot reload TLS files; keeping the previous ones";
                     // A half-replaced pair is normal for a moment. Another host's certificate is a
                     // mistake.
                     if matches!(error, TlsError::NotOwn { .. }) {

@@ -47,11 +47,11 @@ struct Trusted {
 #[derive(Debug, thiserror::Error)]
 enum IssuerFault {
     #[error(
-        "x509: certificate signed by unknown authority: \"{subject}\" in the trusted CA file is no \
-         certificate authority (it needs CA:TRUE, and keyCertSign if it lists key usages)"
+        "x509: certificate signed by unknown authority: \"{subject}\" in the trusted CA file is \
+         not a CA (it needs CA:TRUE, and keyCertSign if it lists key usages)"
     )]
     NoAuthority { subject: String },
-    #[error("{when}, for the authority \"{subject}\" in the trusted CA file")]
+    #[error("{when}, for the CA \"{subject}\" in the trusted CA file")]
     Untimely { subject: String, when: String },
 }
 

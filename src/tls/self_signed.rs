@@ -49,7 +49,7 @@ pub fn ensure(
         if now < found.not_after {
             return Ok(files);
         }
-        tracing::warn!(file = %files.certificate.display(), "the generated certificate has expired; making another");
+        tracing::warn!(file = %files.certificate.display(), "the generated certificate has expired; generating a new one");
     }
     let issued = make(hosts, years, now)?;
     let made = disk.create_dir_all(folder);

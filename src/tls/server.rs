@@ -47,7 +47,7 @@ pub enum HandshakeError {
     #[error("{0}")]
     WrongHost(String),
     /// The certificate cannot be parsed.
-    #[error("the certificate cannot be read: {0}")]
+    #[error("cannot parse the certificate: {0}")]
     BadCertificate(String),
 }
 
@@ -61,10 +61,10 @@ pub async fn admit(
     from: SocketAddr,
 ) -> Result<TlsIo, HandshakeError> {
     if let Err(error) = io.set_nodelay(true) {
-        tracing::debug!(%error, "TCP_NODELAY");
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     if let Err(error) = set_keepalive(&io) {
-        tracing::debug!(%error, "SO_KEEPALIVE");
+        tracing::debug!(%error, "cannot set SO_KEEPALIVE");
     }
     match tls {
         Some(tls) => tls.accept(io, from).await,

@@ -233,7 +233,7 @@ fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
     let shown = store.show().unwrap().certificates;
     assert_eq!(shown.iter().map(|it| it.state).collect::<Vec<_>>(), ["expired", "unusable"]);
     let problem = shown[1].problem.as_ref().unwrap();
-    assert!(problem.contains("has expired") && problem.contains("for the authority"), "{problem}");
+    assert!(problem.contains("has expired") && problem.contains("for the CA"), "{problem}");
     for phase in [RotationPhase::Trust, RotationPhase::Reissue, RotationPhase::Drop] {
         store.rotate(phase, true).unwrap();
     }
@@ -291,7 +291,7 @@ fn certificates_that_cannot_be_used_are_shown_with_the_reason() {
     assert_eq!(of("people/bob/client.pem").days_left, Some(0));
     let ann = of("people/ann/client.pem");
     assert_eq!((ann.state, ann.role.as_str()), ("unusable", "operator"));
-    assert!(ann.problem.as_ref().unwrap().contains("does not belong"), "{ann:?}");
+    assert!(ann.problem.as_ref().unwrap().contains("does not match"), "{ann:?}");
 }
 
 #[test]
@@ -308,12 +308,12 @@ fn managed_mode_validates_each_file() {
     let other = Folder::filled();
     fs::copy(other.path("ca/ca.pem"), host("ca.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
-    assert!(text.contains("not good by the authorities in") && text.contains("ca.pem"), "{text}");
+    assert!(text.contains("against the CA bundle") && text.contains("ca.pem"), "{text}");
     fs::copy(folder.path("ca/ca.pem"), host("ca.pem")).unwrap();
     // The key of a different certificate.
     fs::copy(host("agent-key.pem"), host("peer-key.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
-    assert!(text.contains("does not belong") && text.contains("peer-key.pem"), "{text}");
+    assert!(text.contains("does not match") && text.contains("peer-key.pem"), "{text}");
     fs::remove_file(host("server.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
     assert!(text.contains("server.pem") && text.contains("pki issue"), "{text}");

@@ -31,13 +31,13 @@ fn each_kind_of_invalid_file_has_its_own_error() {
     };
     assert_mentions(
         &with(&pki.path("none.pem"), &good.key),
-        &["none.pem", "No such file", "check the path"],
+        &["none.pem", "No such file", "Check the path"],
     );
     assert_mentions(
         &with(&pki.path("empty.pem"), &good.key),
         &["empty.pem", "no certificate", "PEM"],
     );
-    assert_mentions(&with(&pki.path("broken.pem"), &good.key), &["broken.pem", "cannot be read"]);
+    assert_mentions(&with(&pki.path("broken.pem"), &good.key), &["broken.pem", "cannot parse"]);
     assert_mentions(&with(&good.certificate, &pki.path("none.pem")), &["none.pem", "No such file"]);
     assert_mentions(
         &with(&good.certificate, &pki.path("empty.pem")),
@@ -47,9 +47,9 @@ fn each_kind_of_invalid_file_has_its_own_error() {
         &with(&good.certificate, &pki.path("sealed.pem")),
         &["sealed.pem", "is encrypted"],
     );
-    assert_mentions(&with(&good.certificate, &pki.path("odd.pem")), &["odd.pem", "cannot be used"]);
+    assert_mentions(&with(&good.certificate, &pki.path("odd.pem")), &["odd.pem", "cannot use"]);
     let mismatch = with(&good.certificate, &other.key);
-    assert_mentions(&mismatch, &["other-key.pem", "does not belong", "good.pem"]);
+    assert_mentions(&mismatch, &["other-key.pem", "does not match", "good.pem"]);
     assert!(load(&good).unwrap().faults(now()).is_empty());
 }
 
@@ -60,7 +60,7 @@ fn a_loadable_certificate_reports_its_faults() {
     let identity = load(&files).unwrap();
     let late = identity.faults(now() + Duration::from_secs(7200));
     assert_eq!(late.len(), 1);
-    assert_mentions(&late[0], &["n.pem", "CN=n", "expired 20", "new one"]);
+    assert_mentions(&late[0], &["n.pem", "CN=n", "expired at 20", "new one"]);
     let early = identity.faults(now() - Duration::from_secs(7200));
     assert_mentions(&early[0], &["n.pem", "not valid before 20", "clock"]);
     let nameless = load(&pki.issue("nameless", &[], Purpose::Peer)).unwrap();
@@ -78,7 +78,7 @@ fn listeners_and_dialers_name_the_bundle_or_list_that_is_wrong() {
     let server = ServerSettings::mutual(files.clone(), pki.path("empty.pem"));
     assert_mentions(&ServerTls::new(server).unwrap_err(), &["empty.pem", "no certificate"]);
     let client = ClientSettings::new(Some(files.clone()), Roots::File(pki.path("none.pem")));
-    assert_mentions(&ClientTls::new(client).unwrap_err(), &["none.pem", "check the path"]);
+    assert_mentions(&ClientTls::new(client).unwrap_err(), &["none.pem", "Check the path"]);
     let mut server = ServerSettings::mutual(files, pki.bundle());
     server.clients = Clients::Certified {
         authorities: pki.bundle(),

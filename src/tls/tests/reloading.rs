@@ -86,7 +86,7 @@ async fn a_certificate_for_another_host_or_role_is_not_reloaded() {
         issue("own", purpose);
         assert_eq!(shown().await, first);
         let fault = server.fault().unwrap();
-        assert!(fault.contains("no certificate of the agent of h1"), "{fault}");
+        assert!(fault.contains("not issued for the agent on h1"), "{fault}");
         ServerTls::new(settings.clone()).unwrap_err();
     }
     let mut dialer =

@@ -63,7 +63,10 @@ fn an_agent_whose_clock_is_before_its_certificate_keeps_its_node_and_says_why() 
     hosts.start_agent(17)?;
     wait::until_blocking(SOON, "it says why", || {
         let log = hosts.log_of(17);
-        ensure!(log.contains("is not valid before") && log.contains("check the clock"), "{log}");
+        ensure!(
+            log.contains("is not valid before") && log.contains("Check this host's clock"),
+            "{log}"
+        );
         Ok::<_, anyhow::Error>(())
     })?;
     let status = wait::until_blocking(SOON, "the others answer", || hosts.status_of(15))?;

@@ -40,7 +40,7 @@ fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
         })
     };
     says(true)?;
-    let words = "no certificate of the agent of 10.0.34.17, but of";
+    let words = "not issued for the agent on 10.0.34.17";
     wait::until_blocking(SOON, "its log says why", || {
         let log = hosts.log_of(17);
         ensure!(log.lines().any(|line| line.contains("ERROR") && line.contains(words)), "{log}");

@@ -25,7 +25,7 @@ async fn a_trusted_certificate_that_is_no_authority_issues_nothing() {
         as_server(&trusted, &trusted, Ok(())).await;
         for kind in LEAVES {
             let leaf = draft(kind, "root").sign(Some(&trusted));
-            let reason = "\"CN=ann\" in the trusted CA file is no certificate authority";
+            let reason = "\"CN=ann\" in the trusted CA file is not a CA";
             assert_refused(&leaf, &trusted, reason).await;
         }
     }
@@ -41,7 +41,7 @@ async fn an_authority_issues_nothing_outside_its_validity_period() {
             for kind in LEAVES {
                 let leaf = draft(kind, "leaf").sign(Some(&root));
                 assert_refused(&leaf, &root, relation).await;
-                assert_refused(&leaf, &root, "for the authority \"CN=root\"").await;
+                assert_refused(&leaf, &root, "for the CA \"CN=root\"").await;
             }
         }
     }
@@ -59,7 +59,7 @@ async fn a_root_of_version_1_issues_ordinary_leaves() {
 async fn an_intermediate_does_not_outlive_its_root() {
     for (root, expected) in [
         (root(), Ok(())),
-        (draft(Kind::CaTrue, "root").with(expired).sign(None), Err("authority \"CN=root\"")),
+        (draft(Kind::CaTrue, "root").with(expired).sign(None), Err("for the CA \"CN=root\"")),
     ] {
         let middle = draft(Kind::CaTrue, "middle").sign(Some(&root));
         let leaf = draft(Kind::Ordinary, "leaf").sign(Some(&middle)).followed_by(&middle);
