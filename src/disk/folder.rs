@@ -199,7 +199,7 @@ impl Folder {
             return Ok(None);
         }
         if self.stays {
-            return Ok(Some(format!("{} is a link that leads nowhere", self.path.display())));
+            return Ok(Some(format!("{} is a broken symbolic link", self.path.display())));
         }
         let above = self.path.ancestors().find(|above| above.exists());
         Ok(above.and_then(|above| refusal(above).map(|error| not_written(above, error))))
@@ -214,7 +214,7 @@ impl Folder {
         let above = root.parent().unwrap_or(&self.path);
         let has_root = root.try_exists()?;
         if has_root && !fs::symlink_metadata(&root)?.is_dir() {
-            return Ok(Some(format!("{} is no folder", root.display())));
+            return Ok(Some(format!("{} is not a directory", root.display())));
         }
         for folder in [above, &self.path].into_iter().chain(has_root.then_some(root.as_path())) {
             if let Some(error) = refusal(folder) {
@@ -289,7 +289,7 @@ impl Folder {
 pub fn not_writable(folder: &Path) -> Option<String> {
     let there = folder.ancestors().find(|above| above.exists())?;
     if !there.is_dir() {
-        return Some(format!("{} is no folder", there.display()));
+        return Some(format!("{} is not a directory", there.display()));
     }
     refusal(there).map(|error| not_written(there, error))
 }
@@ -300,7 +300,7 @@ fn refusal(folder: &Path) -> Option<Errno> {
 }
 
 fn not_written(folder: &Path, error: Errno) -> String {
-    format!("{} cannot be written to: {}", folder.display(), error.desc())
+    format!("cannot write to {}: {}", folder.display(), error.desc())
 }
 
 fn filling(from: &Path) -> PathBuf {
@@ -365,13 +365,13 @@ mod tests {
         let hindrance = || Folder::find(&dir).unwrap().hindrance().unwrap();
         assert_eq!(hindrance(), None);
         put(&RealDisk, &root.path().join(ARCHIVE), "a file");
-        assert!(hindrance().unwrap().contains("is no folder"));
+        assert!(hindrance().unwrap().contains("is not a directory"));
         assert_eq!(Folder::find(&root.path().join("absent")).unwrap().hindrance().unwrap(), None);
         let link = root.path().join("link");
         symlink(root.path().join("not-mounted/etcd"), &link).unwrap();
         let obstacle = |path: &Path| Folder::find(path).unwrap().obstacle().unwrap();
-        assert!(obstacle(&link).unwrap().contains("leads nowhere"));
-        assert!(obstacle(Path::new("/proc/sys/etcd")).unwrap().contains("cannot be written to"));
+        assert!(obstacle(&link).unwrap().contains("broken symbolic link"));
+        assert!(obstacle(Path::new("/proc/sys/etcd")).unwrap().contains("cannot write to"));
         assert_eq!(obstacle(&root.path().join("a/b")), None);
     }
 

@@ -21,7 +21,7 @@ pub fn replace_keeping(path: &Path, before: &[u8], after: &[u8]) -> io::Result<(
     if !path.is_file() {
         return Err(io::Error::new(
             ErrorKind::InvalidInput,
-            format!("{} is no file", path.display()),
+            format!("{} is not a regular file", path.display()),
         ));
     }
     let mut name = OsString::from(path.file_name().ok_or(ErrorKind::InvalidInput)?);
@@ -40,7 +40,7 @@ pub fn replace_keeping(path: &Path, before: &[u8], after: &[u8]) -> io::Result<(
 fn fill(file: &mut fs::File, path: &Path, before: &[u8], after: &[u8]) -> io::Result<()> {
     let attributes = fs::metadata(path)?;
     if fs::read(path)? != before {
-        let text = "somebody else changed it meanwhile: look at it and try again";
+        let text = "the file was changed concurrently. Review it and try again";
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
     let own = file.metadata()?;

@@ -29,7 +29,7 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     let folder = archive_root.join(name);
     for path in [archive_root, &folder] {
         if !fs::symlink_metadata(path)?.is_dir() {
-            let text = format!("{} is a link or no folder", path.display());
+            let text = format!("{} is a symbolic link or not a directory", path.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
     }
@@ -37,7 +37,7 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     // them.
     let real = folder.canonicalize()?;
     if let Some(mount) = mount_points()?.into_iter().find(|mount| mount.starts_with(&real)) {
-        let text = format!("something is mounted on {}", mount.display());
+        let text = format!("a file system is mounted on {}", mount.display());
         return Err(io::Error::new(ErrorKind::CrossesDevices, text));
     }
     let mut locks = Vec::new();
@@ -78,7 +78,7 @@ fn hold(folder: &Path, depth: usize, locks: &mut Vec<Box<dyn DiskLock>>) -> io::
         } else if attributes.is_file() && takes_a_lock(&path) {
             let held = |error: io::Error| match error.kind() {
                 ErrorKind::WouldBlock => {
-                    let text = format!("a process holds {}", path.display());
+                    let text = format!("another process has locked {}", path.display());
                     io::Error::new(ErrorKind::WouldBlock, text)
                 }
                 _ => error,

@@ -120,7 +120,7 @@ pub fn without_checksum(mut framed: Vec<u8>, path: &Path) -> Result<Vec<u8>, Che
         .ok_or_else(|| damaged("it has no header line"))?;
     let content = framed.split_off(end + 1);
     if !framed.starts_with(CHECKED_MAGIC.as_bytes()) {
-        return Err(damaged("its header line is not of this format"));
+        return Err(damaged("its header line has an unknown format"));
     }
     if framed != header(&content).as_bytes() {
         return Err(damaged("its content does not match its checksum"));

@@ -51,11 +51,14 @@ fn copy_folder(
             replace::copy(&RealDisk, &source, &target)?;
             like(&source, &target)?;
             if sum(&source)? != sum(&target)? {
-                let text = format!("{} is not what was written to it", target.display());
+                let text = format!(
+                    "verification of the copy failed: {} differs from its source",
+                    target.display()
+                );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
         } else {
-            let text = format!("{} is neither a file nor a folder", source.display());
+            let text = format!("{} is neither a regular file nor a directory", source.display());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
     }

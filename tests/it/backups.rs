@@ -364,7 +364,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
     for command in ["plan", "apply"] {
         let said = managed.ended(&[command], 5)?;
         ensure!(
-            said.contains("[backup]: ") && said.contains("cluster.toml is no folder"),
+            said.contains("[backup]: ") && said.contains("cluster.toml is not a directory"),
             "{command}: {said}"
         );
     }

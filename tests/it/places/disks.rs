@@ -132,7 +132,7 @@ fn no_cluster_is_formed_on_a_link_that_leads_nowhere() -> Result<()> {
     fs::create_dir_all(managed.root().join("data"))?;
     std::os::unix::fs::symlink(&real, &link)?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
-    ensure!(said.contains("a link that leads nowhere"), "{said}");
+    ensure!(said.contains("a broken symbolic link"), "{said}");
     ensure!(!managed.root().join("data/n1").exists(), "nothing is half-done");
     fs::create_dir_all(&real)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
