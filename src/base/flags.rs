@@ -35,8 +35,7 @@ pub const CLIENT_MEMORY: &str = "EM_CLIENT_MEMORY_MIB";
 pub fn parse_client_memory(value: &str) -> Result<usize, &'static str> {
     // A smaller limit would not hold a few requests of the maximum size.
     let mib = value.trim().parse::<usize>().ok().filter(|mib| *mib >= 32);
-    mib.and_then(|mib| mib.checked_mul(1024 * 1024))
-        .ok_or("give a whole number of MiB, 32 at least")
+    mib.and_then(|mib| mib.checked_mul(1024 * 1024)).ok_or("use a whole number of MiB, at least 32")
 }
 
 /// One flag of etcd.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A member or cluster id that is not one to sixteen hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an id: one to sixteen hexadecimal digits are")]
+#[error("invalid ID {text:?}: expected 1 to 16 hexadecimal digits")]
 pub struct ParseIdError {
     pub text: String,
     #[source]

@@ -178,7 +178,7 @@ mod tests {
         let memory = |value| {
             parse(&spec.replace("GOGC = \"50\"", &format!("EM_CLIENT_MEMORY_MIB = {value:?}")))
         };
-        assert!(memory("1GiB").unwrap_err().to_string().contains("32 at least"));
+        assert!(memory("1GiB").unwrap_err().to_string().contains("at least 32"));
         assert!(memory("512").is_ok());
     }
 

@@ -40,7 +40,11 @@ pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
                 reader.setting(&text_of(&key).unwrap_or_default(), &value)?;
             }
         }
-        _ => return Err(Refusal::invalid("the configuration file is no YAML mapping".to_owned())),
+        _ => {
+            return Err(Refusal::invalid(
+                "the configuration file is not a YAML mapping".to_owned(),
+            ));
+        }
     }
     Ok((reader.given, reader.notes))
 }
@@ -105,7 +109,7 @@ impl Reader {
             Refusal::invalid(format!("configuration file: value of {shown:?} {reason}"))
         };
         let Some(mut text) = text_of(value) else {
-            return Err(wrong("is neither a plain value nor a list of such".to_owned()));
+            return Err(wrong("must be a scalar or a list of scalars".to_owned()));
         };
         if flag.kind == Kind::Bool {
             text = yaml::truth(&text).map_or(text, |truth| truth.to_string());

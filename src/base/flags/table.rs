@@ -35,173 +35,173 @@ macro_rules! table {
 table! {
     Member {
         "name" Kind::Text, "default", BOTH;
-            "this member's name; it must stand in --initial-cluster"
+            "member name; must appear in --initial-cluster"
         "data-dir" Kind::Path, "", BOTH;
-            "folder of the member's state (empty: NAME.etcd in the working folder)"
+            "path of the data directory (empty: NAME.etcd in the working directory)"
         "wal-dir" Kind::Path, "", BOTH;
-            "folder of the write-ahead log, if it is to lie on another disk"
+            "path of a separate directory for the write-ahead log"
         "snapshot-count" UNSIGNED, "100000", BOTH;
-            "applied entries after which a snapshot is written"
+            "number of applied entries between snapshots"
         "heartbeat-interval" UNSIGNED, "100", BOTH;
             "milliseconds between the leader's heartbeats"
         "election-timeout" UNSIGNED, "1000", BOTH;
-            "milliseconds without a leader before an election; equal on all members"
+            "milliseconds without a leader before an election; use the same value on all members"
         "initial-election-tick-advance" Kind::Bool, "true", BOTH;
-            "shorten the wait for the first election after a start"
+            "shorten the wait for the first election after startup"
         "listen-peer-urls" Kind::Urls, "http://localhost:2380", BOTH;
-            "where to listen for the other members"
+            "URLs to listen on for peer traffic"
         "listen-client-urls" Kind::Urls, "http://localhost:2379", BOTH;
-            "where to listen for clients"
+            "URLs to listen on for client traffic"
         "listen-client-http-urls" Kind::Urls, "", from_patch(8);
-            "where to listen for HTTP clients alone, if apart from gRPC"
+            "URLs to listen on for HTTP client traffic, separately from gRPC"
         "max-snapshots" UNSIGNED, "5", BOTH;
-            "snapshot files kept (0: all)"
+            "maximum number of snapshot files to keep (0: unlimited)"
         "max-wals" UNSIGNED, "5", BOTH;
-            "log files kept (0: all)"
+            "maximum number of WAL files to keep (0: unlimited)"
         "quota-backend-bytes" SIGNED, "0", BOTH;
             "space quota of the backend in bytes (0: 2 GiB, negative: none)"
         "backend-bbolt-freelist-type" Kind::Text, "map", NEW_IN_3_5;
-            "form of bbolt's list of free pages: array or map"
+            "type of bbolt's freelist: array or map"
         "backend-batch-interval" Kind::Duration, "0s", BOTH;
-            "longest wait before the backend commits (0: 100ms)"
+            "maximum time before the backend commits (0: 100ms)"
         "backend-batch-limit" SIGNED, "0", BOTH;
-            "most changes before the backend commits (0: 10000)"
+            "maximum number of changes before the backend commits (0: 10000)"
         "max-txn-ops" UNSIGNED, "128", BOTH;
-            "most operations of a transaction"
+            "maximum number of operations in a transaction"
         "max-request-bytes" UNSIGNED, "1572864", BOTH;
-            "largest request of a client in bytes"
+            "maximum size of a client request in bytes"
         "max-concurrent-streams" UNSIGNED_32, "4294967295", both_from(5);
-            "gRPC calls that one client connection may have open"
+            "maximum number of concurrent gRPC streams per client connection"
         "grpc-keepalive-min-time" Kind::Duration, "5s", BOTH;
-            "shortest interval at which a client may ping"
+            "minimum interval between a client's pings"
         "grpc-keepalive-interval" Kind::Duration, "2h0m0s", BOTH;
-            "interval at which silent clients are pinged (0: never)"
+            "interval between pings to idle clients (0: never)"
         "grpc-keepalive-timeout" Kind::Duration, "20s", BOTH;
-            "how long a pinged client may stay silent (0: for ever)"
+            "time to wait for a reply to a ping before closing the connection (0: no limit)"
         "enable-grpc-gateway" Kind::Bool, "true", BOTH;
-            "serve the JSON form of the gRPC API"
+            "serve the gRPC API as JSON over HTTP"
         "socket-reuse-port" Kind::Bool, "false", NEW_IN_3_5;
             "listen with SO_REUSEPORT"
         "socket-reuse-address" Kind::Bool, "false", NEW_IN_3_5;
             "listen with SO_REUSEADDR"
         "raft-read-timeout" Kind::Duration, "5s", NEW_IN_3_5;
-            "silence after which a peer connection is given up (at least 5s)"
+            "read timeout of peer connections (at least 5s)"
         "raft-write-timeout" Kind::Duration, "5s", NEW_IN_3_5;
-            "stall after which a peer connection is given up (at least 5s)"
+            "write timeout of peer connections (at least 5s)"
     }
     Clustering {
         "initial-advertise-peer-urls" Kind::Urls, "http://localhost:2380", BOTH;
-            "where the other members reach this one"
+            "peer URLs to advertise to the other members"
         "initial-cluster" Kind::Members, "", BOTH;
             "all members as NAME=URL (empty: NAME=initial-advertise-peer-urls)"
         "initial-cluster-state" Kind::OneOf(&["new", "existing"]), "new", BOTH;
             "new forms a cluster, existing joins one"
         "initial-cluster-token" Kind::Text, "etcd-cluster", BOTH;
-            "makes the ids of a new cluster and its members unique"
+            "token that makes the IDs of a new cluster and its members unique"
         "advertise-client-urls" Kind::Urls, "http://localhost:2379", BOTH;
-            "where clients reach this member"
+            "client URLs to advertise"
         "discovery" Kind::Text, "", BOTH;
-            "URL of a discovery service that names the members"
+            "URL of the discovery service used to bootstrap the cluster"
         "discovery-fallback" Kind::OneOf(&["proxy", "exit"]), "proxy", BOTH;
-            "what to do when discovery fails"
+            "action to take when discovery fails"
         "discovery-proxy" Kind::Text, "", BOTH;
-            "HTTP proxy on the way to the discovery service"
+            "HTTP proxy for the discovery service"
         "discovery-srv" Kind::Text, "", BOTH;
-            "DNS domain whose SRV records name the members"
+            "DNS domain whose SRV records list the members"
         "discovery-srv-name" Kind::Text, "", BOTH;
-            "suffix of the DNS service name asked for"
+            "suffix of the DNS SRV name to query"
         "strict-reconfig-check" Kind::Bool, "true", BOTH;
-            "refuse membership changes that would cost the quorum"
+            "reject membership changes that would cause quorum loss"
         "pre-vote" Kind::Bool, "true", BOTH;
-            "ask before an election whether it could be won (3.4: off by default)"
+            "run a pre-vote round before each election (3.4: off by default)"
         "auto-compaction-retention" Kind::Retention, "0", BOTH;
             "history to keep: hours or a duration, or revisions (0: all)"
         "auto-compaction-mode" Kind::OneOf(&["", "periodic", "revision"]), "periodic", BOTH;
-            "what auto-compaction-retention counts: time or revisions"
+            "unit of auto-compaction-retention: time (periodic) or revisions"
         "enable-v2" Kind::Bool, "false", BOTH;
             "serve API v2"
         "v2-deprecation" Kind::OneOf(&["not-yet", "write-only", "write-only-drop-data", "gone"]), "not-yet", NEW_IN_3_5;
-            "how far API v2 is given up"
+            "deprecation stage of API v2"
     }
     Security {
         "cert-file" Kind::Path, "", BOTH;
-            "certificate shown to clients"
+            "TLS server certificate for client connections"
         "key-file" Kind::Path, "", BOTH;
-            "key of that certificate"
+            "private key for --cert-file"
         "client-cert-file" Kind::Path, "", NEW_IN_3_5;
-            "certificate used where this server is a client itself"
+            "TLS certificate used when this server acts as a client"
         "client-key-file" Kind::Path, "", NEW_IN_3_5;
-            "key of that certificate"
+            "private key for --client-cert-file"
         "client-cert-auth" Kind::Bool, "false", BOTH;
-            "demand a certificate from clients"
+            "require a certificate from clients"
         "client-crl-file" Kind::Path, "", BOTH;
-            "revoked client certificates"
+            "revocation list for client certificates"
         "client-cert-allowed-hostname" Kind::List, "", BOTH;
-            "host names a client's certificate must bear one of"
+            "host names allowed in client certificates"
         "trusted-ca-file" Kind::Path, "", BOTH;
-            "authority of clients' certificates"
+            "CA bundle for verifying client certificates"
         "auto-tls" Kind::Bool, "false", BOTH;
-            "serve clients with a certificate made at start"
+            "use a generated self-signed certificate for client connections"
         "peer-cert-file" Kind::Path, "", BOTH;
-            "certificate shown to peers"
+            "TLS certificate for peer connections"
         "peer-key-file" Kind::Path, "", BOTH;
-            "key of that certificate"
+            "private key for --peer-cert-file"
         "peer-client-cert-file" Kind::Path, "", NEW_IN_3_5;
-            "certificate used when calling peers"
+            "TLS certificate for outgoing peer connections"
         "peer-client-key-file" Kind::Path, "", NEW_IN_3_5;
-            "key of that certificate"
+            "private key for --peer-client-cert-file"
         "peer-client-cert-auth" Kind::Bool, "false", BOTH;
-            "demand a certificate from peers"
+            "require a certificate from peers"
         "peer-trusted-ca-file" Kind::Path, "", BOTH;
-            "authority of peers' certificates"
+            "CA bundle for verifying peer certificates"
         "peer-cert-allowed-cn" Kind::List, "", BOTH;
-            "common names a peer's certificate must bear one of"
+            "common names allowed in peer certificates"
         "peer-cert-allowed-hostname" Kind::List, "", BOTH;
-            "host names a peer's certificate must bear one of"
+            "host names allowed in peer certificates"
         "peer-auto-tls" Kind::Bool, "false", BOTH;
-            "serve peers with a certificate made at start"
+            "use a generated self-signed certificate for peer connections"
         "peer-crl-file" Kind::Path, "", BOTH;
-            "revoked peer certificates"
+            "revocation list for peer certificates"
         "self-signed-cert-validity" UNSIGNED, "1", NEW_IN_3_5;
-            "years that certificates made at start are valid"
+            "validity of generated certificates in years"
         "cipher-suites" Kind::List, "", BOTH;
-            "TLS cipher suites (empty: the library's choice)"
+            "TLS cipher suites (empty: all supported suites)"
         "tls-min-version" Kind::OneOf(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", from_patch(8);
-            "oldest TLS version spoken"
+            "minimum TLS version"
         "tls-max-version" Kind::OneOf(&["", "TLS1.2", "TLS1.3"]), "", from_patch(8);
-            "newest TLS version spoken (empty: the library's choice)"
+            "maximum TLS version (empty: the newest supported)"
         "cors" Kind::List, "*", BOTH;
-            "origins that web pages may call from (*: any)"
+            "origins allowed for cross-origin requests (*: any)"
         "host-whitelist" Kind::List, "*", BOTH;
             "Host headers accepted on plain HTTP (*: any)"
     }
     Auth {
         "auth-token" Kind::Text, "simple", BOTH;
-            "kind of tokens: simple, or jwt with its options"
+            "token type: simple, or jwt with its options"
         "bcrypt-cost" UNSIGNED, "10", BOTH;
-            "cost of hashing a password, 4 to 31"
+            "bcrypt cost for hashing passwords, 4 to 31"
         "auth-token-ttl" UNSIGNED, "300", BOTH;
-            "seconds that an unused simple token lives"
+            "seconds until an unused simple token expires"
     }
     Monitoring {
         "enable-pprof" Kind::Bool, "false", BOTH;
             "serve Go's profiles under /debug/pprof"
         "metrics" Kind::OneOf(&["basic", "extensive"]), "basic", BOTH;
-            "detail of the metrics; extensive adds gRPC histograms"
+            "level of detail of the metrics; extensive adds gRPC histograms"
         "listen-metrics-urls" Kind::Urls, "", BOTH;
-            "where else to serve /metrics and /health"
+            "additional URLs that serve /metrics and /health"
     }
     Logging {
         "logger" Kind::OneOf(&["zap", "capnslog"]), "zap", BOTH;
-            "form of the log; 3.5 knows zap only"
+            "logging library; 3.5 supports only zap"
         "log-outputs" Kind::List, "default", BOTH;
-            "where the log goes: stdout, stderr (default) or files"
+            "log destinations: stdout, stderr (default) or files"
         "log-level" Kind::OneOf(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", BOTH;
-            "least level that is logged"
+            "minimum log level"
         "enable-log-rotation" Kind::Bool, "false", NEW_IN_3_5;
-            "rotate the one file of log-outputs"
+            "rotate the log file; requires a single file in --log-outputs"
         "log-rotation-config-json" Kind::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NEW_IN_3_5;
-            "how the log is rotated"
+            "log rotation settings as JSON"
     }
     Tracing {
         "experimental-enable-distributed-tracing" Kind::Bool, "false", NEW_IN_3_5;
@@ -209,73 +209,73 @@ table! {
         "experimental-distributed-tracing-address" Kind::Text, "localhost:4317", NEW_IN_3_5;
             "address of the collector"
         "experimental-distributed-tracing-service-name" Kind::Text, "etcd", NEW_IN_3_5;
-            "service name in traces, equal on all members"
+            "service name in traces; use the same value on all members"
         "experimental-distributed-tracing-instance-id" Kind::Text, "", NEW_IN_3_5;
-            "instance id in traces"
+            "instance ID in traces"
         "experimental-distributed-tracing-sampling-rate" SIGNED, "0", from_patch(11);
-            "traces kept per million"
+            "number of traces to sample per million"
     }
     Proxy {
         "proxy" Kind::OneOf(&["off", "readonly", "on"]), "off", BOTH;
-            "run as a proxy of API v2"
+            "run as an API v2 proxy"
         "proxy-failure-wait" UNSIGNED, "5000", BOTH;
-            "milliseconds that a failed endpoint is left alone"
+            "milliseconds before a failed endpoint is tried again"
         "proxy-refresh-interval" UNSIGNED, "30000", BOTH;
-            "milliseconds between looks at the endpoints"
+            "milliseconds between refreshes of the endpoints"
         "proxy-dial-timeout" UNSIGNED, "1000", BOTH;
-            "milliseconds a dial may take (0: no limit)"
+            "dial timeout in milliseconds (0: no limit)"
         "proxy-write-timeout" UNSIGNED, "5000", BOTH;
-            "milliseconds a write may take (0: no limit)"
+            "write timeout in milliseconds (0: no limit)"
         "proxy-read-timeout" UNSIGNED, "0", BOTH;
-            "milliseconds a read may take (0: no limit)"
+            "read timeout in milliseconds (0: no limit)"
     }
     Experimental {
         "experimental-initial-corrupt-check" Kind::Bool, "false", BOTH;
-            "compare the key space with the peers' before serving"
+            "check for data corruption against the peers before serving clients"
         "experimental-corrupt-check-time" Kind::Duration, "0s", BOTH;
-            "interval at which the leader compares members' key spaces (0: never)"
+            "interval between the leader's corruption checks (0: never)"
         "experimental-compact-hash-check-enabled" Kind::Bool, "false", from_patch(5);
-            "let the leader compare members' hashes of compactions"
+            "make the leader compare the members' compaction hashes"
         "experimental-compact-hash-check-time" Kind::Duration, "1m0s", from_patch(5);
-            "interval of that comparison"
+            "interval between comparisons of compaction hashes"
         "experimental-enable-v2v3" Kind::Text, "", BOTH;
             "prefix under which API v2 is emulated on v3"
         "experimental-enable-lease-checkpoint" Kind::Bool, "false", BOTH;
-            "replicate how long leases still have to live"
+            "replicate the remaining TTL of leases"
         "experimental-enable-lease-checkpoint-persist" Kind::Bool, "false", both_from(2);
-            "store that as well"
+            "persist the remaining TTL of leases"
         "experimental-compaction-batch-limit" SIGNED, "0", BOTH;
-            "revisions deleted in one step of a compaction (0: 1000)"
+            "maximum number of revisions deleted in one compaction batch (0: 1000)"
         "experimental-compaction-sleep-interval" Kind::Duration, "0s", from_patch(16);
-            "pause between the steps of a compaction (0: 10ms)"
+            "pause between compaction batches (0: 10ms)"
         "experimental-peer-skip-client-san-verification" Kind::Bool, "false", BOTH;
-            "take peers' certificates whatever host they name"
+            "do not check a peer's address against the names in its certificate"
         "experimental-watch-progress-notify-interval" Kind::Duration, "0s", BOTH;
-            "interval of watches' progress notices (0: 10m)"
+            "interval between watch progress notifications (0: 10m)"
         "experimental-downgrade-check-time" Kind::Duration, "5s", NEW_IN_3_5;
-            "interval at which the state of a downgrade is looked at"
+            "interval between checks of the downgrade status"
         "experimental-warning-apply-duration" Kind::Duration, "100ms", BOTH;
-            "warn of requests that take longer"
+            "log a warning for requests that take longer than this"
         "experimental-memory-mlock" Kind::Bool, "false", NEW_IN_3_5;
             "keep the process's memory out of swap"
         "experimental-txn-mode-write-with-shared-buffer" Kind::Bool, "true", NEW_IN_3_5;
-            "let transactions check against the shared read buffer"
+            "use the shared read buffer for the checks of write transactions"
         "experimental-stop-grpc-service-on-defrag" Kind::Bool, "false", from_patch(14);
             "report not serving while defragmenting"
         "experimental-bootstrap-defrag-threshold-megabytes" UNSIGNED, "0", NEW_IN_3_5;
-            "defragment at start if so much would be freed (0: never)"
+            "defragment at startup if this many megabytes would be freed (0: never)"
         "experimental-snapshot-catchup-entries" UNSIGNED, "5000", from_patch(14);
             "entries kept in memory for slow followers"
     }
     Unsafe {
         "force-new-cluster" Kind::Bool, "false", BOTH;
-            "make a cluster of one of this member's state"
+            "create a new single-member cluster from this member's data"
         "unsafe-no-fsync" Kind::Bool, "false", BOTH;
-            "never wait for the disk: a crash loses acknowledged writes"
+            "disable fsync; a crash can lose acknowledged writes"
     }
     Program {
         "config-file" Kind::Path, "", BOTH;
-            "take all settings from this YAML file, and no flags nor environment"
+            "read all settings from this YAML file, ignoring flags and environment variables"
         "version" Kind::Bool, "false", BOTH;
             "print the version and exit"
     }

@@ -199,7 +199,7 @@ pub fn parse_members(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
     // A list of only commas, as left by unset shell variables, must not form a single-member
     // cluster.
     if pairs.is_empty() && !text.is_empty() {
-        return invalid("names no member");
+        return invalid("must list at least one member");
     }
     Ok(pairs)
 }

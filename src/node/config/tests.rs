@@ -36,7 +36,7 @@ fn the_memory_for_clients_is_a_number_of_mib() {
     };
     assert_eq!(given("512"), Ok(Some(512 << 20)));
     for wrong in ["", "31", "-1", "1GiB"] {
-        assert!(given(wrong).unwrap_err().contains("32 at least"), "{wrong}");
+        assert!(given(wrong).unwrap_err().contains("at least 32"), "{wrong}");
     }
 }
 
