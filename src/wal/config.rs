@@ -1,24 +1,23 @@
-//! How a log is written.
+//! The settings of a WAL writer.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use base::{Clock, SystemClock, limits};
 
-/// Settings of a writer.
 #[derive(Clone)]
 pub struct WalConfig {
     /// A segment is cut once it holds this many bytes.
     pub segment_bytes: u64,
     /// False only for `--unsafe-no-fsync`: a power cut may then lose or damage the log.
     pub sync: bool,
-    /// Whether the next segment is zero-filled by a thread. Without, the writer does it in
-    /// between, at the same moments on each run: for simulations.
+    /// Whether a background thread zero-fills the next segment. Otherwise the writer does it
+    /// inline, which makes simulations deterministic.
     pub background: bool,
-    /// Told how long each fdatasync of the log took.
+    /// Called with the duration of each fdatasync.
     pub on_sync: Option<Arc<dyn Fn(Duration) + Send + Sync>>,
     /// Called after each write with its size in bytes and its duration.
     pub on_write: Option<Arc<dyn Fn(u64, Duration) + Send + Sync>>,
-    /// Measures writes and syncs.
+    /// Used to time writes and syncs.
     pub clock: Arc<dyn Clock>,
 }
 

@@ -1,7 +1,8 @@
-//! Turns messages into framed records of one CRC chain, in one buffer that is reused.
+//! Encodes messages as framed records of one CRC chain, into a reusable buffer.
 //!
-//! Frame: a little-endian length (low 56 bits; top byte 0x80|padding if there is padding), the
-//! record, padding to 8 bytes. A length thus never spans two sectors of the disk.
+//! A frame is a little-endian length field, the record, and padding to a multiple of 8 bytes. The
+//! low 56 bits hold the length; the top byte is `0x80 | padding` if there is padding. The alignment
+//! ensures that a length field never spans two disk sectors.
 
 use bytes::BufMut;
 use prost::{
@@ -14,7 +15,7 @@ use wire::raftpb::Entry;
 pub(crate) const LENGTH_BYTES: usize = 8;
 /// The low bits of the length field that hold the record's length.
 pub(crate) const LENGTH_MASK: u64 = (1 << 56) - 1;
-/// A buffer that grew beyond this is given back after its batch.
+/// The buffer is shrunk to this capacity after each batch.
 const BUFFER_KEPT_BYTES: usize = 4 * 1024 * 1024;
 
 /// Types of records, as numbered on disk.
@@ -50,17 +51,17 @@ impl Kind {
 pub(crate) struct Encoder {
     crc: u32,
     out: Vec<u8>,
-    /// Everything of an entry but its payload's bytes; kept for its allocation.
+    /// Scratch space for an entry's fields other than its payload.
     head: Vec<u8>,
 }
 
 impl Encoder {
-    /// Continues a chain.
+    /// Creates an encoder that continues the chain at `crc`.
     pub(crate) fn new(crc: u32) -> Self {
         Self { crc, out: Vec::new(), head: Vec::new() }
     }
 
-    /// What was encoded since the last [`Encoder::clear`].
+    /// Returns the bytes encoded since the last [`Encoder::clear`].
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.out
     }
@@ -70,7 +71,7 @@ impl Encoder {
         self.out.shrink_to(BUFFER_KEPT_BYTES);
     }
 
-    /// The record that begins a segment: it carries the chain's value so far.
+    /// Encodes the record that starts a segment. It carries the chain's current CRC.
     pub(crate) fn chain(&mut self) {
         self.frame(Kind::Crc, None);
     }
@@ -83,7 +84,7 @@ impl Encoder {
         self.frame(kind, Some([payload, &[]]));
     }
 
-    /// An entry, whose bytes are copied once.
+    /// Encodes an entry, copying its payload only once.
     pub(crate) fn entry(&mut self, entry: &Entry) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();

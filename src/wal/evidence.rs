@@ -1,9 +1,9 @@
-//! Tells a torn tail from other damage, in the last segment.
+//! Distinguishes a torn tail from other damage in the last segment.
 //!
-//! A crash loses sectors of the last write only: everything before was synced. The disk writes
-//! sectors of 512 bytes whole or not at all, and the segment was zero before. So a torn record has
-//! its length, and a sector of zeroes; and no record can follow it that was written after the next
-//! sync. Whatever else is found was acknowledged once, and must not be cut off in silence.
+//! A crash can lose sectors only from the last write, because everything before it was synced. The
+//! disk writes 512-byte sectors atomically, and the segment was zero-filled. A torn record
+//! therefore has a valid length and a sector of zeroes, and no record from after the next sync
+//! follows it. Any other damage affects acknowledged data and must not be truncated silently.
 
 use std::io;
 
@@ -14,20 +14,20 @@ use crate::{
 
 const SECTOR_BYTES: u64 = 512;
 
-/// Whether a record that does not decode may be one whose write did not end.
+/// Whether an invalid record may be the result of an incomplete write.
 pub(crate) fn looks_torn(body: &[u8], body_at: u64, record_len: u64) -> bool {
     length_is_plausible(body, body_at, record_len)
         && sectors(body, body_at).any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
-/// Whether the length in the frame agrees with the length inside the record. Says yes if that
-/// cannot be seen for certain: only the sector that holds the frame's length surely arrived.
+/// Whether the frame's length matches the length inside the record. Only the sector with the
+/// frame's length is known to be written, so returns true if that sector is inconclusive.
 pub(crate) fn length_is_plausible(body: &[u8], body_at: u64, record_len: u64) -> bool {
     let first = sectors(body, body_at).next().unwrap_or_default();
     inner_length(first).is_none_or(|inner| inner == record_len)
 }
 
-/// The length of a whole record as told by the length of its payload.
+/// Computes a record's total length from its payload length.
 fn inner_length(record: &[u8]) -> Option<u64> {
     let rest = record.strip_prefix(&[0x08])?;
     let (_, rest) = varint(rest)?;
@@ -49,14 +49,15 @@ fn sectors(bytes: &[u8], offset: u64) -> impl Iterator<Item = &[u8]> {
     std::iter::once(head).filter(|head| !head.is_empty()).chain(rest.chunks(whole))
 }
 
-/// Where a record lies that was written after a sync of what is missing at `offset`: the proof
-/// that acknowledged records are lost. One write holds states, then entries, then a state.
+/// Searches after the gap at `offset` for a record from a later write, and returns its offset. Such
+/// a record proves that synced records were lost. A single write holds hard states, then entries,
+/// then one hard state.
 pub(crate) fn written_later(frames: &mut Frames, offset: u64) -> io::Result<Option<u64>> {
     let mut order = WriteOrder::default();
     let mut last: Option<RawRecord> = None;
     let mut at = offset + 8;
     loop {
-        // Frames begin at multiples of 8; a whole page of zeroes is stepped over at once.
+        // Skip zeroes quickly. Frames start at multiples of 8.
         let Some(nonzero) = frames.next_nonzero(at)? else { return Ok(None) };
         at = nonzero - nonzero % 8;
         let Some(record) = plausible_record(frames, at)? else {
@@ -65,7 +66,7 @@ pub(crate) fn written_later(frames: &mut Frames, offset: u64) -> io::Result<Opti
             continue;
         };
         let chained = last.as_ref().is_some_and(|before| follows(&record, before));
-        // A lone record may be the payload of another that looks like one: pairs count.
+        // A payload may look like a record by itself, so require two records with a chained CRC.
         if chained {
             let before = last.as_ref().map_or(record.kind, |before| before.kind);
             if order.contradicted_by(before) || order.contradicted_by(record.kind) {
@@ -97,7 +98,7 @@ fn follows(record: &RawRecord, before: &RawRecord) -> bool {
     record.kind != Kind::Crc && crc32c::crc32c_append(before.crc, &record.payload) == record.crc
 }
 
-/// Watches for an order of records that one unsynced write cannot have.
+/// Detects a sequence of records that cannot come from a single write.
 #[derive(Debug, Default)]
 struct WriteOrder {
     entry_seen: bool,
@@ -115,7 +116,7 @@ impl WriteOrder {
                 self.state_after_entry = self.entry_seen;
                 false
             }
-            // A mark is synced alone; what came before it in its write are states.
+            // A snapshot marker is synced at once, so only hard states can precede it in its write.
             Kind::Snapshot => self.entry_seen,
             Kind::Metadata | Kind::Crc => true,
         }

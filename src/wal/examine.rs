@@ -1,5 +1,5 @@
-//! Judges a log for a human or a manager: what it knows as far as it can be read, and what is wrong with it. Unlike
-//! [`crate::scan`] it goes on to tell what it found before the damage.
+//! Diagnoses a log for operators and the manager. Unlike [`crate::scan()`], it also reports the
+//! content before any damage.
 
 use std::path::{Path, PathBuf};
 
@@ -18,73 +18,70 @@ use crate::{
     segments,
 };
 
-/// What a part of a data dir is worth.
+/// The condition of one part of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Judgement {
     /// Every check passed.
     Intact,
-    /// There is nothing.
+    /// The part does not exist.
     Absent,
-    /// The last write of the log did not end: a start cuts it off. Nothing acknowledged is lost by that.
+    /// The last write is incomplete. A start truncates it, which loses no acknowledged data.
     Torn {
         /// The segment.
         path: PathBuf,
-        /// Where the cut is made, in bytes.
+        /// The byte offset at which the segment would be truncated.
         offset: u64,
-        /// Bytes behind it that are not zero, up to the last.
+        /// The bytes from there to the last non-zero byte.
         cut_bytes: u64,
     },
     /// Damage that no crash explains.
     Corrupt {
         /// The damaged file.
         path: PathBuf,
-        /// Where, if that is known.
+        /// The byte offset of the damage, if known.
         offset: Option<u64>,
-        /// What does not fit.
         what: String,
     },
-    /// It could not be read, so nothing is known of it.
+    /// The part could not be read, so its condition is unknown.
     Unreadable {
-        /// What the system said, and on what.
+        /// The I/O error, with its path.
         what: String,
     },
 }
 
-/// A segment of a log.
+/// The result of reading one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// Its file.
     pub path: PathBuf,
-    /// Counts segments.
+    /// The segment's sequence number.
     pub sequence: u64,
     /// All entries of the segments before have lower indices.
     pub first_index: u64,
-    /// Length of the file; nothing if reading ended before it.
+    /// The file's length; `None` if reading stopped before this segment.
     pub bytes: Option<u64>,
-    /// Where the last sound record ends.
+    /// The offset at which the last valid record ends.
     pub used_bytes: u64,
-    /// Sound records.
+    /// The number of valid records.
     pub records: u64,
-    /// Value of the CRC chain behind the last of them.
+    /// The chain's CRC after the last valid record.
     pub crc: u32,
 }
 
-/// A log, judged. What it knows is what stands before the damage, if there is any.
+/// The diagnosis of a log. If it is damaged, the fields describe the part before the damage.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Examination {
-    /// Whether it is whole.
     pub judgement: Judgement,
-    /// Who wrote it.
+    /// The member and cluster that wrote the log.
     pub metadata: Option<walpb::Metadata>,
     /// The last hard state.
     pub hard_state: Option<raftpb::HardState>,
     /// Index of the first entry; 0 if there is none.
     pub first_index: u64,
-    /// Index of the last entry, or of a snapshot mark above it.
+    /// The index of the last entry, or of a later snapshot marker.
     pub last_index: u64,
-    /// Term of that.
+    /// The term at `last_index`.
     pub last_term: u64,
-    /// All snapshot marks in order.
+    /// All snapshot markers, in order.
     pub marks: Vec<walpb::Snapshot>,
     /// Configuration changes that no later entry replaced.
     pub conf_changes: Vec<ConfChangeRecord>,
@@ -92,8 +89,8 @@ pub struct Examination {
     pub segments: Vec<SegmentReport>,
 }
 
-/// Reads a whole log without changing it. The caller holds [`lock_shared`] or knows that nobody writes. Lost records
-/// are looked for as a start with syncs would.
+/// Reads a whole log without modifying it. The caller must hold [`lock_shared`] or know that there
+/// is no writer. Detects lost records on the assumption that the writer synced.
 #[must_use]
 pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     let mut found = Examination {
@@ -111,7 +108,7 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
         Ok(names) => names,
         Err(WalError::Missing { .. }) => return found,
         Err(error) => {
-            found.judgement = judge(&error);
+            found.judgement = classify(&error);
             return found;
         }
     };
@@ -124,13 +121,13 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     let last = names.last().map(|name| dir.join(name.to_string())).unwrap_or_default();
     found.segments = segment_reports(dir, &names, &progress);
     found.judgement = match outcome {
-        Err(error) => judge(&error),
+        Err(error) => classify(&error),
         Ok(end) => match decode_metadata(&end, &last) {
             Ok(metadata) => {
                 found.metadata = Some(metadata);
-                judge_end(disk, &last, &end)
+                classify_end(disk, &last, &end)
             }
-            Err(error) => judge(&error),
+            Err(error) => classify(&error),
         },
     };
     let Checked { sums, states } = sums;
@@ -146,10 +143,10 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     found
 }
 
-/// Locks all segments against a member that would write them, but not against others who look. Changes nothing.
+/// Takes shared locks on all segments, which exclude a writer but not other readers.
 ///
 /// # Errors
-/// [`WalError::Locked`] if a member runs, or the disk fails.
+/// [`WalError::Locked`] if a member is running, or an I/O error.
 pub fn lock_shared(disk: &dyn Disk, dir: &Path) -> Result<Vec<Box<dyn DiskLock>>, WalError> {
     let names = match name::list(disk, dir) {
         Err(WalError::Missing { .. }) => return Ok(Vec::new()),
@@ -158,7 +155,7 @@ pub fn lock_shared(disk: &dyn Disk, dir: &Path) -> Result<Vec<Box<dyn DiskLock>>
     names.iter().map(|name| segments::lock_shared(disk, &dir.join(name.to_string()))).collect()
 }
 
-/// Sums that also look whether entries follow one another.
+/// Wraps `Sums` with a check that entries are consecutive.
 #[derive(Debug, Default)]
 struct Checked {
     sums: Sums,
@@ -195,7 +192,7 @@ fn segment_reports(dir: &Path, names: &[SegmentName], progress: &[Progress]) -> 
     names.iter().enumerate().map(report).collect()
 }
 
-fn judge_end(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Judgement {
+fn classify_end(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Judgement {
     if end.tail == Tail::Zero {
         return Judgement::Intact;
     }
@@ -204,11 +201,11 @@ fn judge_end(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Judgement {
     });
     match cut {
         Ok(cut_bytes) => Judgement::Torn { path: path.to_owned(), offset: end.offset, cut_bytes },
-        Err(error) => judge(&error),
+        Err(error) => classify(&error),
     }
 }
 
-fn judge(error: &WalError) -> Judgement {
+fn classify(error: &WalError) -> Judgement {
     match error {
         WalError::Corrupt { path, offset, what } => {
             Judgement::Corrupt { path: path.clone(), offset: Some(*offset), what: what.clone() }

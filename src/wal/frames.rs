@@ -13,12 +13,13 @@ use crate::{
     evidence,
 };
 
-/// Read from the disk at once, unless a record is longer.
+/// The read size, unless a record is longer.
 const WINDOW_BYTES: usize = 256 * 1024;
-/// A record that the file is too short for is torn; a longer one is damage to its length.
+/// A record that extends past the end of the file may be torn only up to this length. A greater
+/// length is corrupt.
 const TORN_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// A record of known kind whose CRC was not looked at yet.
+/// A record of a known kind whose CRC has not been verified.
 #[derive(Debug)]
 pub(crate) struct RawRecord {
     pub(crate) kind: Kind,
@@ -26,14 +27,14 @@ pub(crate) struct RawRecord {
     pub(crate) payload: Bytes,
 }
 
-/// What is found at a position.
+/// The result of reading at a position.
 #[derive(Debug)]
 pub(crate) enum Frame {
     /// A whole record.
     Record(RawRecord),
     /// A zero length, or the end of the file.
     End,
-    /// No record.
+    /// An invalid frame.
     Bad(Bad),
 }
 
@@ -41,18 +42,18 @@ pub(crate) enum Frame {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Bad {
     pub(crate) what: &'static str,
-    /// Whether a write that did not reach the disk in full looks like this.
+    /// Whether an incomplete write could explain it.
     pub(crate) torn: bool,
 }
 
-/// A segment being read; forward, mostly.
+/// A buffered reader of one segment, optimized for reading forwards.
 #[derive(Debug)]
 pub(crate) struct Frames {
     file: Box<dyn DiskFile>,
     len: u64,
-    /// Where the next frame begins.
+    /// The offset of the next frame.
     offset: u64,
-    /// Where the frame before it began.
+    /// The offset of the last record read.
     previous: u64,
     window: Vec<u8>,
     window_at: u64,
@@ -65,12 +66,12 @@ impl Frames {
         Ok(Self { file, len, offset: 0, previous: 0, window: Vec::new(), window_at: 0 })
     }
 
-    /// Where the next frame begins: behind the last record that was read.
+    /// Returns the offset of the next frame, just after the last record read.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Where the last frame that was read begins.
+    /// Returns the offset of the last record read.
     pub(crate) fn previous(&self) -> u64 {
         self.previous
     }
@@ -79,16 +80,15 @@ impl Frames {
         self.len
     }
 
-    /// Goes on reading elsewhere.
     pub(crate) fn seek(&mut self, offset: u64) {
         self.offset = offset;
     }
 
-    /// Reads the next frame and steps over it if it is a record.
+    /// Reads the next frame, and advances past it if it is a record.
     pub(crate) fn next(&mut self) -> io::Result<Frame> {
         let start = self.offset;
         let length = self.bytes(start, widen(LENGTH_BYTES))?;
-        // A file whose length is no multiple of 8 may end in zeroes that are too few for a length.
+        // If the file's length is not a multiple of 8, it may end in fewer than 8 zeroes.
         if length.iter().all(|byte| *byte == 0) {
             return Ok(Frame::End);
         }
@@ -118,7 +118,7 @@ impl Frames {
         Ok(Frame::Record(record))
     }
 
-    /// Judges the record read last, whose CRC did not fit, and steps back to it.
+    /// Rewinds to the last record after a CRC mismatch, and classifies the damage.
     pub(crate) fn reject(&mut self) -> io::Result<Bad> {
         let body_at = self.previous + widen(LENGTH_BYTES);
         let padded_len = self.offset - body_at;
@@ -190,7 +190,8 @@ fn bad(what: &'static str, torn: bool) -> Frame {
     Frame::Bad(Bad { what, torn })
 }
 
-/// Splits a length field into the lengths without and with padding, if it is one.
+/// Decodes a length field into the lengths without and with padding. Returns `None` if it is
+/// invalid.
 pub(crate) fn split_length(length: u64) -> Option<(u64, u64)> {
     let record = length & LENGTH_MASK;
     let mark = length >> 56;
@@ -199,7 +200,7 @@ pub(crate) fn split_length(length: u64) -> Option<(u64, u64)> {
     (record > 0 && mark == expected).then_some((record, record + padding))
 }
 
-/// A record whose fields are all there and of a known kind.
+/// Decodes a record. Returns `None` if it is malformed or of an unknown kind.
 fn decode(record: &[u8]) -> Option<RawRecord> {
     let record = walpb::Record::decode(Bytes::copy_from_slice(record)).ok()?;
     Some(RawRecord {

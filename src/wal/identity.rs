@@ -1,4 +1,4 @@
-//! Whose log it is, by the head of its first segment. Cheap enough to ask often.
+//! Reads a log's member and cluster IDs from the start of its first segment. Cheap enough to poll.
 
 use std::path::Path;
 
@@ -16,10 +16,11 @@ use crate::{
 /// Records before the metadata: the CRC that begins a segment.
 const RECORDS_BEFORE: usize = 1;
 
-/// Reads who wrote a log. Writes nothing, takes no lock, and may be asked while the log is written.
+/// Returns the IDs of the member and cluster that wrote a log. Takes no lock, and is safe while the
+/// log is being written.
 ///
 /// # Errors
-/// [`WalError::Missing`]; [`WalError::Corrupt`] if the head makes no sense; or the disk fails.
+/// [`WalError::Missing`], [`WalError::Corrupt`] if the first records are invalid, or an I/O error.
 pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<walpb::Metadata, WalError> {
     let names = name::list(disk, dir)?;
     let first = names.first().ok_or_else(|| WalError::Missing { dir: dir.to_owned() })?;
@@ -52,7 +53,7 @@ mod tests {
     use crate::{Wal, WalConfig};
 
     #[test]
-    fn a_log_says_whose_it_is() {
+    fn identity_returns_the_logs_metadata() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let dir = Path::new("/wal");
         let missing = identity(&*disk, dir).unwrap_err();

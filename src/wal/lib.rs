@@ -1,11 +1,14 @@
-//! etcd's write-ahead log and `.snap` files, byte for byte (docs/etcd-behaviour.md, "Files").
+//! etcd's write-ahead log and `.snap` files, byte-compatible with etcd 3.4 and 3.5 in both
+//! directions (docs/etcd-behaviour.md, "Files").
 //!
-//! `consensus` writes through [`Wal`] and gets a [`Replay`] at start; the manager looks into a
-//! stopped node's log with [`scan`]. A real etcd 3.4 or 3.5 reads what is written here, and back.
+//! `consensus` writes through [`Wal`], and gets a [`Replay`] from [`Wal::open`] at startup.
+//! [`scan()`], [`examine()`] and [`read_behind`] read a stopped node's log without modifying it.
+//! [`snap::SnapDir`] manages the snapshot files. All calls block. The only thread is a short-lived
+//! one that zero-fills the next segment.
 //!
-//! A log is a folder of segments `SEQUENCE-FIRSTINDEX.wal`. Each is a chain of framed records whose
-//! CRC runs on from segment to segment. Behind the last record a segment is all zeroes, so that the
-//! end is known without a length, and so that a torn write is told from other damage.
+//! A log is a directory of segments named `SEQUENCE-FIRSTINDEX.wal`. Each holds framed records,
+//! whose CRC chain continues across segments. After the last record a segment is all zeroes. This
+//! marks the end, and distinguishes a torn write from other damage.
 
 mod config;
 mod encode;

@@ -1,4 +1,4 @@
-//! Names of the files in a WAL folder.
+//! The file names in a WAL directory.
 
 use std::{
     fmt,
@@ -16,7 +16,7 @@ const SUFFIX: &str = ".wal";
 /// A segment's name: `SEQUENCE-FIRSTINDEX.wal`, both in 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentName {
-    /// Counts segments from 0.
+    /// The segment's number, starting at 0.
     pub(crate) sequence: u64,
     /// All entries of the segments before have lower indices.
     pub(crate) first_index: u64,
@@ -28,7 +28,7 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// Two numbers as `HEX16-HEX16` with that suffix, or `None`.
+/// Parses a name of the form `HEX16-HEX16` followed by `suffix`.
 pub(crate) fn parse_pair(name: &str, suffix: &str) -> Option<(u64, u64)> {
     let (first, second) = name.strip_suffix(suffix)?.split_once('-')?;
     let number = |digits: &str| {
@@ -38,10 +38,10 @@ pub(crate) fn parse_pair(name: &str, suffix: &str) -> Option<(u64, u64)> {
     Some((number(first)?, number(second)?))
 }
 
-/// Whether a folder holds a log. A file ending in `.wal` is enough, as for etcd.
+/// Whether `dir` contains a log. As in etcd, any file ending in `.wal` counts.
 ///
 /// # Errors
-/// Any failure but a missing folder: "cannot tell" is not "no".
+/// Every failure other than a missing directory is an error, never `false`.
 pub fn exists(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     match disk.list(dir) {
         Ok(items) => Ok(items.iter().any(|item| item.name.ends_with(SUFFIX))),
@@ -50,7 +50,7 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// The segments of a folder in order of their sequence; at least one.
+/// Lists the segments in sequence order. Fails if there are none.
 pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let items = match disk.list(dir) {
         Ok(items) => items,
@@ -72,7 +72,8 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalE
     Ok(names)
 }
 
-/// Position of the first segment that holds something behind a mark; from there on they must be without a gap.
+/// Returns the position of the first segment needed to replay from `mark`, and checks that no later
+/// segment is missing.
 pub(crate) fn first_needed(
     dir: &Path,
     names: &[SegmentName],
@@ -84,8 +85,8 @@ pub(crate) fn first_needed(
     Ok(first)
 }
 
-/// Segments must follow each other without a gap. (Their first indices may fall: when entries are
-/// replaced after a cut.)
+/// Checks that the sequence numbers have no gap. First indices may decrease, if entries were
+/// replaced after a cut.
 pub(crate) fn check_consecutive(dir: &Path, names: &[SegmentName]) -> Result<(), WalError> {
     for pair in names.windows(2) {
         if pair[1].sequence != pair[0].sequence + 1 {

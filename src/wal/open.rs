@@ -1,5 +1,5 @@
-//! Opens a log for appending: reads it from a snapshot mark, repairs a torn tail, and makes sure
-//! that there is nothing behind the last record.
+//! Opens a log for appending: replays it from a snapshot marker, repairs a torn tail and removes
+//! any data after the last record.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -19,16 +19,17 @@ use crate::{
     writer::{Wal, WriteTail},
 };
 
-/// No batch is larger.
+/// An upper bound on the size of the last batch.
 const REWRITTEN_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Wal {
-    /// Opens a log and reads what follows a snapshot mark. A torn tail is cut off after a copy of
-    /// the segment was made beside it (`.broken`); nothing is changed if this fails otherwise.
+    /// Opens a log and replays the records after the snapshot marker `from`. A torn tail is
+    /// truncated, after the segment is copied to `NAME.broken`. A log with other damage is not
+    /// modified.
     ///
     /// # Errors
-    /// [`WalError::Missing`], [`WalError::MarkNotFound`], [`WalError::Locked`];
-    /// [`WalError::Corrupt`] for damage that no crash explains; or the disk fails.
+    /// [`WalError::Missing`], [`WalError::MarkNotFound`], [`WalError::Locked`],
+    /// [`WalError::Corrupt`] for damage that a crash cannot explain, or an I/O error.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -75,9 +76,9 @@ pub(crate) fn decode_metadata(end: &LogEnd, path: &Path) -> Result<walpb::Metada
     })
 }
 
-/// Makes the last segment ready to be continued: zeroes or nothing behind the last record. If
-/// remains stayed there, a later write could cover a part of them, and after a crash the rest
-/// would look like damage, or worse, like records.
+/// Prepares the last segment for appending, leaving only zeroes after the last record. A later
+/// write could partly cover leftover bytes, and after a crash the rest would look like damage or
+/// even like records.
 fn position(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Result<WriteTail, WalError> {
     if end.tail == Tail::Torn {
         let mut broken = path.as_os_str().to_owned();
@@ -98,9 +99,8 @@ fn position(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Result<WriteTail, Wal
     Ok(WriteTail { path: path.to_owned(), file, offset: end.offset, zeroed_to, dirty: false })
 }
 
-/// What was read may stand in the page cache only: if a sync failed and the process died of it,
-/// the kernel takes these pages for clean, and no later sync writes them. The last batch is within
-/// these bytes; writing them once more makes the sync that follows true.
+/// Rewrites the end of the log so that the next sync really persists it. After a failed sync, the
+/// kernel marks the pages clean, so the last batch may exist only in the page cache.
 fn rewrite_end(file: &dyn DiskFile, end: u64) -> io::Result<()> {
     let start = end.saturating_sub(REWRITTEN_BYTES);
     let mut bytes = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];

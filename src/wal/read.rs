@@ -1,4 +1,5 @@
-//! Reads a log from segment to segment: checks the CRC chain and hands over decoded records.
+//! Reads a log across its segments, verifying the CRC chain and passing decoded records to a
+//! visitor.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,7 @@ use crate::{
     name::SegmentName,
 };
 
-/// A record with a meaning outside the log's own bookkeeping.
+/// A record with raft content, as opposed to CRC and metadata records.
 #[derive(Debug)]
 pub(crate) enum Record {
     Entry(raftpb::Entry),
@@ -26,9 +27,9 @@ pub(crate) enum Record {
 /// How and where a log ends.
 #[derive(Debug)]
 pub(crate) struct LogEnd {
-    /// Metadata as it stands in each segment.
+    /// The encoded metadata, which every segment repeats.
     pub(crate) metadata: Bytes,
-    /// Value of the CRC chain behind the last record.
+    /// The chain's CRC after the last record.
     pub(crate) crc: u32,
     /// Where the last record of the last segment ends.
     pub(crate) offset: u64,
@@ -37,29 +38,29 @@ pub(crate) struct LogEnd {
     pub(crate) tail: Tail,
 }
 
-/// What lies behind the last record.
+/// The content of the last segment after its last record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
     /// Zeroes.
     Zero,
-    /// Remains of an unsynced write behind a zero length.
+    /// A zero length, followed by fragments of an unsynced write.
     Remains,
-    /// A record whose write did not end.
+    /// An incompletely written record.
     Torn,
 }
 
-/// Where and how to read.
+/// The segments to read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source<'a> {
     pub(crate) disk: &'a dyn Disk,
     pub(crate) dir: &'a Path,
     /// Segments in order; at least one.
     pub(crate) segments: &'a [SegmentName],
-    /// Whether the writer synced as it should, so that lost records show.
+    /// Whether the writer synced each batch, which allows lost records to be detected.
     pub(crate) synced: bool,
 }
 
-/// Reads all records; an error text of `visit` becomes [`WalError::Corrupt`] at that record.
+/// Reads all records. An error from `visit` becomes [`WalError::Corrupt`] at that record.
 pub(crate) fn read(
     source: Source<'_>,
     visit: &mut dyn FnMut(Record) -> Result<(), String>,
@@ -70,17 +71,17 @@ pub(crate) fn read(
 /// How far a segment was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Records that passed their check.
+    /// The number of valid records.
     pub(crate) records: u64,
-    /// Where the last of them ends.
+    /// The offset at which the last valid record ends.
     pub(crate) used_bytes: u64,
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// Value of the CRC chain behind it.
+    /// The chain's CRC after the last valid record.
     pub(crate) crc: u32,
 }
 
-/// As [`read`], noting how far each segment was read, also if reading fails.
+/// Like [`read`], but records each segment's progress, even if reading fails.
 pub(crate) fn read_noting(
     source: Source<'_>,
     progress: &mut Vec<Progress>,
@@ -111,7 +112,7 @@ pub(crate) fn read_noting(
     let (Some(crc), Some(metadata)) = (reader.crc, reader.metadata) else {
         return Err(segment.corrupt(offset, "it has no checksum record or no metadata"));
     };
-    // A segment gets its name only when its first records are durable, so no crash has torn them.
+    // A segment is named only once its first records are durable, so a crash cannot have torn them.
     if reader.records == 0 {
         return Err(segment.corrupt(0, "its first record is damaged"));
     }
@@ -120,14 +121,14 @@ pub(crate) fn read_noting(
 
 struct Reader<'a> {
     source: Source<'a>,
-    /// `None` until the first segment said where the chain stands.
+    /// `None` until the first CRC record is read.
     crc: Option<u32>,
     metadata: Option<Bytes>,
-    /// Of the segment being read, and belonging to the chain.
+    /// The number of valid records in the current segment.
     records: u64,
 }
 
-/// A segment and why reading it stopped.
+/// An open segment, and the invalid frame that ended it, if any.
 struct Segment {
     path: PathBuf,
     frames: Frames,
@@ -169,7 +170,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Whether the record belongs to the chain; if so it is now the chain's last.
+    /// Verifies the record's CRC, and advances the chain if it matches.
     fn chain(&mut self, record: &RawRecord, segment: &Segment) -> Result<bool, WalError> {
         if record.kind == Kind::Crc {
             if self.crc.is_some_and(|crc| crc != record.crc) {
@@ -194,7 +195,7 @@ impl Reader<'_> {
         let what = |error: prost::DecodeError| format!("its payload does not decode: {error}");
         let payload = record.payload;
         let mut visit = |record| match record {
-            // Readers and the writer count on from an index.
+            // Readers and the writer add 1 to an index, which would overflow.
             Record::Entry(raftpb::Entry { index: u64::MAX, .. })
             | Record::Mark(walpb::Snapshot { index: u64::MAX, .. }) => {
                 Err("no index can follow its own".to_owned())
@@ -231,8 +232,8 @@ impl Segment {
         WalError::Corrupt { path: self.path.clone(), offset, what: what.into() }
     }
 
-    /// A segment with another behind it was synced before that one was made. Whether records are
-    /// missing at its end, the checksum record of the next one tells.
+    /// Checks a segment other than the last. It was synced before the next was created, so it
+    /// cannot be torn. The next segment's CRC record detects records missing at its end.
     fn check_whole(&self) -> Result<(), WalError> {
         match self.bad {
             Some(bad) => Err(self.corrupt(self.frames.offset(), bad.what)),
@@ -240,7 +241,7 @@ impl Segment {
         }
     }
 
-    /// Judges what is behind the last record of the last segment.
+    /// Classifies the data after the last record of the last segment.
     fn tail(&mut self, synced: bool) -> Result<Tail, WalError> {
         let failed = |error| io_error("read", &self.path)(error);
         let offset = self.frames.offset();

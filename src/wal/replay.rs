@@ -1,4 +1,4 @@
-//! What a log says to the node that starts on it.
+//! Reconstructs the raft state from a log at startup.
 
 use wire::{raftpb, walpb};
 
@@ -8,16 +8,18 @@ use crate::{
     read::{LogEnd, Record, Source, Tail},
 };
 
-/// The content of a log behind a snapshot mark.
+/// The content of a log after a snapshot marker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Replay {
-    /// Who wrote the log.
+    /// The member and cluster that wrote the log.
     pub metadata: walpb::Metadata,
-    /// The last one written.
+    /// The last hard state written.
     pub hard_state: raftpb::HardState,
-    /// Entries behind the mark, consecutive; those above the commit index may yet be replaced.
+    /// The consecutive entries after the marker. Those above the commit index may still be
+    /// replaced.
     pub entries: Vec<raftpb::Entry>,
-    /// Whether a torn tail was cut off (a copy is in `.broken`), or left out where nothing is written.
+    /// Whether the tail was torn. [`crate::Wal::open`] truncates it and keeps a `.broken` copy;
+    /// read-only callers skip it.
     pub repaired: bool,
 }
 
@@ -28,7 +30,7 @@ pub(crate) struct Collector<'a> {
     mark_found: bool,
     hard_state: raftpb::HardState,
     entries: Vec<raftpb::Entry>,
-    /// Of the last entry, or of a mark above it.
+    /// The index of the last entry, or of a later snapshot marker.
     pub(crate) last_index: u64,
 }
 
@@ -43,7 +45,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Takes the next record; the error says why it cannot be here.
+    /// Adds the next record. Fails if it cannot follow the previous ones.
     pub(crate) fn take(&mut self, record: Record) -> Result<(), String> {
         match record {
             Record::Entry(entry) => self.take_entry(entry),
@@ -55,7 +57,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// All that was collected, once the log was read to its end.
+    /// Returns the result once the whole log has been read.
     pub(crate) fn finish(self, source: Source<'_>, end: &LogEnd) -> Result<Replay, WalError> {
         if !self.mark_found {
             return Err(mark_not_found(source.dir, self.from));
@@ -72,13 +74,13 @@ impl<'a> Collector<'a> {
     fn take_entry(&mut self, entry: raftpb::Entry) -> Result<(), String> {
         self.last_index = entry.index;
         let Some(position) = entry.index.checked_sub(self.from.index + 1) else {
-            // It replaces all that is behind it. (etcd only skips it, and so brings back entries
-            // that were replaced before the snapshot.)
+            // An entry before the snapshot replaces all later ones. etcd only skips it, and so
+            // revives entries that were replaced before the snapshot.
             self.entries.clear();
             return Ok(());
         };
         match usize::try_from(position) {
-            // A newer entry of the same index replaces the older and all behind it.
+            // An entry replaces the older one at its index and all later ones.
             Ok(position) if position <= self.entries.len() => {
                 self.entries.truncate(position);
                 self.entries.push(entry);
@@ -102,8 +104,8 @@ impl<'a> Collector<'a> {
                 ));
             }
             self.mark_found = true;
-            // Terms never fall along a log: entries of lower terms were discarded when a leader's
-            // snapshot took their place.
+            // Terms never decrease along a log, so entries of lower terms were discarded when the
+            // leader's snapshot was installed.
             if let Some(stale) = self.entries.iter().position(|entry| entry.term < mark.term) {
                 self.entries.truncate(stale);
             }

@@ -1,4 +1,4 @@
-//! Looks into a log without touching it: what a stopped node knows, and its snapshot marks.
+//! Summarizes a stopped node's log without modifying it.
 
 use std::path::Path;
 
@@ -15,25 +15,25 @@ use crate::{
     read::{self, LogEnd, Record, Source, Tail},
 };
 
-/// What a log knows.
+/// A summary of a log's content.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Summary {
-    /// Who wrote it.
+    /// The member and cluster that wrote the log.
     pub metadata: walpb::Metadata,
     /// The last hard state.
     pub hard_state: raftpb::HardState,
     /// Index of the first entry that is still in the log; 0 if there is none.
     pub first_index: u64,
-    /// Index of the last entry, or of a snapshot mark above it.
+    /// The index of the last entry, or of a later snapshot marker.
     pub last_index: u64,
-    /// Term of that.
+    /// The term at `last_index`.
     pub last_term: u64,
-    /// All snapshot marks in order, also those above the commit index.
+    /// All snapshot markers in order, including those above the commit index.
     pub marks: Vec<walpb::Snapshot>,
     /// Configuration changes that no later entry replaced; committed ones are those up to the
     /// commit index.
     pub conf_changes: Vec<ConfChangeRecord>,
-    /// Segments in the folder.
+    /// The number of segments.
     pub segments: usize,
     /// Whether the tail is torn, which opening the log would repair.
     pub torn: bool,
@@ -42,16 +42,14 @@ pub struct Summary {
 /// A configuration change in the log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ConfChangeRecord {
-    /// Its term.
     pub term: u64,
-    /// Its index.
     pub index: u64,
-    /// The whole entry: its type says which message is in its payload.
+    /// The entry. Its type determines how the payload is encoded.
     pub entry: raftpb::Entry,
 }
 
-/// Reads all segments of a log and sums up what it knows. Writes nothing and takes no lock; a torn
-/// tail is ignored as a repair would. The log must not be written meanwhile.
+/// Reads all segments of a log and summarizes them, ignoring a torn tail. Takes no lock, so the log
+/// must not be written concurrently.
 ///
 /// # Errors
 /// As `Wal::open`.
@@ -71,8 +69,8 @@ pub fn scan(disk: &dyn Disk, dir: &Path) -> Result<Summary, WalError> {
     })
 }
 
-/// The snapshot marks that a start may use: those up to the last commit index, oldest first. Marks
-/// above were written ahead of a crash.
+/// Returns the snapshot markers that a start may use: those up to the last commit index, oldest
+/// first. Later ones were written just before a crash.
 ///
 /// # Errors
 /// As `Wal::open`.
@@ -89,12 +87,12 @@ fn read_all(
 ) -> Result<(LogEnd, usize), WalError> {
     let names = name::list(disk, dir)?;
     name::check_consecutive(dir, &names)?;
-    // Whether the writer synced is not known here, so nothing is concluded from it.
+    // It is unknown whether the writer synced, so do not infer lost records from their order.
     let end = read::read(Source { disk, dir, segments: &names, synced: false }, visit)?;
     Ok((end, names.len()))
 }
 
-/// Sums up records as they come.
+/// Accumulates the summary of a sequence of records.
 #[derive(Debug, Default)]
 pub(crate) struct Sums {
     pub(crate) hard_state: raftpb::HardState,
@@ -116,7 +114,7 @@ impl Sums {
     }
 
     fn take_mark(&mut self, mark: walpb::Snapshot) {
-        // A mark of a higher term is a leader's snapshot, and took the place of all entries.
+        // A marker with a higher term is a leader's snapshot, which replaced all entries.
         if mark.index > self.last_index || mark.term > self.last_term {
             (self.last_index, self.last_term) = (mark.index, mark.term);
             self.conf_changes.retain(|change| change.index <= mark.index);

@@ -1,4 +1,4 @@
-//! Which segments a writer holds, and which may go.
+//! Tracks which segments a writer still needs and which may be purged.
 
 use std::{
     collections::VecDeque,
@@ -17,9 +17,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Segments {
     dir: PathBuf,
-    /// Those that may go, oldest first.
+    /// Segments that may be purged, oldest first.
     released: VecDeque<SegmentName>,
-    /// Those that a restart needs, locked as etcd locks them; the last is written to.
+    /// Segments that a restart needs, locked as etcd locks them. The last one is being written.
     held: VecDeque<(SegmentName, Box<dyn DiskLock>)>,
 }
 
@@ -39,7 +39,7 @@ impl Segments {
         self.held.back().expect("a writer holds at least the segment it writes").0
     }
 
-    /// Lets go of segments that hold only entries below `index`.
+    /// Unlocks the segments that hold only entries below `index`.
     pub(crate) fn release_before(&mut self, index: u64) {
         while self.held.get(1).is_some_and(|(next, _)| next.first_index <= index) {
             if let Some((name, lock)) = self.held.pop_front() {
@@ -49,8 +49,8 @@ impl Segments {
         }
     }
 
-    /// Takes released segments away, oldest first, until `keep` of all are left. One of them is
-    /// kept for [`spare`] to fill anew.
+    /// Removes released segments, oldest first, until `keep` segments remain in total. One is kept
+    /// for [`spare`] to reuse.
     pub(crate) fn purge(&mut self, disk: &dyn Disk, keep: usize) -> Result<usize, WalError> {
         let mut count = 0;
         while self.released.len() + self.held.len() > keep {
@@ -74,7 +74,7 @@ pub(crate) fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, Wa
     disk.lock(path).map_err(not_locked(path))
 }
 
-/// As [`lock`], together with others who only look.
+/// Like [`lock`], but shared with other readers.
 pub(crate) fn lock_shared(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, WalError> {
     disk.lock_shared(path).map_err(not_locked(path))
 }

@@ -18,7 +18,7 @@ use crate::{
 
 const SUFFIX: &str = ".snap";
 
-/// A folder of `.snap` files, named `TERM-INDEX.snap`.
+/// A directory of `.snap` files, named `TERM-INDEX.snap`.
 #[derive(Debug, Clone)]
 pub struct SnapDir {
     disk: Arc<dyn Disk>,
@@ -28,38 +28,36 @@ pub struct SnapDir {
 /// A `.snap` file as [`SnapDir::examine`] finds it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SnapReport {
-    /// The file.
     pub path: PathBuf,
-    /// As its name says.
+    /// The term in the file's name.
     pub term: u64,
-    /// As its name says.
+    /// The index in the file's name.
     pub index: u64,
-    /// Its length; 0 if it cannot be read.
+    /// The file's length; 0 if it cannot be read.
     pub bytes: u64,
-    /// What is in it.
     pub content: Result<raftpb::Snapshot, SnapFault>,
 }
 
-/// Why a `.snap` file is of no use.
+/// The reason why a `.snap` file is unusable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SnapFault {
-    /// Its content is not what was written.
+    /// The content is invalid.
     Corrupt(String),
-    /// The disk does not give it.
+    /// An I/O error.
     Unreadable(String),
 }
 
 impl SnapDir {
-    /// Names the folder; it must exist once something is saved.
+    /// Does no I/O. The directory must exist before the first save.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
         Self { disk, dir: dir.to_owned() }
     }
 
-    /// Writes a snapshot's file durably. Its mark in the log comes after.
+    /// Writes a snapshot file atomically and durably. Write its marker to the log afterwards.
     ///
     /// # Errors
-    /// The disk fails; then the file is there whole or not at all.
+    /// Returns any I/O error.
     pub fn save(&self, snapshot: &raftpb::Snapshot) -> Result<(), WalError> {
         let content = Bytes::from(snapshot.encode_to_vec());
         let crc = crc32c::crc32c(&content);
@@ -68,11 +66,11 @@ impl SnapDir {
         disk::replace(&*self.disk, &path, &file).map_err(io_error("write", &path))
     }
 
-    /// The newest readable snapshot that has a mark in the log. Damaged files on the way are
-    /// renamed to `.broken`; files without a mark are passed over.
+    /// Returns the newest valid snapshot that has a marker in `marks`. Corrupt files are renamed to
+    /// `.broken`, and files without a marker are skipped.
     ///
     /// # Errors
-    /// The disk fails: whether a newer snapshot exists is unknown then.
+    /// Fails on an I/O error, because a newer snapshot might then be missed.
     pub fn newest(&self, marks: &[walpb::Snapshot]) -> Result<Option<raftpb::Snapshot>, WalError> {
         for (term, index) in self.list()?.into_iter().rev() {
             if !marks.iter().any(|mark| (mark.term, mark.index) == (term, index)) {
@@ -89,10 +87,10 @@ impl SnapDir {
         Ok(None)
     }
 
-    /// All files, oldest first, with what is in them or what is wrong with them. Changes nothing.
+    /// Reports the content or fault of every file, oldest first, without modifying any.
     ///
     /// # Errors
-    /// The folder cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn examine(&self) -> Result<Vec<SnapReport>, WalError> {
         let report = |(term, index)| {
             let path = self.path(term, index);
@@ -107,11 +105,11 @@ impl SnapDir {
         Ok(self.list()?.into_iter().map(report).collect())
     }
 
-    /// Removes the oldest files until `keep` are left; 0 means no limit. Returns how many went. A
-    /// save may run meanwhile.
+    /// Removes the oldest files until `keep` remain; 0 means no limit. Returns the number removed.
+    /// Safe to run concurrently with a save.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Returns any I/O error.
     pub fn purge(&self, keep: usize) -> Result<usize, WalError> {
         let snapshots = self.list()?;
         let surplus = if keep == 0 { 0 } else { snapshots.len().saturating_sub(keep) };
@@ -147,7 +145,7 @@ impl SnapDir {
     }
 }
 
-/// Decodes a file; the error says what is wrong with it.
+/// Decodes a file, checking its CRC and that it matches `term` and `index`.
 fn decode(content: Vec<u8>, term: u64, index: u64) -> Result<raftpb::Snapshot, String> {
     let not_decoded = |error: prost::DecodeError| format!("it does not decode: {error}");
     let file = snappb::Snapshot::decode(Bytes::from(content)).map_err(not_decoded)?;

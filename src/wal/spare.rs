@@ -1,8 +1,8 @@
-//! Keeps the next segment ready: zero-filled, so that a sync need not commit new blocks.
+//! Prepares the next segment. It is zero-filled, so that syncs need not allocate blocks.
 //!
-//! TRAP: a recycled segment is full of old frames. It is zeroed anew, and synced, under a name that
-//! neither we nor etcd would write to; only then it becomes `N.tmp`. The CRC chain is the second
-//! guard, not the first.
+//! A recycled segment is full of old frames. It is zeroed and synced under a name that neither this
+//! crate nor etcd appends to, and only then renamed to `N.tmp`. The CRC chain is only the second
+//! defence against stale frames.
 
 use std::{
     io::{self, ErrorKind},
@@ -22,17 +22,19 @@ use crate::error::{WalError, io_error};
 pub(crate) const RECYCLED: &str = "recycled.tmp";
 /// The file that is being zeroed.
 const FILLING: &str = "filling.tmp";
-/// A segment made without zeroes, until it gets its name.
+/// A segment that was not zero-filled, before it is renamed.
 const EMPTY: &str = "empty.tmp";
-/// Zeroes are written and synced in such pieces, so that the log's own syncs need not wait long.
+/// Zeroes are written and synced in chunks of this size, so that the log's own syncs are not
+/// delayed for long.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// Makes the next segment.
+/// Prepares the next segment.
 #[derive(Debug)]
 pub(crate) struct Spare {
     job: Job,
     background: bool,
-    /// Names alternate, as etcd's do: the one last handed out may not be renamed yet.
+    /// Temporary names alternate, as in etcd, because the previous one may not have been renamed
+    /// yet.
     count: u8,
     state: State,
 }
@@ -52,12 +54,12 @@ enum State {
     Filled(Result<u64, WalError>),
 }
 
-/// An empty segment that is durable but for its final name.
+/// An empty segment that is durable but does not have its final name yet.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn DiskFile>,
-    /// Bytes of zeroes in it.
+    /// The length of the zero-filled part.
     pub(crate) zeroed_to: u64,
 }
 
@@ -67,7 +69,7 @@ impl Spare {
         Self { job, background: config.background, count: 0, state: State::Idle }
     }
 
-    /// Takes care of what an earlier writer left half done.
+    /// Recycles or removes temporary segments left by an earlier writer.
     pub(crate) fn adopt_leftovers(&self) -> Result<(), WalError> {
         let Job { disk, dir, .. } = &self.job;
         for item in disk.list(dir).map_err(io_error("list", dir))? {
@@ -85,7 +87,7 @@ impl Spare {
         Ok(())
     }
 
-    /// Begins to fill the next segment, unless that is under way or done.
+    /// Starts zero-filling the next segment, unless that has already started.
     pub(crate) fn start(&mut self) {
         if !matches!(self.state, State::Idle) {
             return;
@@ -101,13 +103,13 @@ impl Spare {
             .spawn(move || job.fill(&stopped));
         match spawned {
             Ok(thread) => self.state = State::Filling { thread, stop },
-            // The cut will make a segment that is not filled.
+            // The next cut then uses an empty segment.
             Err(error) => tracing::warn!(%error, "no thread to fill the next WAL segment"),
         }
     }
 
-    /// Hands out the next segment. One that is still being filled serves the next time: the log does not wait for a slow
-    /// disk.
+    /// Returns the next segment. If zero-filling has not finished, returns an empty one instead of
+    /// waiting, and keeps the filled one for next time.
     pub(crate) fn take(&mut self) -> Result<Prepared, WalError> {
         let (made, zeroed_to) = match std::mem::replace(&mut self.state, State::Idle) {
             State::Filled(outcome) => (self.job.filling(), outcome?),
@@ -149,7 +151,7 @@ impl Job {
         self.dir.join(FILLING)
     }
 
-    /// Opens the file to fill; a recycled one if there is one.
+    /// Opens the file to fill, reusing a recycled segment if there is one.
     fn open(&self) -> Result<Box<dyn DiskFile>, WalError> {
         let (recycled, filling) = (self.dir.join(RECYCLED), self.filling());
         match self.disk.rename(&recycled, &filling) {
@@ -179,7 +181,7 @@ impl Job {
         Ok(done)
     }
 
-    /// In a hurry: a segment without content, for which blocks come as it grows. Returns its file.
+    /// Creates an empty segment, whose blocks are allocated as it grows. Returns its path.
     fn make_empty(&self) -> Result<PathBuf, WalError> {
         let path = self.dir.join(EMPTY);
         let failed = |error| io_error("empty", &path)(error);

@@ -1,5 +1,4 @@
-//! Reads what follows a snapshot mark without opening the log for writing: for whoever needs the entries of a stopped
-//! node and must leave its log as it is.
+//! Reads a stopped node's entries after a snapshot marker, without modifying its log.
 
 use std::path::Path;
 
@@ -13,12 +12,12 @@ use crate::{
     replay::{Collector, Replay},
 };
 
-/// What [`crate::Wal::open`] would give, with nothing written and no lock taken: a torn tail is left out and stays where
-/// it is. The caller holds [`crate::lock_shared`] or knows that nobody writes. Lost records are looked for as a start with
-/// syncs would.
+/// Returns the same replay as [`crate::Wal::open`], without writing or locking. A torn tail is
+/// skipped but not removed. The caller must hold [`crate::lock_shared`] or know that there is no
+/// writer. Detects lost records on the assumption that the writer synced.
 ///
 /// # Errors
-/// [`WalError::Missing`], [`WalError::MarkNotFound`], [`WalError::Corrupt`]; or the disk fails.
+/// [`WalError::Missing`], [`WalError::MarkNotFound`], [`WalError::Corrupt`] or an I/O error.
 pub fn read_behind(
     disk: &dyn Disk,
     dir: &Path,

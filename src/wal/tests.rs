@@ -1,4 +1,4 @@
-//! The log as its users see it: what comes back, after crashes, damage and failures.
+//! Fixtures for tests of the log's public API.
 
 mod crash;
 mod damage;

@@ -1,4 +1,5 @@
-//! Appends to a log: one write and at most one sync a batch, and a new segment when one is full.
+//! Appends to a log with one write and at most one sync per batch, and starts a new segment when
+//! one is full.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,23 +21,23 @@ use crate::{
     spare::{Prepared, Spare},
 };
 
-/// Zeroes are laid ahead in such pieces where a segment was not zero-filled before its use.
+/// A segment that was not zero-filled in advance is extended with this many zeroes at a time.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A log open for appending; the only writer.
+/// A log open for appending. There is only one writer.
 ///
-/// After a failed write or sync nothing is known about the tail, and every later call fails: open
-/// the log anew.
+/// After a failed write or sync the state of the tail is unknown, so every later write fails.
+/// Reopen the log to continue.
 #[derive(Debug)]
 pub struct Wal {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) config: WalConfig,
-    /// Stands at the head of each segment.
+    /// Repeated at the start of each segment.
     pub(crate) metadata: Bytes,
-    /// The last one written; repeated at the head of each segment.
+    /// The last hard state written. Repeated at the start of each segment.
     pub(crate) state: raftpb::HardState,
-    /// Index of the last entry written, or of a mark above it.
+    /// The index of the last entry written, or of a later snapshot marker.
     pub(crate) last_index: u64,
     pub(crate) encoder: Encoder,
     pub(crate) tail: WriteTail,
@@ -48,22 +49,23 @@ pub struct Wal {
 /// The file that is appended to.
 #[derive(Debug)]
 pub(crate) struct WriteTail {
-    /// Its name, for messages.
+    /// The file's current path.
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn DiskFile>,
     /// Where the next record goes.
     pub(crate) offset: u64,
-    /// Up to here the file has blocks, with zeroes behind `offset`.
+    /// The end of the allocated part. Everything between `offset` and here is zero.
     pub(crate) zeroed_to: u64,
     /// Whether something was written since the last sync.
     pub(crate) dirty: bool,
 }
 
 impl Wal {
-    /// Makes a new log with the mark of the empty snapshot in it, and its folder if need be.
+    /// Creates a log with the marker of the empty snapshot, and its directory if needed.
     ///
     /// # Errors
-    /// [`WalError::AlreadyExists`] if there is one; or the disk fails, and then there is none.
+    /// [`WalError::AlreadyExists`] if there is a log already, or an I/O error, which leaves no
+    /// partial log.
     pub fn create(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -95,18 +97,18 @@ impl Wal {
         wal.encoder.message(Kind::Snapshot, &walpb::Snapshot::default());
         wal.write_encoded()?;
         wal.sync()?;
-        // The log exists from this rename on, whole.
+        // This rename creates the log atomically.
         wal.publish(SegmentName { sequence: 0, first_index: 0 })?;
         Ok(wal)
     }
 
-    /// Appends entries, then the state if there is one, in one write. It is synced if `sync` is
-    /// set or there are entries, so `sync` may be false only if nothing but the commit index of
-    /// the state changed. Nothing to write and `sync` set: syncs what was not yet.
+    /// Appends `entries` and then `state` in one write. Syncs if `sync` is set or there are
+    /// entries. Pass `sync = false` only if nothing but the commit index changed. With nothing to
+    /// write, `sync` flushes earlier writes.
     ///
     /// # Errors
-    /// The disk fails, an entry is missing in the sequence, or the handle is dead. Then the batch
-    /// may be in the log or not, and the handle is dead.
+    /// Fails on an I/O error, a gap in the indices or an earlier failure. The batch may then be
+    /// partly written, and the writer is unusable.
     pub fn append(
         &mut self,
         entries: &[raftpb::Entry],
@@ -116,10 +118,10 @@ impl Wal {
         self.attempt(|wal| wal.append_batch(entries, state, sync))
     }
 
-    /// Writes the mark of a snapshot whose `.snap` file is durable, and syncs.
+    /// Writes and syncs the marker of a snapshot whose `.snap` file is durable.
     ///
     /// # Errors
-    /// The disk fails or the handle is dead; the handle is dead then.
+    /// Fails on an I/O error or an earlier failure. The writer is then unusable.
     pub fn mark_snapshot(&mut self, mark: &walpb::Snapshot) -> Result<(), WalError> {
         self.attempt(|wal| {
             wal.encoder.message(Kind::Snapshot, mark);
@@ -129,17 +131,17 @@ impl Wal {
         })
     }
 
-    /// Lets go of the segments that hold only entries below `index`, of which a mark must have
-    /// been written: a restart from that mark does not need them.
+    /// Releases the segments that hold only entries below `index`. The log must already have a
+    /// snapshot marker at that index.
     pub fn release_before(&mut self, index: Index) {
         self.segments.release_before(index.get());
     }
 
-    /// Removes or recycles released segments, oldest first, until `keep` segments are left; 0
-    /// means no limit. Returns how many went.
+    /// Removes or recycles released segments, oldest first, until `keep` segments remain; 0 means
+    /// no limit. Returns the number removed.
     ///
     /// # Errors
-    /// The disk fails. The log goes on.
+    /// Returns any I/O error. The writer stays usable.
     pub fn purge(&mut self, keep: usize) -> Result<usize, WalError> {
         if keep == 0 { Ok(0) } else { self.segments.purge(&*self.disk, keep) }
     }
@@ -165,7 +167,7 @@ impl Wal {
     ) -> Result<(), WalError> {
         let mut last = self.last_index;
         for (position, entry) in entries.iter().enumerate() {
-            // The first may replace written ones; none may be missing.
+            // The first entry may replace existing ones, but there must be no gap.
             if entry.index > last + 1 || (position > 0 && entry.index != last + 1) {
                 return Err(WalError::NotConsecutive { last, next: entry.index });
             }
@@ -181,7 +183,7 @@ impl Wal {
         self.sync_or_cut(sync || !entries.is_empty())
     }
 
-    /// Writes what the encoder holds behind the last record.
+    /// Writes the encoder's buffer after the last record.
     fn write_encoded(&mut self) -> Result<(), WalError> {
         let bytes = self.encoder.bytes();
         if bytes.is_empty() {
@@ -202,7 +204,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Extends the file with zeroes if the next write would, so that most syncs need not.
+    /// Extends the file with zeroes ahead of the next write, so that most syncs allocate no blocks.
     fn lay_zeroes(&mut self, end: u64) -> Result<(), WalError> {
         if end <= self.tail.zeroed_to {
             return Ok(());
@@ -227,7 +229,7 @@ impl Wal {
         if sync { self.sync() } else { Ok(()) }
     }
 
-    /// Ends the segment and begins the next.
+    /// Finishes the current segment and starts the next.
     fn cut(&mut self) -> Result<(), WalError> {
         let length_set = self.tail.file.set_len(self.tail.offset);
         length_set.map_err(io_error("cut", &self.tail.path))?;
@@ -249,7 +251,7 @@ impl Wal {
         self.publish(next)
     }
 
-    /// Gives a segment that is durable its final name.
+    /// Locks a durable segment and gives it its final name.
     fn publish(&mut self, name: SegmentName) -> Result<(), WalError> {
         let path = &mut self.tail.path;
         let lock = segments::lock(&*self.disk, path)?;

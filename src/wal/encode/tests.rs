@@ -1,4 +1,4 @@
-//! Encoded bytes against prost and against hand-made ones.
+//! Compares the encoder's output with prost's and with known bytes.
 
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};

@@ -1,4 +1,4 @@
-//! `.snap` files: saved whole or not at all, the newest good one with a mark is found.
+//! Tests of saving, selecting and purging `.snap` files.
 
 use std::{path::Path, sync::Arc};
 
@@ -51,7 +51,7 @@ fn the_newest_with_a_mark_is_found() {
 }
 
 #[test]
-fn a_missing_folder_holds_nothing() {
+fn a_missing_directory_has_no_snapshots() {
     let snaps = SnapDir::new(Arc::new(SimDisk::new()), dir());
     assert_eq!(snaps.newest(&[mark(1, 5)]).unwrap(), None);
     assert!(snaps.save(&snapshot(1, 5)).is_err());
@@ -88,7 +88,7 @@ fn the_oldest_are_purged() {
     {
         disk::replace(&disk, &dir().join(name), b"x").unwrap();
     }
-    // The draft of a save that is under way.
+    // The temporary file of a save in progress.
     drop(disk.open(&dir().join("0000000000000001-0000000000000001.snap.tmp"), Open::Create));
     assert_eq!(snaps.purge(0).unwrap(), 0);
     assert_eq!(snaps.purge(4).unwrap(), 2);

@@ -1,5 +1,5 @@
-//! Power goes at any moment, many times on one log. What was acknowledged is there, in order, and
-//! nothing is invented: what comes back is a beginning of what was written.
+//! Cuts the power repeatedly at random points. The recovered log must be a prefix of the writes
+//! that includes every acknowledged one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,7 +35,7 @@ enum Written {
     Mark(walpb::Snapshot),
 }
 
-/// What a beginning of the history means.
+/// The raft state that a prefix of the history leads to.
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Meaning {
     log: BTreeMap<u64, Entry>,
@@ -65,12 +65,12 @@ impl Meaning {
     }
 }
 
-/// The writer's side of the story.
+/// A random writer and the history of its writes.
 struct Story {
     random: Random,
     segment_bytes: u64,
     history: Vec<Written>,
-    /// So many of the history were acknowledged as durable.
+    /// The length of the prefix that was acknowledged as durable.
     acknowledged: usize,
     now: Meaning,
     term: u64,
@@ -95,12 +95,12 @@ impl Story {
         self.history.push(written);
     }
 
-    /// One call of the log; whether it succeeded.
+    /// Makes one random call, and returns whether it succeeded.
     fn step(&mut self, wal: &mut Wal) -> bool {
         match self.random.below(12) {
             0..=6 => self.append(wal),
             7..=9 => {
-                // Only the commit index moves: need not be durable.
+                // Only the commit index changes, which need not be durable.
                 let state = state(self.now.state.term, self.now.last());
                 self.write(Written::State(state));
                 wal.append(&[], Some(&state), false).is_ok()
@@ -117,7 +117,7 @@ impl Story {
         let batch: Vec<Entry> = (first..=first + self.random.below(5))
             .map(|index| {
                 let len = [3, 40, 700, 3000][usize::try_from(self.random.below(4)).unwrap()];
-                // Zeroes and a repeated byte, so that chance cannot help the reader.
+                // Use zeroes or a repeated byte, the hardest payloads for detecting torn writes.
                 let fill = u8::try_from(self.random.below(3)).unwrap();
                 entry(index, self.term, &vec![fill; len])
             })
@@ -156,7 +156,7 @@ impl Story {
         wal.purge(2).is_ok()
     }
 
-    /// Opens the log after a crash and finds out which beginning of the history it holds.
+    /// Reopens the log after a crash, and determines which prefix of the history it holds.
     fn recover(&mut self, disk: &SimDisk) -> Wal {
         let marks = snapshot_marks(disk, dir()).unwrap();
         let from = marks.iter().max_by_key(|mark| mark.index).unwrap().clone();
@@ -211,7 +211,7 @@ fn acknowledged_records_survive_power_cuts_in_order_and_alone() {
             live(&disk, &mut story, &mut wal);
             drop(wal);
             disk.crash(story.random.below(u64::MAX));
-            // Power may also go while the log is opened.
+            // The power may also fail while the log is being opened.
             disk.power_off_after(story.random.below(12));
             drop(open(&disk, &story.now.mark, story.segment_bytes));
             disk.crash(story.random.below(u64::MAX));
@@ -221,7 +221,7 @@ fn acknowledged_records_survive_power_cuts_in_order_and_alone() {
 }
 
 #[test]
-fn a_log_exists_whole_or_not_at_all_wherever_power_goes() {
+fn log_creation_is_atomic_across_power_failures() {
     let mut existing = 0;
     for operations in 0..40 {
         for seed in 0..20 {

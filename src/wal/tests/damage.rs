@@ -1,4 +1,4 @@
-//! A torn tail is repaired; every other damage is an error that names the file and the place.
+//! Tests that a torn tail is repaired, and that other damage is an error with file and offset.
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ fn a_file_that_ends_inside_a_record_is_torn() {
 }
 
 #[test]
-fn remains_behind_a_lost_beginning_are_cleared_before_appending() {
+fn fragments_after_a_lost_sector_are_cleared_before_appending() {
     let (disk, ends) = log_of_batches(&[1; 1500]);
     // The first sectors of the last batch did not arrive, later ones did.
     let from = ends[2];
@@ -95,7 +95,7 @@ fn remains_behind_a_lost_beginning_are_cleared_before_appending() {
 }
 
 #[test]
-fn damage_that_is_no_torn_write_is_an_error_with_file_and_place() {
+fn other_damage_is_an_error_with_file_and_offset() {
     let (disk, ends) = log_of_batches(&[1; 1500]);
     overwrite(&disk, FIRST, ends[2] + 300, &[2]);
     let (file, offset, what) = corrupt_at(&disk);
@@ -108,7 +108,7 @@ fn damage_that_is_no_torn_write_is_an_error_with_file_and_place() {
 #[test]
 fn a_damaged_length_is_not_taken_for_a_torn_write() {
     let (disk, ends) = log_of_batches(&[1; 1500]);
-    // Each of these makes the record reach into the zeroes behind, or beyond the file.
+    // Each of these extends the record into the trailing zeroes or beyond the file.
     for (byte, flipped) in [(1, 0x20), (2, 1), (3, 1), (6, 1), (7, 0x81), (7, 0x40)] {
         let good = read(&disk, FIRST)[ends[1] + byte];
         overwrite(&disk, FIRST, ends[1] + byte, &[good ^ flipped]);
@@ -119,7 +119,7 @@ fn a_damaged_length_is_not_taken_for_a_torn_write() {
     open(&disk, &mark(0, 0), SEGMENT_BYTES).unwrap();
 }
 
-/// etcd would cut all this off in silence: acknowledged entries would be gone.
+/// etcd would truncate these silently and lose acknowledged entries.
 #[test]
 fn lost_records_before_synced_ones_are_not_taken_for_a_torn_tail() {
     // A payload of zeroes makes any damaged record look torn.
@@ -175,7 +175,7 @@ fn records_missing_at_the_end_of_a_segment_break_the_chain() {
     let path = dir().join(&segments[0]);
     let mut frames = Frames::open(&disk, &path).unwrap();
     while let Frame::Record(_) = frames.next().unwrap() {}
-    // The last record goes, whole: the segment by itself looks fine.
+    // Remove the whole last record, so that the segment looks valid by itself.
     disk.open(&path, Open::Write).unwrap().set_len(frames.previous()).unwrap();
     let (file, offset, what) = corrupt_at(&disk);
     assert_eq!((file, offset), (segments[1].clone(), 0));
@@ -209,7 +209,7 @@ fn a_segment_of_another_member_is_an_error() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(250))]
 
-    /// Whatever a flipped bit does, it never adds or changes entries, and never panics.
+    /// A flipped bit never adds or changes entries, and never causes a panic.
     #[test]
     fn a_flipped_bit_invents_nothing(position in 0_usize..7000, bit in 0_u8..8, zeroes in any::<bool>()) {
         let (disk, _) = log_of_batches(if zeroes { &[0; 1500] } else { &[1; 1500] });

@@ -1,4 +1,4 @@
-//! The disk fails: the handle is dead, and nothing that was acknowledged is lost by going on.
+//! Tests that a disk error disables the writer and loses no acknowledged data.
 
 use std::{error::Error, io, sync::Arc};
 
@@ -48,9 +48,10 @@ fn a_failed_write_kills_the_handle() {
     wal.append(&entries(1..=4), None, true).unwrap();
 }
 
-/// After a failed sync the page cache shows what the disk never got. A restart must not build on it.
+/// After a failed sync, the page cache holds data that is not on disk. A restart must not rely on
+/// it.
 #[test]
-fn what_a_failed_sync_left_in_the_cache_is_written_again_before_it_counts() {
+fn data_cached_by_a_failed_sync_is_rewritten_on_open() {
     for seed in 0..100 {
         let (disk, mut wal) = new_wal(64 * 1024);
         wal.append(&entries(1..=3), None, true).unwrap();
@@ -71,7 +72,7 @@ fn what_a_failed_sync_left_in_the_cache_is_written_again_before_it_counts() {
 fn a_full_disk_at_a_cut_kills_the_handle_but_loses_nothing() {
     let (disk, mut wal) = new_wal(8192);
     wal.append(&[entry(1, 1, &[1; 3000])], None, true).unwrap();
-    // The segment is there; no room for the next.
+    // The current segment fits, but there is no space for the next.
     disk.limit_bytes(Some(8192 + 1000));
     wal.append(&[entry(2, 1, &[1; 3000])], None, true).unwrap();
     let error = wal.append(&[entry(3, 1, &[1; 2500])], None, true).unwrap_err();
@@ -86,7 +87,7 @@ fn a_full_disk_at_a_cut_kills_the_handle_but_loses_nothing() {
 }
 
 #[test]
-fn a_log_that_cannot_be_made_is_not_there() {
+fn a_failed_creation_leaves_no_log() {
     let disk = SimDisk::new();
     let make = || Wal::create(Arc::new(disk.clone()), dir(), metadata(), config(8192));
     disk.fail_sync(2, Fault::Eio);
@@ -96,7 +97,7 @@ fn a_log_that_cannot_be_made_is_not_there() {
 }
 
 #[test]
-fn each_batch_is_one_sync_whose_time_is_told() {
+fn each_batch_has_one_timed_sync() {
     let (disk, wal) = new_wal(1 << 20);
     drop(wal);
     let (report, told) = std::sync::mpsc::channel();

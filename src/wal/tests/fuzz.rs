@@ -1,5 +1,6 @@
-//! The fuzz target `wal`: a log and a `.snap` file as a start finds them. An input is a list of steps that write them,
-//! each a letter, a length in one byte, and that many bytes; the checksums are computed here.
+//! The fuzz target `wal`, for a log and a `.snap` file at startup. An input is a list of steps that
+//! write them, each a letter, a one-byte length and that many bytes. The target computes the
+//! checksums.
 
 use std::{path::Path, sync::Arc};
 
@@ -91,13 +92,13 @@ fn write(disk: &SimDisk, mut input: &[u8]) {
     segments.push(segment);
     disk.create_dir_all(dir()).unwrap();
     for (sequence, segment) in (0..8).zip(segments) {
-        // Any first index above the mark's makes a start read the segments before.
+        // A first index above the marker's makes a start read the earlier segments.
         let name = SegmentName { sequence, first_index: if sequence == 0 { 0 } else { u64::MAX } };
         disk::replace(disk, &dir().join(name.to_string()), &segment).unwrap();
     }
 }
 
-/// Reads the bytes as the file of snapshot 2 in term 1: as they are, and behind their checksum.
+/// Reads the bytes as the file of snapshot 2 in term 1, both raw and wrapped with a valid checksum.
 fn check_snap_file(bytes: &[u8]) {
     let sealed = snappb::Snapshot { crc: crc32c::crc32c(bytes), data: Some(bytes.to_vec().into()) };
     let marks = [walpb::Snapshot { index: 2, term: 1, conf_state: None }];

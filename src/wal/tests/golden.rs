@@ -1,5 +1,5 @@
-//! Logs and snapshots that real etcds wrote (single member, 8 puts, `--snapshot-count 5`, one
-//! `member add --learner`), and bytes of our own that must never change.
+//! Tests with logs and snapshots written by Go etcd (single member, 8 puts, `--snapshot-count 5`,
+//! one `member add --learner`), and with our own bytes that must never change.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -85,7 +85,7 @@ fn logs_of_real_etcds_are_continued() {
     }
 }
 
-/// Reading a real log and writing its records anew gives the same bytes.
+/// Rewriting the records of a Go etcd log reproduces its bytes.
 #[test]
 fn the_same_records_give_the_same_bytes_as_real_etcds() {
     for version in VERSIONS {
@@ -113,7 +113,7 @@ fn a_new_log_has_these_bytes() {
     assert_eq!(hex, NEW_LOG);
 }
 
-/// Checked by reading: six frames, each a length, a record and its padding.
+/// Six frames, each a length, a record and its padding.
 const NEW_LOG: [&str; 19] = [
     "0400000000000084",
     "0804100000000000",

@@ -1,4 +1,4 @@
-//! What is written comes back, from whatever mark one starts.
+//! Tests that a replay from any snapshot marker returns the records that were written.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     scan, snapshot_marks,
 };
 
-/// All records of a log, written again by us; the bytes of the first segment.
+/// Rewrites all records of a log with our writer, and returns the first segment's bytes.
 pub(super) fn rewritten(from: &Path) -> Vec<u8> {
     let segments = list(&RealDisk, from).unwrap();
     let mut records = Vec::new();
@@ -65,7 +65,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The log as a map: the dumb second implementation.
+/// A simple reference model of the log.
 #[derive(Debug, Default)]
 struct Model {
     log: BTreeMap<u64, Entry>,
@@ -146,7 +146,7 @@ proptest! {
     }
 }
 
-/// Whatever the length of the segment is, records may end just before its end.
+/// Records may end just before the end of a segment of any length.
 #[test]
 fn a_record_that_ends_close_to_the_end_of_its_segment_is_whole() {
     let records_end = |segment_bytes| {
@@ -186,7 +186,7 @@ fn a_log_is_opened_by_one_writer_only() {
 }
 
 #[test]
-fn marks_above_the_commit_index_are_not_for_use() {
+fn markers_above_the_commit_index_are_not_offered() {
     let (disk, mut wal) = new_wal(4096);
     wal.append(&super::entries(1..=9), Some(&state(1, 5)), true).unwrap();
     wal.mark_snapshot(&mark(5, 1)).unwrap();
@@ -225,7 +225,7 @@ fn entries_may_not_be_skipped() {
 }
 
 #[test]
-fn absent_logs_and_marks_are_told_apart() {
+fn missing_logs_and_missing_markers_are_distinct_errors() {
     let disk = SimDisk::new();
     let missing = open(&disk, &mark(0, 0), 4096).map(|_| ()).unwrap_err();
     assert_eq!(missing.to_string(), format!("no WAL file in {DIR}"));

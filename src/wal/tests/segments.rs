@@ -1,4 +1,4 @@
-//! Cutting, releasing, recycling.
+//! Tests of cutting, releasing and recycling segments.
 
 use std::{path::Path, sync::Arc};
 
@@ -37,7 +37,7 @@ fn segments_are_named_by_sequence_and_first_index() {
 }
 
 #[test]
-fn only_what_a_restart_does_not_need_is_purged() {
+fn only_segments_not_needed_for_a_restart_are_purged() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     append(&mut wal, 1..=14);
     let all = wal_names(&disk);
@@ -56,7 +56,7 @@ fn only_what_a_restart_does_not_need_is_purged() {
 }
 
 #[test]
-fn segments_released_in_an_earlier_life_are_purged_too() {
+fn segments_released_before_a_restart_are_purged_too() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     append(&mut wal, 1..=14);
     wal.mark_snapshot(&mark(13, 1)).unwrap();
@@ -66,9 +66,9 @@ fn segments_released_in_an_earlier_life_are_purged_too() {
     assert_eq!(wal_names(&disk).len(), 2);
 }
 
-/// TRAP: a recycled segment is full of old frames.
+/// A recycled segment is full of old frames, which must never be read again.
 #[test]
-fn a_recycled_segment_is_zeroed_anew_before_use() {
+fn a_recycled_segment_is_zeroed_before_use() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     append(&mut wal, 1..=7);
     wal.mark_snapshot(&mark(6, 1)).unwrap();
@@ -77,7 +77,7 @@ fn a_recycled_segment_is_zeroed_anew_before_use() {
     let recycled = dir().join("recycled.tmp");
     let old = disk::read(&disk, &recycled).unwrap();
     assert!(old.iter().any(|byte| *byte != 0), "it still holds the old frames");
-    // Half a segment on, the next one is made of it.
+    // Half a segment later, it is reused for the next one.
     append(&mut wal, 8..=8);
     assert!(!disk.exists(&recycled).unwrap());
     let filled = disk::read(&disk, &dir().join("filling.tmp")).unwrap();
@@ -89,7 +89,7 @@ fn a_recycled_segment_is_zeroed_anew_before_use() {
 }
 
 #[test]
-fn a_segment_made_in_a_hurry_is_empty() {
+fn a_segment_cut_before_zero_filling_is_empty() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     append(&mut wal, 1..=6);
     wal.mark_snapshot(&mark(3, 1)).unwrap();
@@ -134,7 +134,7 @@ fn a_log_locked_by_another_process_is_left_alone() {
     drop(lock);
 }
 
-/// The filling thread and the real disk: many cuts, with recycling, and a restart now and then.
+/// Runs many cuts with recycling and occasional restarts, using the fill thread and the real disk.
 #[test]
 fn the_background_thread_and_the_real_disk_agree() {
     let root = tempfile::tempdir().unwrap();
@@ -167,7 +167,7 @@ fn the_background_thread_and_the_real_disk_agree() {
     no_stale_frames(&*disk, &dir);
 }
 
-/// Behind the records of the last segment there are only zeroes.
+/// Asserts that only zeroes follow the records of the last segment.
 fn no_stale_frames(disk: &dyn Disk, dir: &Path) {
     let before = scan(disk, dir).unwrap();
     let copy = SimDisk::new();
