@@ -1,4 +1,4 @@
-//! The handle: what the apply thread writes to and readers read from.
+//! The backend handle, which the apply thread writes to and readers read from.
 
 mod control;
 mod flusher;
@@ -17,40 +17,41 @@ use crate::{
     store::{Store, Stored},
 };
 
-/// A handle of an open backend; clones share it. When the last one is dropped, what was written
-/// is flushed and the thread ends, as with [`Backend::close`].
+/// A handle to an open backend. Clones share it. Dropping the last one flushes pending writes and
+/// stops the thread, like [`Backend::close`].
 #[derive(Clone)]
 pub struct Backend {
     shared: Arc<Shared>,
     thread: Arc<Thread>,
 }
 
-/// What the handle and the backend's thread share.
+/// State shared between the handles and the backend thread.
 struct Shared {
     options: Options,
     control: Control,
     live: RwLock<Live>,
 }
 
-/// The three places of a row, newest first. Readers take them under one lock, as one cut.
+/// The three layers that can hold a row, newest first. Readers take them under one lock to get a
+/// consistent view.
 struct Live {
-    /// Gathers what is written.
+    /// The buffer that receives writes.
     active: Layer,
-    /// Is being committed.
+    /// The buffer that is being committed.
     flushing: Option<Arc<Layer>>,
-    /// What is committed; `None` after the close.
+    /// The committed rows; `None` once the backend is closed.
     stored: Option<Arc<Stored>>,
 }
 
-/// Ends and joins the backend's thread when dropped.
+/// Stops and joins the backend thread when dropped.
 struct Thread {
     shared: Arc<Shared>,
     handle: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Backend {
-    /// Opens the backend file; makes it, with all buckets, if there is none. Its folder must
-    /// exist, and the caller holds the lock of the data dir.
+    /// Opens the backend file, creating it with all buckets if it is missing. Its directory must
+    /// exist, and the caller must hold the data directory's lock.
     ///
     /// # Errors
     /// `Open`.
@@ -68,8 +69,8 @@ impl Backend {
         Ok(Self { shared, thread: Arc::new(thread) })
     }
 
-    /// Takes over a batch. Readers see all of it at once; it is durable when a later `flush`
-    /// returns, and never in part. Blocks while too much waits for the disk.
+    /// Applies a batch atomically. Readers see it at once, and it is durable when a later `flush`
+    /// returns. Blocks while the write buffer is full.
     ///
     /// # Errors
     /// `Dead`, `Closed`; the batch is then lost.
@@ -89,7 +90,7 @@ impl Backend {
         Ok(())
     }
 
-    /// The value of a row.
+    /// Returns the value of a row.
     ///
     /// # Errors
     /// `Read`, `Dead`, `Closed`.
@@ -110,9 +111,9 @@ impl Backend {
         stored.get(bucket, key)
     }
 
-    /// Visits the rows between two bounds in ascending order, until `visit` breaks; all as they
-    /// were when the scan began. Writers wait only while the unflushed rows of the range are
-    /// listed, never on `visit`.
+    /// Visits the rows in a range in ascending order, until `visit` breaks. The scan sees the state
+    /// at its start. Writers are blocked only while the range's unflushed rows are collected, never
+    /// during `visit`.
     ///
     /// # Errors
     /// `Read`, `Dead`, `Closed`.
@@ -149,14 +150,14 @@ impl Backend {
         }
     }
 
-    /// Flushes, then keeps a view of all buckets that shows everything written before the call
-    /// (and perhaps whole batches written meanwhile).
+    /// Flushes, then returns a view that includes every write before the call. It may also include
+    /// whole batches written concurrently.
     ///
     /// # Errors
     /// `Dead`, `Closed`.
     pub fn view(&self) -> Result<View, BackendError> {
         match self.flush() {
-            // After `retire` all is flushed.
+            // After `retire`, everything is already flushed.
             Ok(()) | Err(BackendError::Closed) => {}
             Err(error) => return Err(error),
         }
@@ -164,7 +165,7 @@ impl Backend {
         Ok(View::new(stored))
     }
 
-    /// Returns when all that was written before is durable.
+    /// Blocks until all earlier writes are durable.
     ///
     /// # Errors
     /// `Dead`, `Closed`.
@@ -172,15 +173,15 @@ impl Backend {
         self.shared.control.flush()
     }
 
-    /// Size of the file as of the last commit. Costs nothing.
+    /// Returns the file's sizes as of the last commit, without I/O.
     #[must_use]
     pub fn sizes(&self) -> Sizes {
         self.shared.control.sizes()
     }
 
-    /// Copies all rows to a new file without holes and puts it in the place of the old one.
-    /// Reads go on; writes go on until the buffer is full. It needs room for the copy on the
-    /// disk. Views taken before keep the old file's space until they are dropped.
+    /// Replaces the file with a compact copy, which needs free disk space. Reads continue, and
+    /// writes continue until the buffer is full. Existing views keep the old file's space until
+    /// they are dropped.
     ///
     /// # Errors
     /// `Defragment`: nothing changed. `Dead`, `Closed`.
@@ -188,27 +189,28 @@ impl Backend {
         self.shared.control.defragment()
     }
 
-    /// Flushes and ends the thread; every later call answers `Closed`. The file may be moved
-    /// afterwards, and views that are left go on: nothing writes to it any more. Whoever opens it
-    /// again waits for their end, for another handle does not know which pages they show. A second
-    /// close answers like the first.
+    /// Flushes and stops the thread. Later calls fail with `Closed`, and a second close returns the
+    /// same result as the first.
+    ///
+    /// The file may then be moved, and existing views stay valid. Drop them before reopening the
+    /// file, because a new handle may reuse their pages.
     ///
     /// # Errors
-    /// `Dead`: what was not flushed is lost.
+    /// `Dead` if unflushed writes were lost.
     pub fn close(&self) -> Result<(), BackendError> {
         self.thread.close()
     }
 
-    /// Flushes and ends the thread like [`Backend::close`], but what is there can be read until the last handle is
-    /// dropped. For a file whose place another is about to take.
+    /// Like [`Backend::close`], but reads keep working until the last handle is dropped. Use this
+    /// for a file that is about to be replaced.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Backend::close`].
     pub fn retire(&self) -> Result<(), BackendError> {
         self.thread.end()
     }
 
-    /// Why the handle is dead, if it is.
+    /// Returns the reason why the backend has failed, if it has.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.shared.control.failure()
@@ -230,7 +232,7 @@ impl Thread {
 
     fn end(&self) -> Result<(), BackendError> {
         self.shared.control.stop();
-        // Held while joining, so that a second close does not return before the file is free.
+        // Hold the lock while joining, so that a second close waits until the file is released.
         let mut handle = self.handle.lock();
         if let Some(handle) = handle.take()
             && handle.join().is_err()
@@ -253,7 +255,7 @@ impl Drop for Thread {
 }
 
 impl Shared {
-    /// Lets go of the file. Where a reader still holds it, it can no longer be changed.
+    /// Releases the file. Readers may still hold it, but it can no longer be modified.
     fn release(&self) {
         let mut live = self.live.write();
         live.active = Layer::default();

@@ -1,4 +1,4 @@
-//! Changes that become visible, and durable, together.
+//! Write batches: changes that become visible and durable atomically.
 
 use bytes::Bytes;
 
@@ -13,24 +13,21 @@ pub(crate) struct Change {
     pub(crate) value: Option<Bytes>,
 }
 
-/// A list of changes for [`crate::Backend::write`]; of two to the same row the later counts.
+/// A list of changes for [`crate::Backend::write`]. If two change the same row, the later one wins.
 ///
-/// The backend keeps the given `Bytes` until they are flushed. Whoever fills the batch sees to it
-/// that they are of their own size: a slice of a large network buffer would keep the whole of it
-/// alive (`Bytes::copy_from_slice` unties it).
+/// The backend holds the given `Bytes` until they are flushed. A slice of a large network buffer
+/// would keep that whole buffer alive, so copy it first with `Bytes::copy_from_slice`.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
     changes: Vec<Change>,
 }
 
 impl WriteBatch {
-    /// An empty batch.
     #[must_use]
     pub const fn new() -> Self {
         Self { changes: Vec::new() }
     }
 
-    /// An empty batch with room for so many changes.
     #[must_use]
     pub fn with_capacity(changes: usize) -> Self {
         Self { changes: Vec::with_capacity(changes) }
@@ -41,12 +38,11 @@ impl WriteBatch {
         self.changes.push(Change { bucket, key: key.into(), value: Some(value.into()) });
     }
 
-    /// Deletes a row, if it is there.
+    /// Deletes a row if it exists.
     pub fn delete(&mut self, bucket: Bucket, key: impl Into<Bytes>) {
         self.changes.push(Change { bucket, key: key.into(), value: None });
     }
 
-    /// Whether it changes nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()

@@ -3,9 +3,9 @@
 /// A bucket. The order of the variants is the byte order of the names, in which etcd hashes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bucket {
-    /// Raised alarms: an AlarmMember as key, no value.
+    /// Active alarms. The key is an encoded `AlarmMember`, and the value is empty.
     Alarm,
-    /// Whether auth is on, and its revision.
+    /// Whether authentication is enabled, and the auth revision.
     Auth,
     /// Role name to authpb.Role.
     AuthRoles,
@@ -21,15 +21,14 @@ pub enum Bucket {
     Members,
     /// Member id in hexadecimal to `removed`.
     MembersRemoved,
-    /// Consistent index, term, configuration and compaction marks.
+    /// The consistent index, term, raft configuration and compaction revisions.
     Meta,
 }
 
 impl Bucket {
-    /// How many there are.
     pub(crate) const COUNT: usize = 10;
 
-    /// All of them, in name order.
+    /// All buckets, in name order.
     pub const ALL: [Self; Self::COUNT] = [
         Self::Alarm,
         Self::Auth,
@@ -60,7 +59,7 @@ impl Bucket {
         }
     }
 
-    /// The bucket of that name, if it is one of etcd's.
+    /// Looks up a bucket by its etcd name.
     #[must_use]
     pub fn from_name(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|bucket| bucket.name().as_bytes() == name)

@@ -1,5 +1,5 @@
-//! Looks into a backend file without changing a byte of it: redb works on a view whose writes stay in memory, so that
-//! a file that a start would repair can be read and judged as well.
+//! Read-only inspection of a backend file. redb runs on an overlay that keeps its writes in memory,
+//! so even a file that needs repair can be read and verified without being modified.
 
 use std::{
     cell::Cell,
@@ -23,9 +23,10 @@ use crate::{
     store::{self, table},
 };
 
-/// Writes are kept in such pieces.
+/// The granularity of the overlay.
 const PIECE_BYTES: usize = 4096;
-/// What a repair may write in memory. It writes allocator tables only: some thousandths of the file.
+/// The maximum size of the overlay. A repair writes only allocator tables, a few thousandths of the
+/// file.
 const KEPT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const SCRUB_CACHE_BYTES: usize = 1024 * 1024;
@@ -33,11 +34,11 @@ const SCRUB_CACHE_BYTES: usize = 1024 * 1024;
 /// A backend file that passed all checks, open for reading.
 pub struct Inspection {
     database: Database,
-    /// Its page accounts are to be rebuilt at the next start; the rows are whole.
+    /// Whether the next start must rebuild the page allocator's state. The rows are intact.
     pub needs_repair: bool,
     /// Length of the file.
     pub file_bytes: u64,
-    /// What it takes on the disk, holes apart.
+    /// The allocated size, excluding holes.
     pub used_bytes: u64,
     /// Bytes that the rows need.
     pub in_use_bytes: u64,
@@ -49,22 +50,23 @@ impl fmt::Debug for Inspection {
     }
 }
 
-/// Why a file cannot be looked into.
+/// The reason why a file cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// There is none.
+    /// The file does not exist.
     #[error("there is no file")]
     Absent,
-    /// The disk does not give it.
+    /// An I/O error.
     #[error("cannot read the backend file")]
     Unreadable(#[source] io::Error),
-    /// It fails its checks; the text says which.
+    /// The file fails a check, which the text describes.
     #[error("the backend file is corrupt: {0}")]
     Corrupt(String),
 }
 
 impl Inspection {
-    /// Opens a file that no other process writes to, and checks every page of it. Takes as long as reading it.
+    /// Opens a file and verifies every page, which reads the whole file. No other process may be
+    /// writing to it.
     ///
     /// # Errors
     /// See [`InspectError`].
@@ -101,7 +103,7 @@ impl Inspection {
         .map_err(|error| fault(&error))
     }
 
-    /// Rows in a bucket, and the key of the last.
+    /// Returns the number of rows in a bucket, and its last key.
     ///
     /// # Errors
     /// `Unreadable`, `Corrupt`.
@@ -143,13 +145,14 @@ thread_local! {
     static INSPECTING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether this thread reads a file whose damage it expects: a panic is an answer then, and no reason to end the process.
+/// Whether this thread is reading a file that may be corrupt. A panic then indicates corruption and
+/// must not end the process.
 #[must_use]
 pub fn is_inspecting() -> bool {
     INSPECTING.get()
 }
 
-/// redb trusts some of what it reads: where that ends in a panic, the file is damaged.
+/// Runs `work`, reporting a panic as corruption. redb trusts some of the data that it reads.
 fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, InspectError> {
     INSPECTING.set(true);
     let outcome = catch_unwind(AssertUnwindSafe(work));
@@ -170,18 +173,18 @@ fn fault(error: &redb::Error) -> InspectError {
     }
 }
 
-/// A file as redb would change it, while it stays as it is.
+/// A copy-on-write overlay that takes redb's writes without modifying the file.
 #[derive(Debug)]
 struct View {
     file: Box<dyn DiskFile>,
     kept: Mutex<Kept>,
 }
 
-/// What differs from the file.
+/// The overlay's differences from the file.
 #[derive(Debug)]
 struct Kept {
     len: u64,
-    /// Of the file's bytes, those before this still count: it was never cut shorter.
+    /// The prefix of the file that is still valid: the shortest length that redb has set.
     file_len: u64,
     pieces: BTreeMap<u64, Box<[u8]>>,
 }
@@ -203,7 +206,8 @@ impl View {
     }
 }
 
-/// The pieces that a range lies in: number, place within the piece, place within the range.
+/// Splits a byte range into pieces. Yields each piece's number, the offset within the piece and the
+/// part of the range that it covers.
 fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

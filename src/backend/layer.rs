@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::{Bucket, batch::Change};
 
-/// What a row costs in memory besides its bytes.
+/// The memory cost of a row beyond its key and value.
 const ROW_OVERHEAD_BYTES: usize = 96;
 
-/// Changed rows of all buckets. A value of `None` hides the row below.
+/// The changed rows of all buckets. A value of `None` is a deletion that hides older layers.
 #[derive(Debug, Default)]
 pub(crate) struct Layer {
     buckets: [BucketLayer; Bucket::COUNT],
@@ -20,14 +20,14 @@ pub(crate) struct Layer {
 /// The changed rows of one bucket. A key is in `run` or in `others`, never in both.
 #[derive(Debug, Default)]
 pub(crate) struct BucketLayer {
-    /// Rows that came in ascending order, as new revisions do: a push each.
+    /// Rows that arrived in ascending order, as new revisions do. Each costs only a push.
     run: Vec<(Bytes, Option<Bytes>)>,
-    /// Rows that came below the end of `run`.
+    /// Rows that arrived with a key below the end of `run`.
     others: BTreeMap<Bytes, Option<Bytes>>,
 }
 
 impl Layer {
-    /// Takes over a change; the newest of a row counts.
+    /// Applies a change, replacing any earlier change of the same row.
     pub(crate) fn apply(&mut self, change: Change) {
         let Change { bucket, key, value } = change;
         let key_bytes = key.len();
@@ -40,12 +40,11 @@ impl Layer {
         }
     }
 
-    /// Changed rows.
     pub(crate) fn rows(&self) -> usize {
         self.rows
     }
 
-    /// Memory held, nearly.
+    /// Returns the approximate memory usage.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -56,9 +55,10 @@ impl Layer {
 }
 
 impl BucketLayer {
-    /// Sets a row; returns what this layer held for it.
+    /// Sets a row, and returns this layer's previous entry for it.
     fn set(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Option<Bytes>> {
-        // Above the run's end nothing is held: `others` got only keys below it, and it only rises.
+        // A key above the end of `run` is new: `others` has only lower keys, and that end only
+        // rises.
         if self.run.last().is_none_or(|(last, _)| *last < key) {
             self.run.push((key, value));
             return None;
@@ -69,7 +69,7 @@ impl BucketLayer {
         }
     }
 
-    /// What this layer knows of a row: nothing, that it is deleted, or its value.
+    /// Returns `None` if this layer has not changed the row, and `Some(None)` if it has deleted it.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&Bytes>> {
         if let Ok(at) = self.run.binary_search_by(|(held, _)| held.as_ref().cmp(key)) {
             return Some(self.run[at].1.as_ref());
@@ -118,7 +118,7 @@ fn is_above(key: &[u8], to: Bound<&[u8]>) -> bool {
     }
 }
 
-/// Merges two ascending lists; where both have a key, the first list's row counts.
+/// Merges two ascending iterators. If both have a key, the row from `newer` wins.
 pub(crate) fn newest<'a>(
     newer: impl Iterator<Item = LayerRow<'a>>,
     older: impl Iterator<Item = LayerRow<'a>>,

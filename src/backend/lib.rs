@@ -1,4 +1,4 @@
-//! The durable state of a node: redb behind a write buffer in memory.
+//! A node's durable state: redb behind an in-memory write buffer.
 //!
 //! ```text
 //!  apply thread --write()--> buffer --swap--> flushing buffer --one commit--> redb
@@ -6,10 +6,13 @@
 //!  readers --get(), scan()-----+-------------------+----------------------------+   (newest first)
 //! ```
 //!
-//! The one backend thread commits what gathered within a flush interval in a single durable
-//! transaction. A batch is never split, so the consistent index that a batch carries in its
-//! meta bucket always fits the rows of the same transaction. What was not flushed when the
-//! process ended is lost, and is replayed from the raft log.
+//! [`Backend`] is the entry point. [`View`] gives a point-in-time view for snapshots and hashes,
+//! and [`Inspection`] reads a stopped member's file without modifying it.
+//!
+//! One backend thread commits each flush interval's writes in a single durable transaction.
+//! Callers coordinate with it through a mutex and condition variables. A batch is never split, so
+//! the consistent index in the meta bucket always matches the committed rows. Writes that were not
+//! flushed when the process exited are replayed from the raft log.
 
 mod backend;
 mod batch;

@@ -1,4 +1,4 @@
-//! Walks buffered rows and stored rows as one ascending list.
+//! Merges buffered and stored rows into one ascending scan.
 
 use std::{
     cmp::Ordering,
@@ -7,7 +7,7 @@ use std::{
 
 use crate::{BackendError, layer::LayerRow, store::StoredRows};
 
-/// Sees key and value of a row; `Break` ends the walk.
+/// A callback that receives each row's key and value. `Break` ends the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// Visits the rows of `buffered` (which hide or replace stored ones) and `stored`.
@@ -45,7 +45,7 @@ pub(crate) fn visit<'a>(
     Ok(())
 }
 
-/// Whether no key can be between the bounds. (The maps below refuse such bounds.)
+/// Whether the bounds admit no key. The underlying maps reject such bounds.
 pub(crate) fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     match (from, to) {
         (Bound::Included(from), Bound::Included(to)) => from > to,

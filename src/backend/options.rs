@@ -1,4 +1,4 @@
-//! What can be set for a backend, and what it tells of its size.
+//! Backend options and size statistics.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -7,30 +7,30 @@ use base::{Clock, SystemClock};
 /// Settings of a backend.
 #[derive(Clone)]
 pub struct Options {
-    /// Longest time a write waits in memory before its commit starts.
+    /// The longest time that a write stays in memory before its commit starts.
     pub flush_interval: Duration,
-    /// A commit starts at once when so many rows wait.
+    /// A commit starts early once this many rows are buffered.
     pub flush_rows: usize,
-    /// A commit starts at once when so many bytes wait.
+    /// A commit starts early once this many bytes are buffered.
     pub flush_bytes: usize,
-    /// `write` blocks while so many bytes wait (those of a running commit not counted).
+    /// `write` blocks while this many bytes are buffered, not counting a commit in progress.
     pub buffer_bytes_max: usize,
     /// Memory that redb may use for pages. The kernel caches the file as well.
     pub cache_bytes: usize,
-    /// Whether commits reach the disk before they count; `false` only for `--unsafe-no-fsync`.
+    /// Whether commits are synced. `false` only for `--unsafe-no-fsync`.
     pub sync: bool,
-    /// Measures the commits.
+    /// Used to time commits.
     pub clock: Arc<dyn Clock>,
-    /// Told how long each commit took. Called on the backend's thread.
+    /// Called on the backend thread with the duration of each commit.
     pub on_commit: Option<CommitHook>,
-    /// Told why the handle is dead, once. Called on the backend's thread: it must not call back
-    /// into the backend.
+    /// Called once with the reason when the backend fails. It runs on the backend thread, so it
+    /// must not call into the backend.
     pub on_failure: Option<FailureHook>,
 }
 
-/// Told the duration of each commit.
+/// Receives the duration of each commit.
 pub type CommitHook = Arc<dyn Fn(Duration) + Send + Sync>;
-/// Told why a backend is dead.
+/// Receives the reason why the backend has failed.
 pub type FailureHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 impl Default for Options {
@@ -65,10 +65,10 @@ impl fmt::Debug for Options {
 /// Size of the backend file as of the last commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sizes {
-    /// Disk space that the file takes. (redb grows its file in doublings; the unwritten rest is a
-    /// hole that takes no space and does not count.)
+    /// The disk space allocated to the file. redb grows the file by doubling; the unwritten part is
+    /// a hole and is not counted.
     pub total_bytes: u64,
-    /// Bytes of the pages that the rows of all buckets need: about what `total_bytes` would be
-    /// after [`crate::Backend::defragment`]. An estimate from the rows' lengths.
+    /// The space that the rows need, estimated from their lengths. `total_bytes` would be about
+    /// this after [`crate::Backend::defragment`].
     pub in_use_bytes: u64,
 }

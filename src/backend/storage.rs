@@ -1,4 +1,4 @@
-//! Lets redb work on a [`DiskFile`].
+//! Adapts a [`DiskFile`] to redb's storage interface.
 
 use std::{
     io,
@@ -13,11 +13,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::frozen::Frozen;
 
-/// A file in redb's hands. Clones share it.
+/// The file that redb operates on. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Storage {
     file: Arc<dyn DiskFile>,
-    /// Set when the file may belong to another handle by now: no change may reach it any more.
+    /// Once set, all changes are rejected, because another handle may own the file by now.
     sealed: Arc<AtomicBool>,
     sync: bool,
     /// Held during a commit, so that a scrub starts from a consistent file.
@@ -57,13 +57,13 @@ impl Storage {
         *self.frozen.lock() = None;
     }
 
-    /// Space that the content takes. redb doubles its file when it grows; what was never written
-    /// of it is a hole and does not count.
+    /// Returns the allocated size. redb grows the file by doubling; the unwritten part is a hole
+    /// and is not counted.
     pub(crate) fn used_bytes(&self) -> io::Result<u64> {
         Ok(self.file.allocated_bytes()?.min(self.file.len()?))
     }
 
-    /// Refuses every further change. Readers go on.
+    /// Rejects all further changes. Reads continue to work.
     pub(crate) fn seal(&self) {
         self.sealed.store(true, Ordering::SeqCst);
     }

@@ -1,4 +1,4 @@
-//! The redb file: opening, the durable commit of a buffer, read transactions, the compact copy.
+//! The redb file: opening, durable commits, read transactions and defragmentation.
 
 mod compact;
 mod sizes;
@@ -36,7 +36,7 @@ pub(crate) const fn table(bucket: Bucket) -> Definition {
     TableDefinition::new(bucket.name())
 }
 
-/// The file and what is known of it. Owned by the backend's thread, the only writer.
+/// The open file and its sizes. Owned by the backend thread, which is the only writer.
 #[derive(Debug)]
 pub(crate) struct Store {
     disk: Arc<dyn Disk>,
@@ -56,7 +56,7 @@ struct OpenFile {
 }
 
 impl Store {
-    /// Opens the file; makes it if there is none.
+    /// Opens the file, creating it if it is missing.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -66,8 +66,8 @@ impl Store {
         compact::remove_leftover(&*disk, path)?;
         remove_if_there(&*disk, &new_path(path))?;
         if !disk.exists(path).map_err(from_io)? {
-            // The name appears with a whole database behind it, so an empty or half-made file
-            // under it is always damage and never a fresh start.
+            // Create the database under a temporary name. An empty or partial file under the final
+            // name is then always damage, never a fresh start.
             NewFile::make(&*disk, &new_path(path), options.cache_bytes, sync)?
                 .finish(Usage::default())?;
             disk.rename(&new_path(path), path).map_err(from_io)?;
@@ -98,12 +98,12 @@ impl Store {
         Ok(())
     }
 
-    /// A read transaction of what is committed.
+    /// Starts a read transaction on the last commit.
     pub(crate) fn stored(&self) -> Result<Stored, redb::Error> {
         Stored::begin(&self.file.database, &self.file.storage)
     }
 
-    /// Lets no further change reach the file.
+    /// Rejects all further changes to the file.
     pub(crate) fn seal(&self) {
         self.file.storage.seal();
     }
@@ -115,10 +115,10 @@ impl Store {
     fn measure(&mut self) {
         match self.file.storage.used_bytes() {
             Ok(total_bytes) => self.sizes.total_bytes = total_bytes,
-            // The commit stands; the old number serves until the next one.
+            // The commit succeeded, so keep the old size until the next one.
             Err(error) => tracing::warn!(%error, "cannot tell the size of the backend file"),
         }
-        // Also without any row the file's own first page is in use.
+        // The header page is in use even without any rows.
         let in_use = self.file.usage.in_use_bytes.max(FIRST_PAGE_BYTES);
         self.sizes.in_use_bytes = in_use.min(self.sizes.total_bytes);
     }
@@ -143,7 +143,7 @@ impl OpenFile {
     }
 }
 
-/// A redb file that is being made, under a name of its own.
+/// A redb file under construction, with a temporary name.
 struct NewFile(Database);
 
 impl NewFile {
@@ -159,7 +159,7 @@ impl NewFile {
         Ok(Self(builder.create_with_backend(Storage::new(file, sync))?))
     }
 
-    /// Makes sure that all tables are there, and closes the file. Then it may be renamed.
+    /// Creates any missing tables and closes the file, so that it can be renamed.
     fn finish(self, usage: Usage) -> Result<(), redb::Error> {
         let transaction = begin(&self.0)?;
         for bucket in Bucket::ALL {
@@ -171,7 +171,8 @@ impl NewFile {
     }
 }
 
-/// What the rows need, as the file's own table says; an error if the file is no backend's.
+/// Reads the space that the rows need from the file's size table. Fails if the file is not a
+/// backend.
 pub(crate) fn in_use_bytes(database: &Database) -> Result<u64, redb::Error> {
     Ok(sizes::load(database)?.in_use_bytes)
 }
@@ -276,7 +277,7 @@ impl StoredRows {
     }
 }
 
-/// A stored row, still in redb's page.
+/// A stored row that borrows from redb's page.
 pub(crate) struct StoredRow {
     key: AccessGuard<'static, &'static [u8]>,
     value: AccessGuard<'static, &'static [u8]>,

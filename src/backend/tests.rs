@@ -21,12 +21,12 @@ use disk::{Disk, sim::SimDisk};
 
 use crate::{Backend, BackendError, Bucket, Options, WriteBatch};
 
-/// All rows, as a backend should have them.
+/// The rows that a backend is expected to hold.
 type Rows = BTreeMap<(Bucket, Vec<u8>), Vec<u8>>;
 
 const PATH: &str = "/kv/state.redb";
 
-/// Options that flush only when told to, or when much waits.
+/// Options that flush only on request or when the buffer is large.
 fn patient() -> Options {
     Options { flush_interval: Duration::from_secs(3600), ..Options::default() }
 }
@@ -41,7 +41,7 @@ fn open(disk: &SimDisk, options: Options) -> Result<Backend, BackendError> {
     Backend::open(Arc::new(disk.clone()), Path::new(PATH), options)
 }
 
-/// What a scan of every bucket finds, checked to ascend.
+/// Scans every bucket, asserting that the keys ascend.
 fn all_rows(backend: &Backend) -> Rows {
     let mut rows = Rows::new();
     for bucket in Bucket::ALL {

@@ -1,4 +1,4 @@
-//! A stable cut of all buckets, for snapshots and hashes.
+//! A consistent point-in-time view of all buckets, for snapshots and hashes.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -10,9 +10,8 @@ use crate::{
     store::Stored,
 };
 
-/// All buckets as they were at one moment; later writes do not show. It may outlive the
-/// [`crate::Backend`] it came from. While it lives, the pages it shows are not reused, so the
-/// file may grow.
+/// All buckets as of one commit. A view may outlive its [`crate::Backend`]. Its pages are not
+/// reused while it exists, so the file may grow.
 #[derive(Debug, Clone)]
 pub struct View {
     stored: Arc<Stored>,
@@ -27,7 +26,7 @@ impl View {
         self.stored
     }
 
-    /// The value of a row.
+    /// Returns the value of a row.
     ///
     /// # Errors
     /// `Read`.

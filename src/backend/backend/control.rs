@@ -1,4 +1,5 @@
-//! Who waits for whom: writers for room, flushes for commits, the thread for work.
+//! Synchronization with the backend thread: writers wait for buffer space, flushes wait for
+//! commits, and the thread waits for work.
 
 use std::{
     sync::{
@@ -12,17 +13,18 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{BackendError, Options, Sizes};
 
-/// Orders between the handle's callers and the backend's thread.
+/// Coordinates callers and the backend thread.
 #[derive(Debug)]
 pub(super) struct Control {
     state: Mutex<State>,
     /// Wakes the thread.
     work: Condvar,
-    /// Wakes callers: a buffer was taken, a commit or copy ended, or all is over.
+    /// Wakes callers when the buffer is swapped, a commit or defragmentation finishes, or the
+    /// backend stops.
     progress: Condvar,
     limits: Limits,
     failure: OnceLock<Arc<str>>,
-    /// Whether calls are refused; `failure` tells why.
+    /// Set once the backend is closed or has failed; `failure` distinguishes the two.
     over: AtomicBool,
 }
 
@@ -36,25 +38,25 @@ struct Limits {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Batches written; the number of the newest.
+    /// The sequence number of the last batch written.
     written: u64,
-    /// Newest batch that a commit made durable.
+    /// The last batch that is durable.
     durable: u64,
-    /// Newest batch that someone wants durable now.
+    /// The last batch that a `flush` is waiting for.
     wanted: u64,
     /// Size of the active buffer.
     rows: usize,
     bytes: usize,
     stopping: bool,
-    /// Copies asked for and done.
+    /// Defragmentations requested and completed.
     copies_wanted: u64,
     copies_done: u64,
-    /// Outcome of the newest copy.
+    /// The error of the last defragmentation, if it failed.
     copy_failure: Option<BackendError>,
     sizes: Sizes,
 }
 
-/// What the thread is to do next.
+/// The backend thread's next job.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Job {
     Flush,
@@ -79,7 +81,7 @@ impl Control {
         }
     }
 
-    /// Refuses a call once the backend is dead or closed.
+    /// Fails if the backend has failed or is closed.
     pub(super) fn check(&self) -> Result<(), BackendError> {
         if !self.over.load(Ordering::Acquire) {
             return Ok(());
@@ -90,7 +92,7 @@ impl Control {
         })
     }
 
-    /// Refuses a read once the backend is dead.
+    /// Fails only if the backend has failed.
     pub(super) fn check_alive(&self) -> Result<(), BackendError> {
         match self.check() {
             Err(BackendError::Closed) => Ok(()),
@@ -107,7 +109,7 @@ impl Control {
         self.state.lock().sizes
     }
 
-    /// Waits for room; writers come one by one.
+    /// Waits for buffer space, and returns exclusive access to the buffer.
     pub(super) fn writer(&self) -> Result<WriterTurn<'_>, BackendError> {
         let mut state = self.state.lock();
         self.check()?;
@@ -128,7 +130,7 @@ impl Control {
         }
         while state.durable < target {
             self.progress.wait(&mut state);
-            // A close in the meantime flushes too; only a failure breaks the promise.
+            // A concurrent close also flushes, so only a failure is an error.
             if state.durable < target
                 && let Some(reason) = self.failure.get()
             {
@@ -176,7 +178,7 @@ impl Control {
                 return Job::Compact;
             }
             if state.rows > 0 {
-                // Whatever ends this wait early wants the flush.
+                // Anything that ends this wait early also needs a flush.
                 self.work.wait_for(&mut state, self.limits.flush_interval);
                 due = true;
             } else {
@@ -192,8 +194,8 @@ impl Control {
             || state.bytes >= self.limits.flush_bytes
     }
 
-    /// Runs `take`, which empties the active buffer; returns its last batch's number. No writer
-    /// runs meanwhile.
+    /// Runs `take`, which empties the active buffer, while writers are excluded. Returns the number
+    /// of the buffer's last batch.
     pub(super) fn take_buffer(&self, take: impl FnOnce()) -> u64 {
         let mut state = self.state.lock();
         take();
@@ -210,7 +212,8 @@ impl Control {
         self.progress.notify_all();
     }
 
-    /// Ends the copies up to that number of [`Control::copies_wanted`].
+    /// Completes the defragmentation requests up to `copies`, a value of
+    /// [`Control::copies_wanted`].
     pub(super) fn compacted(&self, copies: u64, sizes: Sizes, failure: Option<BackendError>) {
         let mut state = self.state.lock();
         state.copies_done = copies;
@@ -219,15 +222,15 @@ impl Control {
         self.progress.notify_all();
     }
 
-    /// How many copies were asked for; one copy serves them all.
+    /// Returns the number of defragmentation requests so far. One run serves all pending requests.
     pub(super) fn copies_wanted(&self) -> u64 {
         self.state.lock().copies_wanted
     }
 
-    /// Kills the handle. Only the first reason is kept; whether this was it.
+    /// Marks the backend as failed. Only the first reason is kept; returns whether this was it.
     pub(super) fn fail(&self, reason: &str) -> bool {
-        // Under the lock, or a waiter could miss it between its check and its wait, and a caller
-        // could learn of the failure and still be served.
+        // Hold the lock. Otherwise a waiter could miss the wake-up between its check and its wait,
+        // and a caller could be served after learning of the failure.
         let _state = self.state.lock();
         let first = self.failure.set(reason.into()).is_ok();
         self.over.store(true, Ordering::Release);
@@ -236,14 +239,14 @@ impl Control {
     }
 }
 
-/// The right to change the active buffer; ends when dropped.
+/// Exclusive access to the active buffer, released on drop.
 pub(super) struct WriterTurn<'a> {
     control: &'a Control,
     state: MutexGuard<'a, State>,
 }
 
 impl WriterTurn<'_> {
-    /// Says how large the active buffer is after a batch.
+    /// Records the buffer's size after a batch, and wakes the thread if needed.
     pub(super) fn written(&mut self, rows: usize, bytes: usize) {
         let limits = &self.control.limits;
         let was_urgent = self.control.is_urgent(&self.state);

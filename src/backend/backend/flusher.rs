@@ -1,4 +1,4 @@
-//! The backend's thread: the only one that writes to the file.
+//! The backend thread, which is the only writer of the file.
 
 use std::{io, sync::Arc, thread::JoinHandle};
 
@@ -10,7 +10,6 @@ use crate::{
     store::{CompactFailure, Store},
 };
 
-/// Starts the thread.
 pub(super) fn start(shared: Arc<Shared>, store: Store) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("backend".to_owned()).spawn(move || run(&shared, store))
 }
@@ -31,8 +30,8 @@ fn run(shared: &Shared, mut store: Store) {
     }
 }
 
-/// Moves the active buffer to the file. Readers find each row all the while: in the active
-/// buffer, then in the flushing one, then in the file.
+/// Commits the active buffer. Each row stays visible throughout: in the active buffer, then in the
+/// flushing buffer, then in the file.
 fn flush(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
     let mut flushing = None;
     let batch = shared.control.take_buffer(|| {
@@ -53,7 +52,7 @@ fn flush(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// Lets readers see what is committed, in place of what was being flushed.
+/// Switches readers from the flushing buffer to the new commit.
 fn publish(shared: &Shared, store: &Store) -> Result<(), redb::Error> {
     let stored = Arc::new(store.stored()?);
     let (old_layer, old_stored) = {
@@ -89,7 +88,7 @@ fn fail(shared: &Shared, reason: &str) {
     }
 }
 
-/// A panic of this thread must not leave callers waiting for ever.
+/// Fails the backend if this thread panics, so that callers do not wait forever.
 struct FailOnPanic<'a>(&'a Shared);
 
 impl Drop for FailOnPanic<'_> {

@@ -1,4 +1,4 @@
-//! Makes the file that later versions must still read, once for each format:
+//! Creates the golden file that later versions must still read. Run once per format:
 //! `cargo run -p backend --example golden src/backend/testdata/format-1.redb`
 
 use std::{error::Error, path::PathBuf, sync::Arc};

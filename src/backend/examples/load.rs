@@ -1,5 +1,5 @@
-//! Measures what writes and reads of the backend cost:
-//! `cargo run --release -p backend --example load [FOLDER [BATCHES [VALUE_BYTES]]]`
+//! Measures the cost of backend writes and reads:
+//! `cargo run --release -p backend --example load [DIRECTORY [BATCHES [VALUE_BYTES]]]`
 
 use std::{
     error::Error,
@@ -14,7 +14,7 @@ use backend::{Backend, Bucket, Options, WriteBatch};
 use base::{Clock, SystemClock};
 use disk::{Disk, RealDisk};
 
-/// Batches a second in the paced phase: what one node's apply thread hands over.
+/// Batches per second in the paced phase, modelled on one node's apply thread.
 const PACED_RATE: u64 = 20_000;
 const PACED_SECONDS: u64 = 5;
 const GETS: u64 = 300_000;
@@ -71,7 +71,7 @@ fn revision(main: u64) -> Vec<u8> {
     key
 }
 
-/// A steady rate, to see the share of a core.
+/// Writes at a steady rate, to measure the CPU share.
 fn paced(backend: &Backend, start: u64, value: &[u8]) -> Result<(), Box<dyn Error>> {
     let (started, cpu) = (SystemClock.now(), cpu_ms());
     let per_tick = PACED_RATE / 1000;
@@ -119,7 +119,7 @@ fn report(what: &str, count: u64, started: Instant, cpu: u64) -> Result<(), Box<
     Ok(())
 }
 
-/// Memory of the process now and at most.
+/// Returns the process's current and peak memory.
 fn usage() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let lines =

@@ -1,5 +1,5 @@
-//! Defragmentation: all rows are copied to a new file, which then takes the old one's name.
-//! Readers of the old file go on reading it; it disappears with the last of them.
+//! Defragmentation: copies all rows to a new file and renames it over the old one. Existing readers
+//! keep using the old file, whose space is freed with the last of them.
 
 use std::{
     ops::Bound,
@@ -12,21 +12,22 @@ use redb::{Database, WriteTransaction};
 use super::{NewFile, OpenFile, Store, Stored, StoredRows, begin, remove_if_there, table};
 use crate::{Bucket, error::from_io};
 
-/// Rows are copied in transactions of about so many bytes, to bound redb's memory.
+/// Rows are copied in transactions of about this size, to bound redb's memory.
 const CHUNK_BYTES: usize = 8 << 20;
-/// redb's memory for the copy, besides that for the file in use.
+/// redb's cache for the copy, in addition to the cache of the live file.
 const COPY_CACHE_BYTES: usize = 4 << 20;
 
-/// What became of a copy.
+/// The state after a failed defragmentation.
 pub(crate) enum CompactFailure {
-    /// The old file is as it was and in use.
+    /// The old file is unchanged and still in use.
     Kept(redb::Error),
-    /// It is not known which file has the name: nothing may be written any more.
+    /// It is unknown which file has the name, so nothing more may be written.
     Unknown(redb::Error),
 }
 
 impl Store {
-    /// Replaces the file by a compact copy of what is committed, unless that takes more: of a file without holes it may.
+    /// Replaces the file with a compact copy of the committed rows. Keeps the old file if the copy
+    /// is not smaller, which can happen without fragmentation.
     pub(crate) fn compact(&mut self) -> Result<(), CompactFailure> {
         let copy_path = copy_path(&self.path);
         let copied = self.copy_to(&copy_path).and_then(|()| self.size_of(&copy_path));
@@ -76,7 +77,7 @@ fn copy_bucket(database: &Database, stored: &Stored, bucket: Bucket) -> Result<(
     Ok(())
 }
 
-/// Appends rows up to the chunk's size; whether there may be more.
+/// Copies up to one chunk of rows. Returns whether more may remain.
 fn copy_chunk(
     transaction: &WriteTransaction,
     rows: &mut StoredRows,
@@ -101,7 +102,7 @@ fn copy_path(path: &Path) -> PathBuf {
     path.with_extension("defragment")
 }
 
-/// Removes the copy that a crash or a failure left.
+/// Removes a partial copy left by a crash or failure.
 pub(super) fn remove_leftover(disk: &dyn Disk, path: &Path) -> Result<(), redb::Error> {
     remove_if_there(disk, &copy_path(path))
 }

@@ -1,5 +1,5 @@
-//! The backend's own table: format version, and how much room the rows need. It is
-//! kept in the transaction of the rows it measures.
+//! The backend's own table, with the format version and the space that the rows need. It is updated
+//! in the same transaction as the rows.
 
 use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
 
@@ -8,16 +8,15 @@ const FORMAT: u64 = 1;
 const TABLE: TableDefinition<'static, &str, u64> = TableDefinition::new("backend");
 
 const PAGE_BYTES: u64 = 4096;
-/// What a leaf takes for itself, and for each row: two offsets of 4 bytes.
+/// The overhead of a leaf page, and of each row in it: two offsets of 4 bytes.
 const LEAF_HEADER_BYTES: u64 = 8;
 const ROW_HEADER_BYTES: u64 = 8;
-/// Leaves of so many rows or more are nearly full.
+/// A leaf that fits at least this many rows is treated as full.
 const ROWS_PER_LEAF_MANY: u64 = 16;
 
-/// How much room the rows need.
+/// The space that the rows need.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// What the rows need in a tree.
     pub(super) in_use_bytes: u64,
 }
 
@@ -31,8 +30,8 @@ impl Usage {
     }
 }
 
-/// A row's share of a tree's pages, with some percent for branches. redb puts as many rows on a
-/// page as fit; a row that fits on none gets a power of two of them.
+/// Estimates a row's share of the tree's pages, with a few percent for branches. redb fills each
+/// page with as many rows as fit. A row larger than a page gets a power of two of pages.
 fn tree_bytes(key: usize, value: usize) -> u64 {
     let length = u64::try_from(key.saturating_add(value)).unwrap_or(u64::MAX / 4);
     let length = length + ROW_HEADER_BYTES;
@@ -43,7 +42,6 @@ fn tree_bytes(key: usize, value: usize) -> u64 {
     }
 }
 
-/// Reads the table.
 pub(super) fn load(database: &Database) -> Result<Usage, redb::Error> {
     let table = match database.begin_read()?.open_table(TABLE) {
         Ok(table) => table,

@@ -1,4 +1,5 @@
-//! Power loss, kills and failing disks: what `flush` acknowledged stays, and batches stay whole.
+//! Tests with power failures, kills and disk errors: flushed writes survive, and batches are
+//! atomic.
 
 use std::{
     path::Path,
@@ -18,7 +19,7 @@ use proptest::prelude::*;
 use super::{PATH, Rows, all_rows, empty_disk, killable::Killable, open, patient, revision};
 use crate::{Backend, BackendError, Bucket, Options, WriteBatch};
 
-/// What batch `n` does: new revisions, deletions of old ones, a large value now and then.
+/// Builds batch `n`: new revisions, deletions of old ones and an occasional large value.
 fn batch(n: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for row in 0..n % 5 {
@@ -49,7 +50,7 @@ fn rows_after(n: u64) -> Rows {
     rows
 }
 
-/// The newest batch in the backend, by its meta bucket; all other rows must fit it.
+/// Returns the last batch according to the meta bucket, and asserts that all rows match it.
 fn newest_batch(backend: &Backend) -> u64 {
     let index = backend.get(Bucket::Meta, b"consistent_index").unwrap();
     let index = index.map_or(0, |index| u64::from_be_bytes(index[..].try_into().unwrap()));
@@ -57,7 +58,7 @@ fn newest_batch(backend: &Backend) -> u64 {
     index
 }
 
-/// How a life went: the newest batch written, and the newest known durable.
+/// The result of one run: the last batch written, and the last known to be durable.
 #[derive(Debug, Default, Clone, Copy)]
 struct Life {
     written: u64,
@@ -80,7 +81,7 @@ fn live(backend: &Backend, start: u64, end: u64, flush_every: u64) -> Life {
             life.durable = next;
         }
         if next.is_multiple_of(67) && backend.defragment().is_err() {
-            // Nothing may be lost by it; whether the handle still lives shows at the next call.
+            // This must lose no data. The next call shows whether the backend has failed.
         }
     }
     if backend.close().is_ok() {
@@ -162,7 +163,7 @@ proptest! {
         let fault = if is_full { Fault::Enospc } else { Fault::Eio };
         if is_sync { disk.fail_sync(nth, fault) } else { disk.fail_write(nth, fault) }
         let outcome = live(&backend, 0, 150, flush_every);
-        // A fault that hits the copy of a defragmentation leaves the handle alive.
+        // A fault in the copy of a defragmentation does not fail the backend.
         if let Some(reason) = backend.failure() {
             assert!(!reason.is_empty());
             assert!(matches!(backend.write(batch(1)), Err(BackendError::Dead { .. })));
@@ -172,7 +173,7 @@ proptest! {
             assert!(matches!(backend.defragment(), Err(BackendError::Dead { .. })));
             assert!(matches!(backend.close(), Err(BackendError::Dead { .. })));
         }
-        // `live` or the close above joined the thread, so the hook had its time.
+        // `live` or the close above joined the thread, so the hook has run.
         let told = usize::from(backend.failure().is_some());
         assert_eq!(failures.load(Ordering::SeqCst), told);
         drop(backend);
@@ -182,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn a_full_disk_kills_the_handle_and_the_acknowledged_stays() {
+fn a_full_disk_fails_the_backend_and_keeps_flushed_writes() {
     let disk = empty_disk();
     let backend = open(&disk, patient()).unwrap();
     let mut n = 0;
@@ -204,7 +205,7 @@ fn a_full_disk_kills_the_handle_and_the_acknowledged_stays() {
 }
 
 #[test]
-fn defragmentation_without_room_leaves_the_old_file_in_use() {
+fn defragmentation_without_disk_space_keeps_the_old_file() {
     let disk = empty_disk();
     let backend = open(&disk, patient()).unwrap();
     for n in 1..=40 {

@@ -1,4 +1,4 @@
-//! Files of every format ever released stay readable.
+//! Tests that files of every released format stay readable.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Looking into a file finds what a start would find, sees damage, and changes nothing.
+//! Tests that inspection finds the same rows as a start, detects damage and modifies nothing.
 
 use std::{ops::ControlFlow, path::Path};
 
@@ -63,7 +63,7 @@ fn rows_are_found_as_they_are_after_a_close_and_after_a_crash() {
 }
 
 #[test]
-fn nothing_and_no_backend_are_told_apart() {
+fn a_missing_file_and_a_foreign_file_are_distinct_errors() {
     let disk = empty_disk();
     let look = || Inspection::open(&disk, Path::new(PATH));
     assert!(matches!(look(), Err(InspectError::Absent)));

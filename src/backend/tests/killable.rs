@@ -1,5 +1,4 @@
-//! A disk seen from a process that is killed: after the kill nothing of it reaches the disk, but
-//! all that did before stays.
+//! A disk that simulates a killed process: later changes fail, and all earlier ones persist.
 
 use std::{
     io,
@@ -19,7 +18,7 @@ pub(super) struct Killable {
 }
 
 impl Killable {
-    /// Dies after so many changes.
+    /// Simulates the kill after this many changes.
     pub(super) fn new(disk: SimDisk, changes: u64) -> Self {
         Self { disk, left: Arc::new(AtomicU64::new(changes)) }
     }

@@ -1,4 +1,4 @@
-//! Opening, pacing, sizes, closing.
+//! Tests of opening, flush timing, sizes and closing.
 
 use std::{
     path::Path,
@@ -69,7 +69,7 @@ fn a_closed_backend_answers_closed_and_frees_its_file() {
 }
 
 #[test]
-fn a_retired_backend_is_read_while_another_takes_its_place() {
+fn a_retired_backend_stays_readable_while_it_is_replaced() {
     let disk = empty_disk();
     let old = open(&disk, patient()).unwrap();
     old.write(put(Bucket::Key, b"k", b"old")).unwrap();

@@ -1,4 +1,4 @@
-//! Random operations against a map.
+//! Compares random operations against an in-memory map.
 
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use crate::{Backend, Bucket, Options, View, WriteBatch};
 enum Operation {
     /// Puts (or, without a value, deletes) rows in one batch.
     Write(Vec<(Bucket, u8, Option<u8>)>),
-    /// Puts so many rows above all others, as new revisions are.
+    /// Puts this many rows above all existing keys, like new revisions.
     Append(u8),
     Flush,
     View,
@@ -158,7 +158,7 @@ proptest! {
                 Operation::Defragment => backend.defragment().unwrap(),
                 Operation::Reopen => {
                     backend.close().unwrap();
-                    // The next handle would write to what they show.
+                    // Drop the views first, because the next handle may reuse their pages.
                     for (view, then) in views.drain(..) {
                         check_view(&view, &then);
                     }

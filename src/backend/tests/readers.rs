@@ -1,4 +1,4 @@
-//! Readers beside the writer and the flushes.
+//! Tests of readers running concurrently with writes and flushes.
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -12,7 +12,7 @@ use crate::{Backend, Bucket, Options, WriteBatch};
 const ROWS_PER_BATCH: u64 = 5;
 const BATCHES: u64 = 3000;
 
-/// Batch `n` moves a window of rows up by one batch and says so in the meta bucket.
+/// Batch `n` slides a window of rows up by one batch, and records `n` in the meta bucket.
 fn batch(n: u64) -> WriteBatch {
     let mut batch = WriteBatch::with_capacity(11);
     for row in 0..ROWS_PER_BATCH {
@@ -51,7 +51,7 @@ fn read_until(stop: &AtomicBool, backend: &Backend) {
         let index = backend.get(Bucket::Meta, b"consistent_index").unwrap();
         let index = index.map_or(0, |index| u64::from_be_bytes(index[..].try_into().unwrap()));
         assert!(end >= last.0 && index >= last.1, "a reader must not go back in time");
-        // The scan came first, so the index is of that cut or a later one.
+        // The scan ran first, so the index is at least as recent.
         assert!((index + 1) * ROWS_PER_BATCH >= end);
         last = (end, index);
     }
@@ -85,7 +85,7 @@ fn readers_see_whole_batches_while_flushes_and_defragmentation_run() {
 }
 
 #[test]
-fn a_view_stays_while_the_rows_move_on() {
+fn a_view_is_unaffected_by_later_writes() {
     let disk = empty_disk();
     let backend = open(&disk, super::patient()).unwrap();
     backend.write(batch(0)).unwrap();
