@@ -1,36 +1,23 @@
-//! What can go wrong with a bbolt file.
+//! Errors from reading and writing bbolt files.
 
 use std::{io, path::PathBuf};
 
-/// An error of reading or writing a bbolt file.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
-    /// The file could not be read. Retry, or see to the disk.
+    /// An I/O error while reading, which may be transient.
     #[error("read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the layer below said.
-        source: io::Error,
-    },
-    /// The file could not be written; what is there of it is useless.
+    Read { path: PathBuf, source: io::Error },
+    /// An I/O error while writing. The partial file is unusable.
     #[error("write {}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// What the layer below said.
-        source: io::Error,
-    },
-    /// The content is no bbolt file of etcd's, or is damaged: use another copy.
+    Write { path: PathBuf, source: io::Error },
+    /// The file is corrupt or is not an etcd database.
     #[error("{} is damaged or no etcd database: {what}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What does not fit, and where.
+        /// The problem and its location.
         what: String,
     },
-    /// The caller's rows or buckets were not in ascending order, or a key was empty or too long.
-    /// A bug of the caller.
+    /// A bug in the caller: buckets or keys were out of order, or a key was empty or too long.
     #[error("{what} cannot follow in a file written in order")]
     Order {
         /// The offending bucket or key, printable.

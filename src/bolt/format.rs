@@ -1,8 +1,9 @@
-//! Numbers of the file format: page headers, metas, checksum. All little-endian.
+//! Constants and encodings of the bbolt format: page headers, meta pages and their checksum. All
+//! integers are little-endian.
 
 /// Page size of files written here, and of nearly all others.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// Page sizes that a reader accepts: those of the machines etcd runs on.
+/// The page sizes that the reader accepts, covering the platforms that etcd runs on.
 pub(crate) const PAGE_BYTES_RANGE: std::ops::RangeInclusive<usize> = 1024..=65536;
 /// Every page starts with its number (u64), flags (u16), count (u16) and overflow (u32).
 pub(crate) const HEADER_BYTES: usize = 16;
@@ -10,9 +11,9 @@ pub(crate) const HEADER_BYTES: usize = 16;
 pub(crate) const ELEMENT_BYTES: usize = 16;
 /// A bucket's value starts with its root page (u64) and a sequence number (u64).
 pub(crate) const BUCKET_BYTES: usize = 16;
-/// Longest key that bbolt takes.
+/// The longest key that bbolt accepts.
 pub(crate) const KEY_BYTES_MAX: usize = 32768;
-/// Longest value that bbolt takes.
+/// The longest value that bbolt accepts.
 pub(crate) const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
 pub(crate) const FLAG_BRANCH: u16 = 1;
@@ -24,24 +25,25 @@ pub(crate) const ELEMENT_BUCKET: u32 = 1;
 
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// A meta: 56 bytes and their checksum.
+/// The size of a meta: 56 bytes and their checksum.
 pub(crate) const META_BYTES: usize = 64;
 pub(crate) const META_CHECKED_BYTES: usize = 56;
 
-/// One of the two roots of a file; the valid one with the larger transaction counts.
+/// One of a file's two meta pages. The valid one with the higher transaction ID is current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_bytes: usize,
-    /// Page of the tree of buckets.
+    /// The root page of the tree of buckets.
     pub(crate) root: u64,
     pub(crate) freelist: u64,
-    /// First page never used.
+    /// The first page that has never been used.
     pub(crate) high_water: u64,
     pub(crate) transaction: u64,
 }
 
 impl Meta {
-    /// Reads a meta (without its page's header), if it is whole and of a known version.
+    /// Decodes a meta, without its page header. Returns `None` if it is corrupt or has an unknown
+    /// version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < META_BYTES
             || u32_at(bytes, 0)? != MAGIC
@@ -61,7 +63,7 @@ impl Meta {
         })
     }
 
-    /// A whole meta page.
+    /// Encodes the meta as a full page.
     pub(crate) fn encode_page(&self) -> Vec<u8> {
         let mut page = header(self.transaction % 2, FLAG_META, 0, 0);
         let start = page.len();
@@ -80,7 +82,7 @@ impl Meta {
     }
 }
 
-/// A page's header.
+/// Encodes a page header.
 pub(crate) fn header(page: u64, flags: u16, count: u16, overflow: u32) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PAGE_BYTES);
     bytes.extend_from_slice(&page.to_le_bytes());

@@ -1,5 +1,9 @@
-//! Files in the format of bbolt, etcd's own storage engine: a reader, and a writer that turns
-//! sorted rows into a file in one pass. For snapshots, and for data dirs of a Go etcd.
+//! Reads and writes files in the format of bbolt, etcd's storage engine. They are used for
+//! snapshots and for data directories of Go etcd.
+//!
+//! [`Reader`] scans a file and validates every page that it visits. [`Writer`] builds a file or
+//! stream from sorted rows in one pass. [`Packing`] extracts a database from a compressed file or
+//! an archive. All calls block, and the crate starts no threads.
 
 mod error;
 mod format;

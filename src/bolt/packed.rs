@@ -11,7 +11,7 @@ use disk::{Disk, DiskFile, Open};
 
 use crate::format::{HEADER_BYTES, MAGIC};
 
-/// Enough to recognise every format; tar's mark is the furthest in.
+/// Enough to recognise every format. tar's magic number has the highest offset.
 const HEAD_BYTES: u64 = 512;
 const NESTING_MAX: usize = 4;
 const CHUNK_BYTES: usize = 1 << 20;
@@ -19,15 +19,11 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// A format that a database can be packed in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Packing {
-    /// gzip
     Gzip,
-    /// Zstandard
     Zstd,
-    /// A zip archive.
     Zip,
-    /// A tar archive.
     Tar,
-    /// Recognised, but not read here; holds the name of the program that unpacks it.
+    /// A recognised but unsupported format, with the name of the program that unpacks it.
     Other(&'static str),
 }
 
@@ -37,15 +33,15 @@ pub enum ExtractError {
     /// The format needs another program.
     #[error("the content is in {0} format: unpack it with `{0} -d`, then name the result")]
     Unsupported(&'static str),
-    /// The file holds something else.
+    /// The file contains no database.
     #[error("the {0} file holds no etcd snapshot: name a file of `etcdctl snapshot save`")]
     NoDatabase(Packing),
-    /// The choice is the operator's.
+    /// The archive contains several databases, so the operator must choose.
     #[error(
         "the archive holds several snapshots, such as {0:?} and {1:?}: extract one and name it"
     )]
     Several(String, String),
-    /// The database alone would lack the last writes.
+    /// The archive contains a WAL, so the database alone would lack the last writes.
     #[error(
         "the archive holds a data directory with its log ({0:?}): extract it and name the directory"
     )]
@@ -61,7 +57,8 @@ pub enum ExtractError {
 }
 
 impl Packing {
-    /// The outermost format of a file; none for a plain database or unknown content.
+    /// Detects the outermost format of a file. Returns `None` for a plain database or unknown
+    /// content.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -133,12 +130,13 @@ struct Search {
     bytes_max: u64,
     /// The name of the entry that was written.
     found: Option<String>,
-    /// The program for an entry that could not be looked into.
+    /// The program needed for an entry in an unsupported format.
     unsupported: Option<&'static str>,
 }
 
 impl Search {
-    /// The sizes of a zip's entries may be in its index alone, so it is read only as the outermost format.
+    /// Searches a zip archive. Entry sizes may be only in its index, which needs seeking, so zip is
+    /// supported only as the outermost format.
     fn zip(&mut self, input: FileReader) -> Result<(), ExtractError> {
         let failed =
             |error: zip::result::ZipError| ExtractError::Unpack(Packing::Zip, error.into());
@@ -151,7 +149,7 @@ impl Search {
         Ok(())
     }
 
-    /// Reads a stream to its end, where gzip, zstd and zip compare their checksums.
+    /// Searches a stream. Always reads to the end, where gzip, zstd and zip verify their checksums.
     fn stream(
         &mut self,
         input: &mut dyn Read,

@@ -1,5 +1,5 @@
-//! Reads a bbolt file in key order, checking all it walks over. Hostile content ends in an error,
-//! never in a panic, an endless walk or an allocation larger than the file.
+//! Reads a bbolt file in key order, validating everything that it visits. Malicious content causes
+//! an error, never a panic, an endless loop or an allocation larger than the file.
 
 mod node;
 
@@ -17,10 +17,10 @@ use crate::{
     format::{KEY_BYTES_MAX, PAGE_BYTES, PAGE_BYTES_RANGE},
 };
 
-/// Deepest tree that is walked. A tree of etcd's has four levels at some 10^9 keys.
+/// The maximum tree depth. An etcd database with about 10^9 keys has four levels.
 const DEPTH_MAX: usize = 32;
 
-/// An open bbolt file. It must not be written to by another meanwhile.
+/// An open bbolt file. No other process may write to it while it is open.
 #[derive(Debug)]
 pub struct Reader {
     path: PathBuf,
@@ -28,16 +28,16 @@ pub struct Reader {
     meta: Meta,
 }
 
-/// Sees a row; `Break` ends the walk.
+/// A callback that receives each row's key and value. `Break` ends the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Sees bucket, key and value of a row; `Break` ends the walk.
+/// A callback that receives each row's bucket, key and value. `Break` ends the scan.
 pub type VisitAll<'a> = dyn FnMut(&[u8], &[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// How a walk goes on: errors are strings until the path is added at the edge.
+/// The result of a traversal step. The file's path is added to errors by `Reader::outcome`.
 type Walk = Result<ControlFlow<()>, Stop>;
 
-/// Why a walk cannot go on.
+/// The error that ends a traversal.
 #[derive(Debug)]
 enum Stop {
     Read(std::io::Error),
@@ -51,8 +51,8 @@ impl From<String> for Stop {
 }
 
 impl Reader {
-    /// Opens a file and picks its newest valid root. Bytes after the last page (as the checksum
-    /// that etcdctl appends to snapshots) are ignored.
+    /// Opens a file at its newest valid meta page. Ignores trailing bytes, such as the checksum at
+    /// the end of a snapshot.
     ///
     /// # Errors
     /// `Read`, `Damaged`.
@@ -94,10 +94,10 @@ impl Reader {
         Ok(names)
     }
 
-    /// Visits the rows of a bucket in key order; returns whether the bucket exists.
+    /// Visits the rows of a bucket in key order, and returns whether the bucket exists.
     ///
     /// # Errors
-    /// `Read`, `Damaged`; rows visited before are then not to be trusted either.
+    /// `Read` or `Damaged`. Rows that were already visited must then be discarded.
     pub fn scan(&self, bucket: &[u8], visit: &mut Visit<'_>) -> Result<bool, BoltError> {
         let mut found = false;
         let walk = self.walk_root(&mut |name, value| {
@@ -140,7 +140,7 @@ impl Reader {
         tree.walk_page(self.meta.root, &[], 0)
     }
 
-    /// Visits the rows of the bucket with that value.
+    /// Visits the rows of the bucket that `value` describes.
     fn walk_bucket(&self, value: &[u8], visit: &mut Visit<'_>) -> Walk {
         let root = u64_at(value, 0).ok_or_else(|| "a bucket's value is too short".to_owned())?;
         let mut visit = |key: &[u8], value: &[u8]| Ok(visit(key, value));
@@ -181,10 +181,10 @@ impl Reader {
     }
 }
 
-/// One walk through one tree.
+/// The state of one traversal of a tree.
 struct Tree<'a> {
     reader: &'a Reader,
-    /// The key visited last. Keys must ascend over the whole tree: so no page is met twice.
+    /// The last key visited. Keys must ascend across the whole tree, so no page is visited twice.
     last: Option<Vec<u8>>,
     visit: &'a mut dyn FnMut(&[u8], &[u8]) -> Walk,
     holds_buckets: bool,
@@ -239,8 +239,8 @@ impl Tree<'_> {
     }
 }
 
-/// The valid meta with the larger transaction. The second one's place depends on the page size;
-/// where the first is damaged, all sizes are tried.
+/// Returns the valid meta with the higher transaction ID. The second meta's offset depends on the
+/// page size, so all sizes are tried if the first is corrupt.
 fn newest_meta(file: &dyn DiskFile) -> std::io::Result<Option<Meta>> {
     let first = read_meta(file, 0)?;
     let mut second = read_meta(file, first.map_or(PAGE_BYTES, |first| first.page_bytes))?;

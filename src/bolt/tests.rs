@@ -1,4 +1,4 @@
-//! Tests of reader and writer together: files of the real etcd, random rows, damage, the tools.
+//! Fixtures for the tests of the reader and the writer.
 
 mod damage;
 mod fuzz;
@@ -79,7 +79,7 @@ fn large() -> Buckets {
     buckets
 }
 
-/// An mvccpb.KeyValue: the first revision of a key of its own, with a value of some length.
+/// Encodes an `mvccpb.KeyValue` for a new key, with a value of `length` bytes.
 fn key_value(revision: u64, length: u64) -> Vec<u8> {
     let mut message = vec![0x0A, 8];
     message.extend_from_slice(format!("{revision:08}").as_bytes());

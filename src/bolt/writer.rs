@@ -1,5 +1,5 @@
-//! Writes a bbolt file in one pass from rows that come in order. Memory: the write buffer and two
-//! nodes a level, however large the file.
+//! Writes a bbolt file in one pass from sorted rows. Memory use is the write buffer plus two nodes
+//! per tree level.
 
 mod pages;
 mod target;
@@ -23,11 +23,11 @@ use crate::{
     },
 };
 
-/// Largest image of a bucket that lies in its parent instead of on pages of its own.
+/// The largest bucket that is stored inline in its parent instead of on its own pages.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 
-/// How a file is laid out. A stream needs it before its first byte: the first two pages say where the last
-/// ones are.
+/// A file's size and meta pages. A stream needs these in advance, because the first two pages refer
+/// to the last ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     metas: [Meta; 2],
@@ -42,12 +42,12 @@ impl Layout {
     }
 }
 
-/// A bbolt file being written. Until [`Writer::finish`] returned the file is not valid.
+/// A bbolt file being written. The file is not valid until [`Writer::finish`] returns.
 #[derive(Debug)]
 pub struct Writer {
     path: PathBuf,
     pages: Pages,
-    /// What a stream has promised by its first pages.
+    /// For a stream, the layout that its meta pages have already announced.
     promised: Option<Layout>,
     /// The tree of buckets.
     root: Tree,
@@ -62,7 +62,7 @@ struct OpenBucket {
 }
 
 impl Writer {
-    /// Makes the file; an existing one is overwritten.
+    /// Creates the file, overwriting any existing one.
     ///
     /// # Errors
     /// `Write`.
@@ -73,17 +73,18 @@ impl Writer {
         Ok(Self::to(path, Target::File(file)))
     }
 
-    /// Writes nothing: [`Writer::finish`] tells how the file would be laid out.
+    /// Creates a writer that discards its output, so that [`Writer::finish`] only computes the
+    /// layout.
     #[must_use]
     pub fn measure() -> Self {
         Self::to(Path::new("(measured)"), Target::Nowhere)
     }
 
-    /// Gives the file to `sink` from its first byte to its last. The rows must be exactly those that were
-    /// measured before.
+    /// Creates a writer that sends the file to `sink` sequentially. The rows must be exactly those
+    /// that `layout` was measured with.
     ///
     /// # Errors
-    /// `Write`: the sink's.
+    /// `Write` if the sink fails.
     pub fn stream(layout: Layout, mut sink: Sink) -> Result<Self, BoltError> {
         let path = Path::new("(stream)");
         sink(&encode_metas(layout.metas)).map_err(|source| failed_write(path, source))?;
@@ -96,7 +97,7 @@ impl Writer {
         Self { path: path.to_owned(), pages: Pages::new(target), promised: None, root, open: None }
     }
 
-    /// Begins a bucket (and ends the one before). Names must ascend.
+    /// Finishes the current bucket and starts a new one. Names must ascend.
     ///
     /// # Errors
     /// `Order`, `Write`.
@@ -109,10 +110,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends a row to the bucket begun last. Keys must ascend.
+    /// Appends a row to the current bucket. Keys must ascend.
     ///
     /// # Errors
-    /// `Order` (also without a bucket), `Write`.
+    /// `Order`, also if no bucket was started, or `Write`.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
         let open = self.open.as_mut().ok_or_else(|| order("a row without bucket", key))?;
         if !open.tree.takes(key) || !is_legal_key(key) || value.len() > VALUE_BYTES_MAX {
@@ -122,10 +123,10 @@ impl Writer {
         written.map_err(|source| failed_write(&self.path, source))
     }
 
-    /// Ends the file and makes its content durable; returns how it is laid out.
+    /// Completes the file, syncs it and returns its layout.
     ///
     /// # Errors
-    /// `Order` (also when a stream's rows were not those measured), `Write`.
+    /// `Order`, also if a stream's rows differ from the measured ones, or `Write`.
     pub fn finish(mut self) -> Result<Layout, BoltError> {
         self.close_bucket()?;
         let Self { path, mut pages, promised, root, .. } = self;

@@ -1,5 +1,6 @@
-//! Copies a bbolt file through reader and writer; with a number instead of a file it makes one
-//! with so many keys: `cargo run --release -p bolt --example rewrite FROM|NUMBER TO`
+//! Copies a bbolt file through the reader and the writer. Given a number instead of a file, creates
+//! a database with that many keys:
+//! `cargo run --release -p bolt --example rewrite FROM|NUMBER TO`
 
 use std::{
     error::Error,
@@ -50,7 +51,7 @@ fn rewrite(from: &Path, to: &Path) -> Result<u64, BoltError> {
     writer.finish().map(|layout| layout.bytes())
 }
 
-/// A database as etcd would have it after so many puts.
+/// Writes the database that etcd would have after `keys` puts.
 fn make(keys: u64, to: &Path) -> Result<u64, BoltError> {
     let mut writer = Writer::create(&RealDisk, to)?;
     for bucket in BUCKETS_BEFORE_KEY {
@@ -70,7 +71,7 @@ fn make(keys: u64, to: &Path) -> Result<u64, BoltError> {
     writer.finish().map(|layout| layout.bytes())
 }
 
-/// An mvccpb.KeyValue: the first revision of a key of its own.
+/// Encodes an `mvccpb.KeyValue` for a new key created at `revision`.
 fn key_value(revision: u64) -> Vec<u8> {
     let mut message = vec![0x0A, 16];
     message.extend_from_slice(

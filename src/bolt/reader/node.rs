@@ -1,4 +1,4 @@
-//! One node of a tree: a page with its overflow, or the image of one inside a bucket's value.
+//! One tree node: a page with its overflow pages, or an inline page in a bucket's value.
 
 use super::Stop;
 use crate::format::{ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, HEADER_BYTES, u16_at, u32_at, u64_at};
@@ -11,7 +11,7 @@ pub(super) struct Node<'a> {
     count: usize,
 }
 
-/// What stands behind an element's key.
+/// The data that an element's key refers to.
 pub(super) enum Content<'a> {
     /// The page of a child (in a branch).
     Child(u64),
@@ -24,7 +24,7 @@ pub(super) enum Content<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Checks the header; `page` is 0 for a node inside a value.
+    /// Validates the header. `page` is 0 for an inline node.
     pub(super) fn parse(bytes: &'a [u8], page: u64) -> Result<Self, Stop> {
         let damaged = |what: &str| Stop::Damaged(format!("page {page}: {what}"));
         let fields = || Some((u64_at(bytes, 0)?, u16_at(bytes, 8)?, u16_at(bytes, 10)?));

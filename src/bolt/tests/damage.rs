@@ -1,4 +1,5 @@
-//! Damaged and hostile files: an error or true rows, never a panic, never an endless walk.
+//! Tests that corrupt and malicious files yield an error or valid rows, never a panic or an endless
+//! loop.
 
 use std::ops::ControlFlow;
 
@@ -120,7 +121,7 @@ fn walks_end_on_pages_that_point_at_each_other() {
 }
 
 #[test]
-fn numbers_that_lie_are_refused_before_memory_is_taken() {
+fn invalid_sizes_are_rejected_before_allocation() {
     let overflow = header(2, FLAG_LEAF, 0, u32::MAX);
     assert!(complaint(&file(&[overflow])).contains("beyond"));
     let crowded = header(2, FLAG_LEAF, u16::MAX, 0);
@@ -181,7 +182,7 @@ proptest! {
         let whole = read_freely(golden::ETCD_3_5_1).unwrap();
         let newer = usize::from(golden::ETCD_3_5_1[16 + 48] < golden::ETCD_3_5_1[PAGE_BYTES + 64]);
         let mut content = golden::ETCD_3_5_1.to_vec();
-        // The older one does not count at all; of the newer one only the checksummed part does.
+        // The older meta is ignored. In the newer one, only the checksummed part matters.
         content[(1 - newer) * PAGE_BYTES + at] ^= byte;
         prop_assert_eq!(read_freely(&content).unwrap(), whole);
         content[newer * PAGE_BYTES + at] ^= byte;

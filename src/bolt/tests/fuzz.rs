@@ -1,5 +1,6 @@
-//! The fuzz target `bolt`: a snapshot or a Go etcd's database. An input is a list of pages, each a length in one byte
-//! and that many bytes. The zeroes behind them and the checksums of the metas are added here.
+//! The fuzz target `bolt`, for snapshots and Go etcd databases. An input is a list of pages, each a
+//! one-byte length followed by that many bytes. The target pads the pages with zeroes and computes
+//! the metas' checksums.
 
 use std::ops::ControlFlow;
 

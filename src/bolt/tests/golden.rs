@@ -1,4 +1,4 @@
-//! Files that the real etcd made; see testdata/README.md.
+//! Tests with files written by Go etcd; see testdata/README.md.
 
 use super::{Buckets, disk_with, open, read_all, status_hash, write_all};
 

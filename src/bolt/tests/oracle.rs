@@ -1,5 +1,5 @@
-//! The real tools read what the writer wrote: `snapshot status` runs bbolt's own consistency
-//! check, `snapshot restore` opens the file for writing.
+//! Tests that etcd's tools accept the writer's output. `snapshot status` runs bbolt's consistency
+//! check, and `snapshot restore` opens the file for writing.
 
 use std::{
     path::Path,
@@ -42,7 +42,7 @@ fn check(buckets: &Buckets) {
     }
 }
 
-/// The restored file is the tool's own work again: all keys must be in it.
+/// Asserts that the file written by `snapshot restore` has all keys.
 fn check_restored(path: &Path, buckets: &Buckets) {
     let reader = crate::Reader::open(&RealDisk, path).unwrap();
     let restored = super::read_all(&reader).unwrap();

@@ -1,4 +1,4 @@
-//! What is written is read back.
+//! Tests that the reader returns exactly the rows that were written.
 
 use std::{ops::ControlFlow, path::Path, sync::mpsc};
 
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::{Buckets, PATH, disk_with, golden::buckets_of, large, open, write_all};
 use crate::{BoltError, Writer};
 
-/// Up to some hundred rows, of lengths around the borders of inline buckets and pages.
+/// Up to a few hundred rows, with lengths near the limits of inline buckets and pages.
 fn rows() -> impl Strategy<Value = std::collections::BTreeMap<Vec<u8>, Vec<u8>>> {
     let key = prop_oneof![
         8 => prop::collection::vec(any::<u8>(), 1..20),
@@ -43,7 +43,7 @@ fn a_tree_of_several_levels_comes_back() {
 }
 
 #[test]
-fn a_scan_visits_one_bucket_and_stops_when_told() {
+fn a_scan_visits_one_bucket_and_stops_on_break() {
     let buckets = large();
     let reader = open(&disk_with(&write_all(&buckets))).unwrap();
     let mut keys = Vec::new();
@@ -75,7 +75,7 @@ fn rows_and_buckets_out_of_order_are_refused() {
 }
 
 #[test]
-fn a_failing_disk_is_told_and_an_older_file_is_overwritten_whole() {
+fn write_errors_are_reported_and_an_older_file_is_fully_replaced() {
     let disk = disk_with(&write_all(&large()));
     for nth in 1..=2 {
         disk.fail_write(nth, Fault::Enospc);
@@ -128,12 +128,12 @@ fn a_stream_is_byte_for_byte_the_file() {
 }
 
 #[test]
-fn a_stream_of_other_rows_than_measured_does_not_end_well() {
+fn a_stream_fails_if_its_rows_differ_from_the_measured_ones() {
     assert!(matches!(streamed(&large(), 10_000).0, Err(BoltError::Order { .. })));
 }
 
 #[test]
-fn a_sink_that_is_gone_ends_the_stream() {
+fn a_failing_sink_ends_the_stream() {
     let layout = Writer::measure().finish().unwrap();
     let gone = || std::io::Error::other("gone");
     let refuse = Writer::stream(layout, Box::new(move |_| Err(gone())));

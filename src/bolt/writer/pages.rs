@@ -1,4 +1,4 @@
-//! Numbers pages and writes them in order, in large pieces.
+//! Allocates page numbers and writes pages sequentially through a buffer.
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub(super) struct Pages {
     target: Target,
     /// Pages not yet written.
     buffer: Vec<u8>,
-    /// Where the buffer belongs.
+    /// The file offset of the buffer's first byte.
     offset: u64,
     next_page: u64,
 }
@@ -30,7 +30,8 @@ impl Pages {
         self.next_page
     }
 
-    /// Writes a node, whose body comes in two parts, on as many pages as it needs; returns the number of the first.
+    /// Writes a node, whose body is given in two parts, to as many pages as it needs. Returns the
+    /// first page's number.
     pub(super) fn write_node(
         &mut self,
         flags: u16,
@@ -52,7 +53,7 @@ impl Pages {
         Ok(page)
     }
 
-    /// Writes what is left and the metas, and syncs; returns the length of the file.
+    /// Writes the remaining pages and the metas, and syncs. Returns the file's length.
     pub(super) fn finish(mut self, metas: [Meta; 2]) -> io::Result<u64> {
         self.write_buffer()?;
         self.target.finish(&encode_metas(metas))?;
@@ -68,7 +69,7 @@ impl Pages {
     }
 }
 
-/// The first two pages.
+/// Encodes the file's first two pages.
 pub(super) fn encode_metas(metas: [Meta; 2]) -> Vec<u8> {
     metas.map(|meta| meta.encode_page()).concat()
 }

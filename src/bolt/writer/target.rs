@@ -1,13 +1,12 @@
-//! Where pages go: a file, nowhere (to learn how long the file would be), or a stream.
+//! The writer's output: a file, a stream, or nothing when only measuring.
 
 use std::{fmt, io};
 
 use disk::DiskFile;
 
-/// Takes the bytes of a file from its beginning on, in pieces of any length.
+/// A callback that receives a file's bytes in order, in chunks of any length.
 pub type Sink = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
-/// Where pages go.
 pub(super) enum Target {
     File(Box<dyn DiskFile>),
     Nowhere,
@@ -15,7 +14,7 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// Takes what belongs at an offset; a stream takes it as what comes next.
+    /// Writes at `offset`. A stream ignores the offset, so writes must be sequential.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         match self {
             Self::File(file) => file.write_at(bytes, offset),
@@ -24,7 +23,7 @@ impl Target {
         }
     }
 
-    /// Ends with the metas, which a stream began with.
+    /// Writes the metas to a file and syncs it. A stream has already sent them.
     pub(super) fn finish(&mut self, metas: &[u8]) -> io::Result<()> {
         match self {
             Self::File(file) => {

@@ -1,13 +1,14 @@
-//! A tree that grows at its right edge only: full nodes leave for the file, their first keys rise.
+//! A B+tree built by appending. Full nodes are written out, and their first keys are added to the
+//! level above.
 
 use std::io;
 
 use super::pages::Pages;
 use crate::format::{ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, HEADER_BYTES, PAGE_BYTES, header};
 
-/// bbolt never makes a node of fewer, save a root.
+/// bbolt's minimum for every node except the root.
 const ELEMENTS_MIN: usize = 2;
-/// Keeps the count of a node, which is 16 bits wide, clear of 0xFFFF (bbolt's mark for "more").
+/// Keeps a node's 16-bit count below 0xFFFF, which bbolt uses as an overflow marker.
 const ELEMENTS_MAX: usize = 0xFFF0;
 
 /// The levels of a tree, leaves first.
@@ -19,10 +20,10 @@ pub(super) struct Tree {
     last_key: Option<Vec<u8>>,
 }
 
-/// The right edge of one level.
+/// The rightmost nodes of one level.
 #[derive(Debug, Default)]
 struct Level {
-    /// A full node, held back until the next has enough elements to stand alone.
+    /// A full node, held back until the next one has the minimum number of elements.
     full: Option<Node>,
     /// The node being filled.
     open: Node,
@@ -31,7 +32,7 @@ struct Level {
 #[derive(Debug, Default)]
 struct Node {
     elements: Vec<Element>,
-    /// Keys, each with its value behind it, in the order of the elements.
+    /// Each element's key followed by its value, in order.
     bodies: Vec<u8>,
 }
 
@@ -43,9 +44,9 @@ struct Element {
 
 #[derive(Debug, Clone, Copy)]
 enum Content {
-    /// So many bytes.
+    /// A value of this length.
     Value(usize),
-    /// On that page.
+    /// A child at this page.
     Child(u64),
 }
 
@@ -54,12 +55,12 @@ impl Tree {
         Self { levels: vec![Level::default()], flags, last_key: None }
     }
 
-    /// Whether a key may come next.
+    /// Whether `key` is greater than every key so far.
     pub(super) fn takes(&self, key: &[u8]) -> bool {
         self.last_key.as_deref().is_none_or(|last| last < key)
     }
 
-    /// Appends a row, whose key the tree must take.
+    /// Appends a row. The key must satisfy [`Tree::takes`].
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], pages: &mut Pages) -> io::Result<()> {
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
@@ -67,7 +68,7 @@ impl Tree {
         self.append(0, (key, value, Content::Value(value.len())), pages)
     }
 
-    /// The whole tree as one leaf inside its parent's value, if that has at most `bytes_max`.
+    /// Encodes the tree as an inline leaf, if it is one leaf of at most `bytes_max` bytes.
     pub(super) fn image(&self, bytes_max: usize) -> Option<Vec<u8>> {
         let [Level { full: None, open }] = self.levels.as_slice() else { return None };
         if HEADER_BYTES + open.bytes() > bytes_max {
@@ -79,7 +80,7 @@ impl Tree {
         Some(image)
     }
 
-    /// Writes what is left; returns the root's page.
+    /// Writes the remaining nodes, and returns the root's page.
     pub(super) fn finish(mut self, pages: &mut Pages) -> io::Result<u64> {
         let mut level = 0;
         loop {
@@ -123,7 +124,7 @@ impl Tree {
         }
     }
 
-    /// Writes a node that is not the root, and tells the level above.
+    /// Writes a non-root node, and adds it to the level above.
     fn write(&mut self, level: usize, node: &Node, pages: &mut Pages) -> io::Result<()> {
         let page = self.write_node(level, node, pages)?;
         let Some(first) = node.elements.first() else { return Ok(()) };
@@ -146,7 +147,7 @@ impl Node {
         self.elements.len().try_into().expect("a node has at most ELEMENTS_MAX elements")
     }
 
-    /// Whether an element with so many bytes of key and value begins the next node.
+    /// Whether an element with `bytes` of key and value must start a new node.
     fn is_full_for(&self, bytes: usize) -> bool {
         let count = self.elements.len();
         count >= ELEMENTS_MIN
@@ -169,7 +170,8 @@ impl Node {
         }
     }
 
-    /// What stands between the header and the bodies. Places are relative to each element's own.
+    /// Encodes the element table, which lies between the header and the bodies. Each offset is
+    /// relative to its own element.
     fn table(&self, value_flags: u32) -> Vec<u8> {
         let count = self.elements.len();
         let mut table = Vec::with_capacity(count * ELEMENT_BYTES);
@@ -205,7 +207,7 @@ impl Element {
     }
 }
 
-/// A place or length as the format has it.
+/// Converts an offset or length to the format's 32 bits.
 fn number(value: usize) -> u32 {
     u32::try_from(value).expect("two values of at most 2 GiB fit in 32 bits")
 }
