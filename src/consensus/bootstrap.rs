@@ -1,14 +1,15 @@
-//! The first entries of a new cluster, the same on each of its members (and on Go's).
+//! The first log entries of a new cluster, which are identical on all members and in Go etcd.
 
 use base::MemberId;
 use bytes::Bytes;
 use prost::Message as _;
 use wire::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState};
 
-/// Entries 1..=n of term 1, each adding one member, and the state that says that they are committed.
+/// Builds entries 1..=n of term 1, each adding one member, and a hard state that marks them
+/// committed. Write both to the log before starting raft.
 ///
-/// The members come in the order given (etcd: by id) with what each change carries as context
-/// (etcd: the member's JSON). They go into the log before raft starts.
+/// The entries follow the order of `members`, and each carries its member's bytes as context. etcd
+/// orders members by ID and uses their JSON.
 #[must_use]
 pub fn bootstrap_entries(members: &[(MemberId, Bytes)]) -> (Vec<Entry>, HardState) {
     let entries: Vec<Entry> =

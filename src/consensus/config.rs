@@ -1,4 +1,4 @@
-//! How a member runs, and what it finds on its disk at start.
+//! A member's raft settings and the stored state that it starts from.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,24 +6,23 @@ use base::{Clock, Index, MemberId};
 use wal::{Wal, snap::SnapDir};
 use wire::raftpb;
 
-/// How a member runs.
+/// A member's raft settings.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This member; not zero.
+    /// This member's ID; must not be zero.
     pub id: MemberId,
     /// Length of a tick (etcd's heartbeat interval).
     pub tick: Duration,
-    /// Ticks without a leader before an election; each time a random number up to its double.
+    /// Ticks without a leader before an election. The actual timeout is random, up to twice this.
     pub election_ticks: usize,
     /// Ticks between heartbeats of a leader (etcd: 1).
     pub heartbeat_ticks: usize,
-    /// Ask before an election whether it could be won, so that a returning member disturbs nobody.
+    /// Whether to run a pre-vote round, so that a returning member does not disrupt the leader.
     pub pre_vote: bool,
-    /// A single voter elects itself at once. (With more voters see [`Raft::advance_ticks`].)
-    ///
-    /// [`Raft::advance_ticks`]: crate::Raft::advance_ticks
+    /// Whether a single voter elects itself immediately. For more voters, see
+    /// [`Raft::advance_ticks`](crate::Raft::advance_ticks).
     pub fast_forward_election: bool,
-    /// Log segments kept when they are needed no more; 0 keeps all.
+    /// The number of log segments to keep, unless more are still needed; 0 keeps all.
     pub max_wals: usize,
     /// `.snap` files kept; 0 keeps all.
     pub max_snaps: usize,
@@ -31,20 +30,21 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
 }
 
-/// What a member finds on its disk (or makes there) before it starts.
+/// The stored state from which a member starts.
 #[derive(Debug)]
 pub struct Durable {
-    /// Opened for appending, behind everything in `entries`.
+    /// The log, positioned to append after `entries`.
     pub wal: Wal,
     /// Where a leader's snapshots are saved.
     pub snaps: SnapDir,
-    /// Of the newest `.snap`; all zero without one. `conf_state` is the configuration at `applied`.
+    /// The metadata of the newest `.snap` file; all zero if there is none. `conf_state` must be the
+    /// configuration at `applied`.
     pub snapshot: raftpb::SnapshotMetadata,
-    /// Newest in the log; zero if there is none.
+    /// The last hard state in the log; all zero if there is none.
     pub hard_state: raftpb::HardState,
-    /// The log after the snapshot, in order. Entries up to the snapshot may be among them.
+    /// The log entries after the snapshot, in order. Earlier entries are ignored.
     pub entries: Vec<raftpb::Entry>,
-    /// Entries up to this one are not handed to apply again; at least the snapshot's index. A host
-    /// that rebuilds its membership from the snapshot says the snapshot's index here.
+    /// Entries up to this index are not applied again. Must be at least the snapshot's index. A
+    /// host that rebuilds its membership from the snapshot passes exactly that index.
     pub applied: Index,
 }

@@ -1,54 +1,52 @@
-//! What can go wrong, by what the caller may do about it.
+//! Fatal raft errors, and the errors of a rejected input.
 
 use wal::WalError;
 
-/// Why raft did not start or cannot go on. The member must stop; none of these heals by waiting.
+/// The reason why raft failed to start or stopped. None of these is transient, so the member must
+/// stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// The log cannot be written any more. What was written last may or may not be durable.
+    /// A log write failed. The last batch may or may not be durable.
     #[error("write the raft log")]
     Log(#[source] WalError),
     /// A leader's snapshot could not be saved.
     #[error("save the leader's snapshot")]
     Snapshot(#[source] WalError),
-    /// What must be noted outside the log before anything is acknowledged cannot be. Nothing of it was.
+    /// The [`ExternalRecord`](crate::ExternalRecord) could not be written. Nothing that depends on
+    /// it was acknowledged.
     #[error("note what is to be acknowledged")]
     ExternalRecord(#[source] crate::ExternalRecordError),
-    /// What the disk says does not fit together. A human must look.
+    /// The stored state is inconsistent. An operator must intervene.
     #[error("the raft state on disk is inconsistent: {0}")]
     Inconsistent(String),
-    /// Raft refuses its configuration: a bug of the caller.
+    /// raft-rs rejected the configuration, which is a bug in the caller.
     #[error("start raft")]
     Start(#[source] raft::Error),
-    /// No thread could be started.
     #[error("start the raft thread")]
     Thread(#[source] std::io::Error),
-    /// The leader counts on entries that this member acknowledged and does not have: its disk was
-    /// lost or rolled back (R17). It must not vote again under this id.
+    /// This member lacks entries that it acknowledged to the leader, so its disk was lost or rolled
+    /// back (R17). It must not vote again under this ID.
     #[error(
         "leader {leader:x} knows this member's log up to {commit}, but it ends at {last}: \
          the disk was lost or rolled back; remove this member and add it anew"
     )]
     LogLost {
-        /// Who said so.
         leader: u64,
-        /// The index it said.
+        /// The commit index in the leader's heartbeat.
         commit: u64,
         /// Last index of the log.
         last: u64,
     },
-    /// A bug; the text of the panic.
+    /// raft panicked with this message, which indicates a bug.
     #[error("raft panicked: {0}")]
     Panicked(String),
 }
 
-/// Why an input was not taken. The caller may try again after `Full`.
+/// The reason why an input was rejected. The caller may retry after `Full`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Busy {
-    /// Too many inputs wait.
     #[error("the raft inbox is full")]
     Full,
-    /// Raft has stopped.
     #[error("raft has stopped")]
     Stopped,
 }

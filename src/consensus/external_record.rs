@@ -1,41 +1,43 @@
-//! What a member has to note elsewhere before it acknowledges anything, so that losing its disk does not lose what others
-//! count on. A host without an [`ExternalRecord`] pays nothing.
+//! A record outside the raft log that a member updates before it acknowledges anything. It bounds
+//! what the member had acknowledged if its disk is lost. A host without an [`ExternalRecord`]
+//! incurs no cost.
 
 use base::{Index, Term};
 use wire::raftpb;
 
-/// Notes on another disk than the log's. Called on the owner thread before the messages of a step leave and before a
-/// leader counts its own entries; after an error the member acknowledges nothing more.
+/// A record on a different disk from the log. The owner thread calls it before sending a round's
+/// messages and before a leader counts its own entries. After an error, the member acknowledges
+/// nothing more.
 pub trait ExternalRecord: Send {
-    /// Returns once it is durable that this member may acknowledge votes in `term` and entries up to `index`.
+    /// Durably records that this member may acknowledge votes in `term` and entries up to `index`.
     ///
     /// # Errors
-    /// It is not, and may never be.
+    /// Fails if the record cannot be made durable.
     fn reserve(&mut self, term: Term, index: Index) -> Result<(), ExternalRecordError>;
 
-    /// Returns once these configurations are durable: the one in force first, then each that entries of the log lead to,
-    /// committed or not. Called when they change.
+    /// Durably records the configurations whenever they change: the current one, followed by each
+    /// one that a log entry leads to, committed or not.
     ///
     /// # Errors
     /// As [`ExternalRecord::reserve`].
     fn configurations(&mut self, all: &[Configured]) -> Result<(), ExternalRecordError>;
 }
 
-/// A configuration and the entry that makes it.
+/// A raft configuration and the entry that introduced it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Configured {
-    /// Term of the entry; zero where the log no longer tells.
+    /// The entry's term; zero if the entry has been compacted.
     pub term: Term,
-    /// Its index.
+    /// The entry's index.
     pub index: Index,
-    /// Who votes and who learns.
+    /// The voters and learners.
     pub members: raftpb::ConfState,
 }
 
-/// Nothing can be recorded any more.
+/// A permanent failure to write the [`ExternalRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ExternalRecordError(
-    /// What failed.
+    /// The error message.
     pub String,
 );

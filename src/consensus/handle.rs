@@ -1,4 +1,4 @@
-//! The handle through which everybody talks to the owner thread.
+//! The handle for sending inputs to the owner thread.
 
 use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
@@ -14,12 +14,12 @@ use crate::{
     shared::{ChangeApplied, Input, Shared},
 };
 
-/// How often a waiting apply thread looks whether raft has stopped.
+/// How often a waiting apply thread checks whether raft has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
 
-/// A handle of the owner thread; clones are cheap. When all are gone the thread ends.
+/// A handle to the owner thread. Cheap to clone; the thread exits when the last handle is dropped.
 ///
-/// Nothing here waits, save [`Raft::conf_change_applied`].
+/// No method blocks, except [`Raft::conf_change_applied`].
 #[derive(Debug, Clone)]
 pub struct Raft {
     pub(crate) inbox: Sender<Input>,
@@ -32,8 +32,8 @@ impl Raft {
     /// Starts the owner thread.
     ///
     /// # Errors
-    /// `Inconsistent` if the parts of `durable` do not fit together, `Start` if the configuration
-    /// is impossible, `Thread` if the system gives no thread.
+    /// `Inconsistent` if the parts of `durable` contradict each other, `Start` if the configuration
+    /// is invalid, or `Thread` if the thread cannot be spawned.
     #[expect(clippy::needless_pass_by_value, reason = "the configuration is given away")]
     pub fn start(
         config: Config,
@@ -43,8 +43,8 @@ impl Raft {
         owner::start(&config, durable, host)
     }
 
-    /// Proposes a normal entry. Without a leader it waits for one, for a few election timeouts.
-    /// Whether it was committed is known only when it is applied: it may be lost, or come late.
+    /// Proposes a normal entry. Without a leader, the proposal is queued for a few election
+    /// timeouts. It may be lost or delayed; only its application shows that it was committed.
     ///
     /// # Errors
     /// See [`Busy`].
@@ -52,8 +52,8 @@ impl Raft {
         self.offer(Input::Propose(payload))
     }
 
-    /// Proposes a configuration change; like [`Raft::propose`]. On a leader it waits until the one
-    /// before is applied; a leader elsewhere may drop it in that case.
+    /// Proposes a configuration change, like [`Raft::propose`]. A leader queues it until the
+    /// previous change is applied. A remote leader may drop it instead.
     ///
     /// # Errors
     /// See [`Busy`].
@@ -62,8 +62,9 @@ impl Raft {
         self.offer(Input::ProposeConfChange(change.encode_to_vec().into()))
     }
 
-    /// Asks for the index that a linearizable read must see; the answer comes to [`Host::reads`]
-    /// with the same context, or never: ask again then. No two members may use the same context.
+    /// Requests the index that a linearizable read must wait for. The result goes to
+    /// [`Host::reads`] with the same context. The request may be lost, so retry after a timeout.
+    /// Contexts must be unique across members.
     ///
     /// # Errors
     /// See [`Busy`].
@@ -71,7 +72,7 @@ impl Raft {
         self.offer(Input::ReadIndex(context))
     }
 
-    /// Takes a message of another member. It is checked; what is malformed is dropped and logged.
+    /// Delivers a message from another member. Malformed messages are logged and dropped.
     ///
     /// # Errors
     /// See [`Busy`].
@@ -79,45 +80,46 @@ impl Raft {
         self.offer(Input::Step(Box::new(message)))
     }
 
-    /// Moves leadership, if this member leads; else asks the leader to. May come to nothing.
+    /// Requests a leadership transfer, forwarding the request if this member is not the leader.
+    /// Best effort.
     pub fn transfer_leader(&self, to: MemberId) {
-        self.tell(Input::TransferLeader(to.get()));
+        self.notify(Input::TransferLeader(to.get()));
     }
 
-    /// A message to a member could not be sent.
+    /// Reports that a message to member `id` could not be sent.
     pub fn report_unreachable(&self, id: MemberId) {
-        self.tell(Input::Unreachable(id.get()));
+        self.notify(Input::Unreachable(id.get()));
     }
 
-    /// How the sending of a `MsgSnap` ended. Must be called once for each.
+    /// Reports the result of sending a `MsgSnap`. Must be called once for each such message.
     pub fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.shared.leave_errand(|errands| {
             errands.sent.insert(id.get(), ok);
         });
-        self.tell(Input::Wake);
+        self.notify(Input::Wake);
     }
 
-    /// Starts an election now, if this member may.
+    /// Starts an election now, if this member is a voter.
     pub fn campaign(&self) {
-        self.tell(Input::Campaign);
+        self.notify(Input::Campaign);
     }
 
-    /// Lets that many ticks pass at once: after a start, when the peers are known to be there and
-    /// none has spoken as leader, an election need not wait the whole timeout.
+    /// Advances raft's clock by `ticks`. This shortens the first election after a start, once the
+    /// peers are connected and no leader has been heard.
     pub fn advance_ticks(&self, ticks: usize) {
-        self.tell(Input::AdvanceTicks(ticks));
+        self.notify(Input::AdvanceTicks(ticks));
     }
 
-    /// Up to where the state has applied the log; from the apply thread, after each batch.
+    /// Reports the applied index. The apply thread calls this after each batch.
     pub fn applied(&self, index: Index) {
         if self.shared.set_applied(index.get()) {
-            self.tell(Input::Wake);
+            self.notify(Input::Wake);
         }
     }
 
-    /// Applies a committed configuration change to raft itself and returns the configuration after
-    /// it. `None` if it was refused at apply; it still has to be told. From the apply thread, once
-    /// for each entry of type `EntryConfChange`, in order; waits for the owner.
+    /// Applies a committed configuration change to raft, and returns the resulting configuration.
+    /// Pass `None` if the state machine rejected the change. The apply thread must call this once
+    /// for each `EntryConfChange`, in order. Blocks until the owner responds.
     ///
     /// # Errors
     /// `Stopped`.
@@ -136,35 +138,35 @@ impl Raft {
         }
     }
 
-    /// A `.snap` file of this mark is durable: the log gets the mark, and what is older than it may
-    /// go.
+    /// Reports that a `.snap` file is durable. The owner writes its marker to the log and may purge
+    /// older files.
     pub fn snapshot_saved(&self, mark: walpb::Snapshot) {
         self.shared.leave_errand(|errands| errands.saved = Some(mark));
-        self.tell(Input::Wake);
+        self.notify(Input::Wake);
     }
 
     /// Drops entries up to this index from memory. Members that need them get a snapshot.
     pub fn compact_log(&self, up_to: Index) {
         self.shared.leave_errand(|errands| errands.compact_to = Some(up_to.get()));
-        self.tell(Input::Wake);
+        self.notify(Input::Wake);
     }
 
-    /// Raft's state, as it changes.
+    /// Subscribes to raft's status.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    /// The newest commit index; [`Status::commit`] may be a tick old.
+    /// Returns the latest commit index. [`Status::commit`] may be a tick behind.
     #[must_use]
     pub fn commit(&self) -> Index {
         Index::new(self.shared.commit())
     }
 
-    /// Ends the owner thread soon; it does not wait for it.
+    /// Asks the owner thread to exit, without waiting for it.
     pub fn stop(&self) {
         self.shared.stop();
-        self.tell(Input::Wake);
+        self.notify(Input::Wake);
     }
 
     fn offer(&self, input: Input) -> Result<(), Busy> {
@@ -174,8 +176,9 @@ impl Raft {
         })
     }
 
-    /// For inputs that may be lost, or are left as an errand as well.
-    fn tell(&self, input: Input) {
+    /// Sends an input that may be dropped, either harmlessly or because it is also stored in
+    /// `Errands`.
+    fn notify(&self, input: Input) {
         if let Err(busy) = self.offer(input) {
             tracing::debug!(%busy, "a note to raft was not taken");
         }

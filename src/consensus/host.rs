@@ -1,4 +1,5 @@
-//! What the owner thread hands to the program around it.
+//! The callbacks through which the owner thread hands out messages, committed entries and read
+//! results.
 
 use base::Index;
 use bytes::Bytes;
@@ -6,43 +7,45 @@ use wire::raftpb;
 
 use crate::{ConsensusError, ExternalRecord};
 
-/// The program around raft. All calls come from the owner thread, which does nothing else meanwhile.
+/// The application that embeds raft. The owner thread makes all calls and is blocked during them.
 pub trait Host: Send + 'static {
-    /// Sends messages, in this order, to the members in their `to`. Must not block; whatever cannot
-    /// be sent is dropped. A `MsgSnap` has the metadata of the applied state and no data: the host
-    /// puts a snapshot at that index or above in its place, and reports how the sending ended by
+    /// Sends messages in order to the members in their `to` fields. Must not block: drop messages
+    /// that cannot be sent.
+    ///
+    /// A `MsgSnap` has the metadata of the applied state but no data. The host substitutes a
+    /// snapshot at that index or later, and reports the result with
     /// [`Raft::report_snapshot`](crate::Raft::report_snapshot).
     fn send(&mut self, messages: Vec<raftpb::Message>);
 
-    /// Takes over what is committed, in order. For each entry of type `EntryConfChange` the apply
-    /// thread must call [`Raft::conf_change_applied`](crate::Raft::conf_change_applied) exactly
-    /// once: the owner waits for it.
+    /// Receives committed work, in order. The apply thread must call
+    /// [`Raft::conf_change_applied`](crate::Raft::conf_change_applied) exactly once for each
+    /// `EntryConfChange`, because the owner waits for it.
     fn apply(&mut self, work: Apply);
 
-    /// Whether [`Host::apply`] would take work without waiting. While it would not, the owner
-    /// collects what is committed, so that a slow disk does not keep it from its heartbeats.
+    /// Whether [`Host::apply`] would return without blocking. While this is false the owner buffers
+    /// committed entries, so that a slow disk does not delay heartbeats.
     fn has_room(&self) -> bool {
         true
     }
 
-    /// Who notes elsewhere what this member is about to acknowledge; nobody for a log that nothing else relies on.
+    /// Returns the record to update before acknowledging anything, if this host keeps one.
     fn external_record(&mut self) -> Option<&mut dyn ExternalRecord> {
         None
     }
 
-    /// Answers to [`Raft::read_index`](crate::Raft::read_index).
+    /// Receives the results of [`Raft::read_index`](crate::Raft::read_index).
     fn reads(&mut self, reads: Vec<ReadState>);
 
-    /// The last call. After an error nothing may be acknowledged any more.
+    /// Called last, when the owner thread exits. After an error, nothing more may be acknowledged.
     fn stopped(&mut self, reason: Result<(), ConsensusError>);
 }
 
 /// Committed work for the apply thread.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Apply {
-    /// Entries, consecutive, after all handed over before.
+    /// Consecutive entries that follow all earlier work.
     Entries(Vec<raftpb::Entry>),
-    /// Replaces the whole state. The `.snap` file and its mark in the log are durable already.
+    /// Replaces the whole state. The `.snap` file and its marker in the log are already durable.
     Snapshot(raftpb::Snapshot),
 }
 

@@ -1,16 +1,16 @@
-//! What a message of another member must be like before raft-rs sees it. raft-rs trusts its
-//! peers: many a malformed message would make it panic, or worse, count what nobody has.
+//! Validates messages from other members before raft-rs sees them. raft-rs trusts its peers, so a
+//! malformed message could make it panic or count entries that no member has.
 //!
-//! Pure: the verdict depends on the message and on a few facts of the receiver.
+//! The checks are pure functions of the message and a few facts about the receiver.
 
 use wire::raftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
-/// No honest term, index or clock of requests comes near this; sums below it cannot overflow.
+/// No valid term or index comes near this, and sums of values below it cannot overflow.
 const POSITION_MAX: u64 = u64::MAX >> 1;
 /// Longest context of a read request. etcd's have 8 bytes.
 const READ_CONTEXT_BYTES_MAX: usize = 1024;
 
-/// What the receiver knows.
+/// The receiving member's raft state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Receiver {
     pub(crate) id: u64,
@@ -19,21 +19,20 @@ pub(crate) struct Receiver {
     pub(crate) is_leader: bool,
 }
 
-/// What becomes of a message.
+/// The result of validating a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Raft gets it.
+    /// Pass the message to raft.
     Step,
-    /// It is proper and means nothing here: a link's heartbeat, or it came too late.
+    /// The message is valid but irrelevant: a link heartbeat, or a late request.
     Ignore,
-    /// Drop it and say why.
+    /// Drop the message and log this reason.
     Malformed(&'static str),
-    /// A leader's heartbeat that counts on entries that are not there.
+    /// A leader's heartbeat commits entries that this member does not have.
     BeyondLog,
 }
 
-/// Judges a message.
-pub(crate) fn judge(message: &Message, receiver: Receiver) -> Verdict {
+pub(crate) fn validate(message: &Message, receiver: Receiver) -> Verdict {
     let Ok(kind) = MessageType::try_from(message.r#type) else {
         return Verdict::Malformed("its type is unknown");
     };
@@ -48,7 +47,8 @@ pub(crate) fn judge(message: &Message, receiver: Receiver) -> Verdict {
     }
 }
 
-/// Proposals and read requests are passed on by members of any term: theirs is always 0.
+/// Whether this message type always has term 0. Members of any term forward proposals and read
+/// requests.
 pub(crate) fn is_termless(kind: MessageType) -> bool {
     matches!(kind, MessageType::MsgProp | MessageType::MsgReadIndex)
 }
@@ -100,7 +100,7 @@ fn proposal(message: &Message) -> Result<(), &'static str> {
     if message.entries.is_empty() {
         return Err("it proposes nothing");
     }
-    // A type-2 change stops every etcd that applies it.
+    // An `EntryConfChangeV2` would crash every etcd that applies it.
     let proposable = |entry: &Entry| {
         matches!(
             EntryType::try_from(entry.r#type),
@@ -160,7 +160,8 @@ fn snapshot(message: &Message) -> Result<(), &'static str> {
     conf_state(&metadata.conf_state)
 }
 
-/// Whether raft-rs can restore a configuration (it panics otherwise). etcd has no joint ones.
+/// Checks that raft-rs can restore a configuration without panicking. etcd never uses joint
+/// configurations.
 pub(crate) fn conf_state(state: &ConfState) -> Result<(), &'static str> {
     if state.voters.is_empty() {
         return Err("a configuration without voters");
@@ -188,8 +189,8 @@ fn read(message: &Message) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// A leader says at most what the receiver acknowledged in this term, so an honest heartbeat is
-/// beyond the log only if the log lost something.
+/// A heartbeat commits at most what the receiver acknowledged in this term. It can exceed the log
+/// only if the log has lost entries.
 fn heartbeat_beyond_log(message: &Message, kind: MessageType, receiver: Receiver) -> bool {
     kind == MessageType::MsgHeartbeat
         && message.commit > receiver.last_index
@@ -211,19 +212,22 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_of_a_link_are_ignored_without_a_word() {
+    fn link_heartbeats_are_ignored() {
         let link = Message { r#type: MessageType::MsgHeartbeat.into(), ..Message::default() };
-        assert_eq!(judge(&link, RECEIVER), Verdict::Ignore);
+        assert_eq!(validate(&link, RECEIVER), Verdict::Ignore);
     }
 
     #[test]
     fn local_types_are_refused_from_outside() {
         use MessageType::{MsgBeat, MsgCheckQuorum, MsgHup, MsgSnapStatus, MsgUnreachable};
         for kind in [MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus, MsgCheckQuorum] {
-            assert!(matches!(judge(&message(kind), RECEIVER), Verdict::Malformed(_)), "{kind:?}");
+            assert!(
+                matches!(validate(&message(kind), RECEIVER), Verdict::Malformed(_)),
+                "{kind:?}"
+            );
         }
         let later = Message { r#type: 19, ..message(MsgHup) };
-        assert!(matches!(judge(&later, RECEIVER), Verdict::Malformed(_)));
+        assert!(matches!(validate(&later, RECEIVER), Verdict::Malformed(_)));
     }
 
     #[test]
@@ -235,7 +239,7 @@ mod tests {
             ..message(MessageType::MsgApp)
         };
         let good = append(3, vec![entry(8, 3), entry(9, 5)]);
-        assert_eq!(judge(&good, RECEIVER), Verdict::Step);
+        assert_eq!(validate(&good, RECEIVER), Verdict::Step);
         for bad in [
             append(3, vec![entry(9, 3)]),
             append(3, vec![entry(8, 3), entry(8, 3)]),
@@ -245,25 +249,25 @@ mod tests {
             append(0, vec![]),
             append(6, vec![]),
         ] {
-            assert!(matches!(judge(&bad, RECEIVER), Verdict::Malformed(_)), "{bad:?}");
+            assert!(matches!(validate(&bad, RECEIVER), Verdict::Malformed(_)), "{bad:?}");
         }
     }
 
     #[test]
-    fn an_acknowledgement_of_what_was_never_sent_does_not_count() {
+    fn an_acknowledgement_of_unsent_entries_is_rejected() {
         let leader = Receiver { is_leader: true, ..RECEIVER };
         let response = |index| Message { index, ..message(MessageType::MsgAppResp) };
-        assert_eq!(judge(&response(10), leader), Verdict::Step);
-        assert!(matches!(judge(&response(11), leader), Verdict::Malformed(_)));
+        assert_eq!(validate(&response(10), leader), Verdict::Step);
+        assert!(matches!(validate(&response(11), leader), Verdict::Malformed(_)));
     }
 
     #[test]
-    fn a_heartbeat_beyond_the_log_is_told_from_a_malformed_one() {
+    fn a_heartbeat_beyond_the_log_is_distinct_from_a_malformed_one() {
         let heartbeat = |commit| Message { commit, ..message(MessageType::MsgHeartbeat) };
-        assert_eq!(judge(&heartbeat(10), RECEIVER), Verdict::Step);
-        assert_eq!(judge(&heartbeat(11), RECEIVER), Verdict::BeyondLog);
+        assert_eq!(validate(&heartbeat(10), RECEIVER), Verdict::Step);
+        assert_eq!(validate(&heartbeat(11), RECEIVER), Verdict::BeyondLog);
         let stale = Message { term: 4, ..heartbeat(11) };
-        assert_eq!(judge(&stale, RECEIVER), Verdict::Step, "raft answers it by its own term");
+        assert_eq!(validate(&stale, RECEIVER), Verdict::Step, "raft answers it by its own term");
     }
 
     #[test]
@@ -274,7 +278,7 @@ mod tests {
             snap.snapshot.metadata.term = 3;
             snap.snapshot.metadata.conf_state.voters = voters.to_vec();
             snap.snapshot.metadata.conf_state.learners = learners.to_vec();
-            judge(&snap, RECEIVER)
+            validate(&snap, RECEIVER)
         };
         assert_eq!(with(20, &[1, 2], &[3]), Verdict::Step);
         for bad in [

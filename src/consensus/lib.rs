@@ -1,4 +1,4 @@
-//! Raft consensus over a write-ahead log: the only user of raft-rs.
+//! Raft consensus over a write-ahead log. This is the only crate that uses raft-rs.
 //!
 //! ```text
 //!  Raft (handles) ──bounded inbox──> owner thread ──Host──> transport, apply thread, readers
@@ -6,13 +6,14 @@
 //!  apply thread ──conf_change_applied─┘  (answered while the owner waits for it)
 //! ```
 //!
-//! One thread owns everything that changes: it drains its inbox, steps raft, sends a leader's
-//! messages at once, writes and syncs the log once for the whole batch, then sends what may only
-//! leave after that, and hands over what is committed. After a failed write nothing leaves any
-//! more and the thread ends.
+//! [`Raft::start`] takes the [`Durable`] state and a [`Host`], and spawns the owner thread, which
+//! holds all mutable state. In each round it drains its inbox, steps raft, sends a leader's
+//! messages, writes and syncs the log once, and then sends the messages that depend on that write.
+//! It passes committed entries to the host and publishes [`Status`] on a watch channel. After a
+//! failed write it sends nothing more and exits.
 //!
-//! Messages and entries are etcd's (`wire::raftpb`) everywhere outside; raft-rs never parses a
-//! byte that came from elsewhere (`translate.rs`, `inbound.rs`).
+//! The API uses etcd's messages and entries (`wire::raftpb`). raft-rs never parses bytes from
+//! another member; see `translate.rs` and `inbound.rs`.
 
 mod bootstrap;
 mod config;

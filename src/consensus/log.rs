@@ -1,4 +1,4 @@
-//! The log in memory: what raft-rs reads entries and terms from. The durable copy is the WAL.
+//! The in-memory log from which raft-rs reads entries and terms. The WAL is the durable copy.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     translate::{raft_conf_state, raft_entry},
 };
 
-/// What an entry takes besides its payload, in bytes, when it is sent.
+/// The approximate encoded size of an entry, excluding its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 12;
 
 /// Entries after a compaction point, in etcd's form.
@@ -23,13 +23,13 @@ pub(crate) struct MemoryLog {
     compacted: (u64, u64),
     /// Consecutive from `compacted.0 + 1` on.
     entries: VecDeque<raftpb::Entry>,
-    /// As found at start; raft-rs keeps the current one.
+    /// The hard state at startup. raft-rs keeps the current one.
     initial_state: HardState,
-    /// The configuration in force: of all changes applied so far.
+    /// The configuration after all changes applied so far.
     conf_state: eraftpb::ConfState,
-    /// Index of the last change among them.
+    /// The index of the last applied configuration change.
     changed_at: u64,
-    /// Tells what the apply thread has applied.
+    /// Provides the applied index.
     shared: Arc<Shared>,
 }
 
@@ -55,7 +55,7 @@ impl MemoryLog {
         self.compacted.0 + u64::try_from(self.entries.len()).expect("entries fit in memory")
     }
 
-    /// Puts entries behind or over the tail; they are durable.
+    /// Appends durable entries, replacing any conflicting tail.
     pub(crate) fn append(&mut self, entries: Vec<raftpb::Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(
@@ -67,7 +67,7 @@ impl MemoryLog {
         self.entries.extend(entries);
     }
 
-    /// Forgets everything for the state at a snapshot.
+    /// Discards all entries and restarts the log at a snapshot.
     pub(crate) fn install(&mut self, snapshot: &SnapshotMetadata) {
         self.entries.clear();
         self.compacted = (snapshot.index, snapshot.term);
@@ -75,7 +75,7 @@ impl MemoryLog {
         self.conf_state = raft_conf_state(snapshot.conf_state.clone());
     }
 
-    /// Drops entries up to `index`, as far as there are any.
+    /// Drops entries up to `index`, or all of them if `index` is beyond the end.
     pub(crate) fn compact(&mut self, index: u64) {
         let index = index.min(self.last());
         if index <= self.compacted.0 {
@@ -90,7 +90,7 @@ impl MemoryLog {
         }
     }
 
-    /// Notes the configuration after the change at `index`.
+    /// Records the configuration after the change at `index`.
     pub(crate) fn set_conf_state(&mut self, state: eraftpb::ConfState, index: u64) {
         self.conf_state = state;
         self.changed_at = index;
@@ -105,7 +105,7 @@ impl MemoryLog {
         self.changed_at
     }
 
-    /// Place of an entry; only for indexes after the compaction point.
+    /// Returns an entry's position in `entries`. `index` must be after the compaction point.
     fn offset(&self, index: u64) -> usize {
         usize::try_from(index - self.compacted.0 - 1).expect("entries fit in memory")
     }
@@ -166,7 +166,7 @@ impl Storage for MemoryLog {
         Ok(self.last())
     }
 
-    /// The position and configuration of the applied state; the host makes the snapshot itself.
+    /// Returns only the position and configuration of the applied state. The host adds the data.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<eraftpb::Snapshot> {
         let index = self.shared.applied().max(self.changed_at);
         let Ok(term) = self.term(index) else {

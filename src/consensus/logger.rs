@@ -12,7 +12,7 @@ pub(crate) fn logger() -> Logger {
 #[derive(Debug, Clone, Copy)]
 struct ToTracing;
 
-/// Both arms of one level: whether anybody listens, and the event.
+/// Emits an event at one level, formatting the text only if that level is enabled.
 macro_rules! event {
     ($level:ident, $record:expr, $list:expr) => {
         if tracing::enabled!(target: "raft", tracing::Level::$level) {

@@ -1,13 +1,13 @@
-//! Messages on their way out: what a later one makes superfluous is left out, the rest translated.
+//! Drops redundant outgoing messages and translates the rest to etcd's format.
 
 use raft::eraftpb::{Message, MessageType};
 use wire::raftpb;
 
 use crate::translate::wire_message;
 
-/// Translates messages that leave together, in order. Of several acknowledgements to one member
-/// only the last goes out, as etcd does it; so does an append without entries (it tells the commit
-/// index) that another append follows.
+/// Translates a batch of messages, preserving their order. As in etcd, only the last append
+/// response to each member is sent. An empty append, which only carries the commit index, is
+/// dropped if another append follows.
 pub(crate) fn translate(mut messages: Vec<Message>) -> Vec<raftpb::Message> {
     if messages.len() > 1 {
         drop_superseded(&mut messages);
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_acknowledgement_and_no_idle_append_before_another_leaves() {
+    fn superseded_acknowledgements_and_empty_appends_are_dropped() {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat};
         let sent = translate(vec![
             message(MsgAppendResponse, 2, 1, 0),

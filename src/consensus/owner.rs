@@ -1,6 +1,7 @@
-//! The owner of raft: everything that changes, and the steps that change it, one file for each.
+//! The owner of all mutable raft state. Each submodule implements one part of its work.
 //!
-//! Without its thread (`owner/run.rs`) it is a plain state machine: the tests drive it by hand.
+//! Without its thread (`owner/run.rs`) the owner is a plain state machine, which tests drive
+//! directly.
 
 mod changes;
 mod external_record;
@@ -37,40 +38,40 @@ pub(crate) struct Owner<H> {
     snaps: SnapDir,
     pub(crate) host: H,
     pub(crate) shared: Arc<Shared>,
-    /// Verdicts of the apply thread.
+    /// The apply thread's results for configuration changes.
     changes: Receiver<ChangeApplied>,
     proposals: Proposals,
     farewell: Farewell,
     /// Term, vote and commit as last written to the log.
     saved: HardState,
-    /// Committed, and waiting for room in the apply queue.
+    /// Committed entries waiting for space in the apply queue.
     backlog: Vec<raftpb::Entry>,
     backlog_bytes: usize,
     status: watch::Sender<Status>,
-    /// As last published.
+    /// The leadership as last published.
     leadership: Leadership,
-    /// Whether the positions are to be published too.
+    /// Whether to publish the status even if the leadership is unchanged.
     sample: bool,
     /// Ticks so far.
     ticks: u64,
     keep: Keep,
-    /// The configurations changed since the host last recorded them.
+    /// Whether the configurations have changed since the external record was last updated.
     is_unrecorded: bool,
 }
 
-/// Files kept beyond what is needed; 0 keeps all.
+/// The number of files to keep; 0 keeps all.
 #[derive(Debug, Clone, Copy)]
 struct Keep {
     wals: usize,
     snaps: usize,
 }
 
-/// Why the owner does not go on.
+/// The reason why the owner stops.
 #[derive(Debug)]
 pub(crate) enum Halt {
-    /// It was told to end.
+    /// A stop was requested.
     Stopped,
-    /// It must not go on.
+    /// A fatal error occurred.
     Failed(ConsensusError),
 }
 
@@ -80,5 +81,5 @@ impl From<ConsensusError> for Halt {
     }
 }
 
-/// What a step of the owner comes to.
+/// The result of one step of the owner.
 pub(crate) type Step<T = ()> = Result<T, Halt>;

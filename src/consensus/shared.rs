@@ -1,5 +1,5 @@
-//! What handles and the owner share outside the inbox: positions, and errands that must not be
-//! lost when the inbox is full.
+//! State that the handles share with the owner outside the inbox: log positions, and requests that
+//! must not be lost when the inbox is full.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use wire::{raftpb, walpb};
 
-/// What reaches the owner through its inbox. Small, as the inbox is allocated at once.
+/// A message in the owner's inbox. Kept small, because the inbox is preallocated.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// A normal entry's payload.
@@ -20,7 +20,7 @@ pub(crate) enum Input {
     ProposeConfChange(Bytes),
     /// A read request's context.
     ReadIndex(Bytes),
-    /// From another member; unchecked.
+    /// A message from another member, not yet validated.
     Step(Box<raftpb::Message>),
     /// Move leadership to this member.
     TransferLeader(u64),
@@ -28,42 +28,41 @@ pub(crate) enum Input {
     Unreachable(u64),
     /// Start an election.
     Campaign,
-    /// As if that many ticks had passed.
+    /// Advance the clock by this many ticks.
     AdvanceTicks(usize),
-    /// Look at the errands.
+    /// Process the pending [`Errands`].
     Wake,
 }
 
-/// The apply thread's verdict on the next configuration change.
+/// The apply thread's result for the next configuration change.
 #[derive(Debug)]
 pub(crate) struct ChangeApplied {
-    /// Nothing if the change was refused.
+    /// `None` if the change was rejected.
     pub(crate) change: Option<raftpb::ConfChange>,
-    /// Gets the configuration after it. Has room for it.
+    /// Receives the resulting configuration. The channel has capacity for it.
     pub(crate) reply: Sender<raftpb::ConfState>,
 }
 
-/// Positions and errands.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     /// Written by the apply thread.
     applied: AtomicU64,
     /// Written by the owner.
     commit: AtomicU64,
-    /// Whether the owner waits for room in the apply queue.
+    /// Whether the owner is waiting for space in the apply queue.
     wants_room: AtomicBool,
     stopping: AtomicBool,
     errands: Mutex<Errands>,
 }
 
-/// What the owner does when it comes to it.
+/// Deferred requests to the owner. Unlike inputs, they are never dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Errands {
-    /// A `.snap` to mark in the log; a newer one stands for the older.
+    /// A snapshot marker to write to the log. A newer one supersedes an older one.
     pub(crate) saved: Option<walpb::Snapshot>,
-    /// Entries up to this may leave the memory.
+    /// Entries up to this index may be dropped from memory.
     pub(crate) compact_to: Option<u64>,
-    /// How sending a snapshot to a member ended.
+    /// The result of sending a snapshot, by member.
     pub(crate) sent: BTreeMap<u64, bool>,
 }
 
@@ -72,7 +71,8 @@ impl Shared {
         self.applied.load(Ordering::Acquire)
     }
 
-    /// Never goes back. Says whether the owner waits to hear of it.
+    /// Advances the applied index, which never decreases. Returns whether the owner needs a
+    /// wake-up.
     pub(crate) fn set_applied(&self, index: u64) -> bool {
         self.applied.fetch_max(index, Ordering::AcqRel);
         self.wants_room.load(Ordering::Acquire) && self.wants_room.swap(false, Ordering::AcqRel)
@@ -98,12 +98,10 @@ impl Shared {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Changes the errands.
     pub(crate) fn leave_errand(&self, change: impl FnOnce(&mut Errands)) {
         change(&mut self.errands.lock());
     }
 
-    /// Takes all errands.
     pub(crate) fn take_errands(&self) -> Errands {
         std::mem::take(&mut *self.errands.lock())
     }

@@ -1,18 +1,17 @@
-//! What others may know of raft.
+//! The raft status that the owner publishes.
 
 use base::{Index, MemberId, Term};
 
-/// A sample of raft's state. Term, leader, role and transferee are published at each change; the
-/// positions once a tick (see [`Raft::commit`](crate::Raft::commit) for the newest).
+/// A snapshot of raft's state. Term, leader, role and transferee are published on every change, and
+/// log positions once per tick. [`Raft::commit`](crate::Raft::commit) has the latest commit index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
     /// This member.
     pub id: MemberId,
     /// Current term.
     pub term: Term,
-    /// Who leads in this term, as far as this member knows.
+    /// The leader of this term, if known.
     pub leader: Option<MemberId>,
-    /// What this member is.
     pub role: Role,
     /// Highest committed index known here.
     pub commit: Index,
@@ -20,25 +19,22 @@ pub struct Status {
     pub applied: Index,
     /// Last index in the log.
     pub last_index: Index,
-    /// Term of the entry there.
+    /// The term of the last entry.
     pub last_term: Term,
-    /// On a leader: up to which index each member's log is known to match, ordered by id. Else
-    /// empty.
+    /// On a leader, each member's match index, ordered by ID. Otherwise empty.
     pub progress: Vec<(MemberId, Index)>,
-    /// To whom leadership is being moved.
+    /// The target of a leadership transfer in progress.
     pub transferee: Option<MemberId>,
 }
 
-/// A member's part in its term.
+/// A member's raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     /// Follows a leader or waits for one.
     #[default]
     Follower,
-    /// Asks whether it could win an election.
+    /// Runs a pre-vote round.
     PreCandidate,
-    /// Asks for votes.
     Candidate,
-    /// Leads.
     Leader,
 }

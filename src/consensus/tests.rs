@@ -1,4 +1,4 @@
-//! Whole members over simulated disks and a network driven by hand.
+//! Tests of complete members on simulated disks and a simulated network.
 
 mod cluster;
 mod elections;

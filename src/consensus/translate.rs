@@ -1,15 +1,15 @@
-//! Between etcd's messages and raft-rs's. By moves: payloads are shared, never copied.
+//! Converts between etcd's and raft-rs's messages. Payloads are moved, never copied.
 //!
-//! raft-rs numbers the kinds of configuration change otherwise than etcd, and a leader parses the
-//! changes that are proposed to it. So inside raft-rs such an entry has empty data, which reads as
-//! "add node 0", a change of nothing; etcd's bytes travel in `context`, a field that etcd's entries
-//! do not have. `wire_entry` puts them back before an entry is written, sent or applied.
+//! raft-rs numbers the kinds of configuration change differently from etcd, and a leader parses the
+//! changes proposed to it. Inside raft-rs such an entry therefore has empty data, which decodes as
+//! the no-op "add node 0". etcd's bytes travel in `context`, a field that etcd's entries lack.
+//! `wire_entry` moves them back before an entry is written, sent or applied.
 
 use bytes::Bytes;
 use raft::eraftpb;
 use wire::raftpb::{self, ConfChangeType, EntryType, MessageType};
 
-/// An entry as raft-rs gets it. The type must be one of etcd's (see `inbound`).
+/// Converts an entry for raft-rs. Its type must have been validated by `inbound`.
 pub(crate) fn raft_entry(entry: raftpb::Entry) -> eraftpb::Entry {
     let payload = entry.data.unwrap_or_default();
     let (entry_type, plain, context) = match EntryType::try_from(entry.r#type) {
@@ -27,7 +27,7 @@ pub(crate) fn raft_entry(entry: raftpb::Entry) -> eraftpb::Entry {
     eraftpb::Entry { entry_type, term, index, data: plain, context, ..eraftpb::Entry::default() }
 }
 
-/// An entry as it is written, sent and applied.
+/// Converts an entry to etcd's format, in which it is written, sent and applied.
 pub(crate) fn wire_entry(entry: eraftpb::Entry) -> raftpb::Entry {
     let (kind, payload) = match entry.entry_type {
         eraftpb::EntryType::EntryNormal => (EntryType::EntryNormal, entry.data),
@@ -37,7 +37,7 @@ pub(crate) fn wire_entry(entry: eraftpb::Entry) -> raftpb::Entry {
     raftpb::Entry { r#type: kind.into(), term: entry.term, index: entry.index, data: some(payload) }
 }
 
-/// A message that passed `inbound`; nothing if its type is none of etcd 3.5's.
+/// Converts a message that `inbound` has validated. Returns `None` if etcd 3.5 has no such type.
 pub(crate) fn raft_message(message: raftpb::Message) -> Option<eraftpb::Message> {
     let kind = MessageType::try_from(message.r#type).ok()?;
     let entries: Vec<_> = message.entries.into_iter().map(raft_entry).collect();
@@ -65,7 +65,7 @@ pub(crate) fn raft_message(message: raftpb::Message) -> Option<eraftpb::Message>
     Some(to)
 }
 
-/// A message as it goes out.
+/// Converts an outgoing message to etcd's format.
 pub(crate) fn wire_message(mut message: eraftpb::Message) -> raftpb::Message {
     let snapshot = if message.msg_type == eraftpb::MessageType::MsgSnapshot {
         wire_snapshot(message.take_snapshot())
@@ -132,8 +132,8 @@ pub(crate) fn raft_conf_state(state: raftpb::ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// Ids ascending: raft-rs keeps them in hash sets, and the same configuration must be the same
-/// bytes on every member.
+/// Sorts the IDs. raft-rs keeps them in hash sets, but a configuration must encode identically on
+/// every member.
 pub(crate) fn wire_conf_state(state: eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |mut ids: Vec<u64>| {
         ids.sort_unstable();
@@ -153,7 +153,7 @@ pub(crate) fn raft_hard_state(state: raftpb::HardState) -> eraftpb::HardState {
     eraftpb::HardState { term, vote, commit, ..eraftpb::HardState::default() }
 }
 
-/// A change as raft-rs applies it. A refused one, an update and an unknown kind change nothing.
+/// Converts a change for raft-rs. A rejected change, an update or an unknown kind becomes a no-op.
 pub(crate) fn raft_change(change: Option<&raftpb::ConfChange>) -> eraftpb::ConfChangeV2 {
     let translated = change.and_then(|change| {
         let kind = match ConfChangeType::try_from(change.r#type) {

@@ -1,4 +1,4 @@
-//! Configuration changes: applied by raft when the apply thread has judged them.
+//! Applies configuration changes to raft once the apply thread has accepted or rejected them.
 
 use std::{mem, time::Duration};
 
@@ -15,22 +15,23 @@ use crate::{
     translate::{raft_change, wire_conf_state},
 };
 
-/// How often a waiting owner looks whether it was told to end.
+/// How often a waiting owner checks for a stop request.
 const POLL: Duration = Duration::from_millis(50);
-/// After this many looks it says what it waits for.
+/// After this many polls, the owner logs that it is waiting.
 const POLLS_BEFORE_WARNING: u32 = 60;
 
-/// The commit index, for the members a removed leader leaves behind. Its term has no other leader.
+/// Heartbeats that carry a removed leader's final commit index to the remaining members. They are
+/// safe because its term has no other leader.
 #[derive(Debug, Default)]
 pub(super) struct Farewell {
     messages: Vec<Message>,
-    /// How often it is still said.
+    /// For how many more ticks to repeat them.
     ticks: usize,
 }
 
 impl<H: Host> Owner<H> {
-    /// Waits for the verdict on the change at `index` and applies it. Returns what this member has
-    /// to say if it led until now.
+    /// Waits for the apply thread's result for the change at `index`, and applies it. Returns the
+    /// final messages of a leader that the change removed.
     pub(super) fn await_change(&mut self, index: u64) -> Step<Vec<Message>> {
         let mut polls: u32 = 0;
         let verdict = loop {
@@ -52,7 +53,7 @@ impl<H: Host> Owner<H> {
             }
         };
         let state = self.apply_change(verdict.change.as_ref(), index);
-        // An apply thread that has left needs no answer.
+        // The apply thread may have exited.
         drop(verdict.reply.send(state));
         Ok(self.step_down_if_removed())
     }
@@ -77,14 +78,14 @@ impl<H: Host> Owner<H> {
         wire_conf_state(state)
     }
 
-    /// raft-rs panics when a leader without a vote commits or writes one more entry. What it has
-    /// to say still leaves: the others learn from it that the change is committed.
+    /// Steps down if this leader has lost its vote, because raft-rs would panic on its next append
+    /// or commit. Returns its pending messages, which tell the others that the change is committed.
     fn step_down_if_removed(&mut self) -> Vec<Message> {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader || raft.promotable() {
             return Vec::new();
         }
-        let last_words = mem::take(&mut raft.msgs);
+        let final_messages = mem::take(&mut raft.msgs);
         let (from, term, committed) = (raft.id, raft.term, raft.raft_log.committed);
         let heartbeat = |(to, peer): (&u64, &raft::Progress)| Message {
             msg_type: MessageType::MsgHeartbeat,
@@ -99,12 +100,12 @@ impl<H: Host> Owner<H> {
         self.farewell.ticks = raft.election_timeout();
         raft.become_follower(term, INVALID_ID);
         tracing::info!("this member leads no more: it lost its vote");
-        last_words
+        final_messages
     }
 
-    /// Repeats what a leader that lost its vote has to say, for an election timeout: were its last
-    /// messages lost, the others might wait for its vote for ever.
-    pub(super) fn say_farewell(&mut self) {
+    /// Repeats a removed leader's final heartbeats for one election timeout. If they were lost, the
+    /// others might wait for its vote forever.
+    pub(super) fn repeat_farewell(&mut self) {
         let raft = &self.raw.raft;
         let still = self.farewell.ticks > 0 && raft.leader_id == INVALID_ID;
         if !still || self.farewell.messages.iter().any(|message| message.term != raft.term) {

@@ -1,4 +1,4 @@
-//! Before anything is acknowledged: what the host's [`ExternalRecord`] has to note (R17).
+//! Updates the host's [`ExternalRecord`] before anything is acknowledged (R17).
 
 use base::{Index, Term};
 use prost::Message as _;
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl<H: Host> Owner<H> {
-    /// Called with every step before its messages leave, and before the log is written.
+    /// Called for each `Ready`, before its messages are sent and before the log is written.
     pub(super) fn external_record(&mut self, ready: &Ready) -> Step {
         if self.host.external_record().is_none() {
             return Ok(());
@@ -37,8 +37,9 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// The configuration in force and those that the log leads to from there. Of the committed changes only the last
-    /// counts: a new cluster's first entries were never configurations one by one.
+    /// Returns the current configuration and those that later log entries lead to. Of the committed
+    /// changes only the last is included, because a new cluster's bootstrap entries never took
+    /// effect one by one.
     fn configurations(&self, ready: &Ready) -> Vec<Configured> {
         let snapshot = ready.snapshot();
         let store = self.raw.store();
@@ -73,7 +74,8 @@ impl<H: Host> Owner<H> {
         all
     }
 
-    /// Changes in the log behind an index: what is stored, then what this step brings.
+    /// Returns the term, index and content of each change after `from`, from the stored log and
+    /// then from `ready`.
     fn changes_behind(&self, from: u64, ready: &Ready) -> Vec<(u64, u64, ConfChange)> {
         let store = self.raw.store();
         let new = ready.entries();
@@ -102,8 +104,8 @@ fn configured(term: u64, index: u64, members: &ConfState) -> Configured {
     Configured { term: Term::new(term), index: Index::new(index), members: members.clone() }
 }
 
-/// As raft follows a change that is not refused. Where it is refused at its turn, one configuration too many is noted for
-/// a while: that only makes a recovery more careful.
+/// Applies a change as raft would if it is accepted. If it is rejected later, an extra
+/// configuration is recorded for a while, which only makes a recovery more conservative.
 fn follow(members: &mut ConfState, change: &ConfChange) {
     let id = change.node_id;
     let ConfState { voters, learners, .. } = members;

@@ -1,4 +1,4 @@
-//! What reaches the owner: inputs, ticks and errands.
+//! Handles the owner's inputs, ticks and deferred requests.
 
 use raft::SnapshotStatus;
 use raft::eraftpb::{self, Entry, EntryType};
@@ -12,11 +12,11 @@ use crate::{
     translate::{raft_entry, raft_message},
 };
 
-/// Read requests that may wait for their quorum on a leader; more are dropped.
+/// The maximum number of reads waiting for a quorum on a leader. Further reads are dropped.
 const READS_PENDING_MAX: usize = 10_000;
 
 impl<H: Host> Owner<H> {
-    /// Takes one input. What follows from it happens in [`Owner::work`].
+    /// Handles one input. The resulting writes and messages happen in [`Owner::work`].
     pub(crate) fn handle(&mut self, input: Input) -> Step {
         match input {
             Input::Propose(payload) => {
@@ -51,13 +51,13 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// One tick of raft's time.
+    /// Advances raft's clock by one tick.
     pub(crate) fn tick(&mut self) -> Step {
         self.settle()?;
         self.save_commit()?;
         self.ticks += 1;
         self.raw.tick();
-        self.say_farewell();
+        self.repeat_farewell();
         let patience = u64::try_from(self.raw.raft.election_timeout()).unwrap_or(u64::MAX);
         self.proposals.expire(self.ticks, patience);
         self.run_errands()?;
@@ -65,12 +65,12 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// Elects this member without waiting, if no other has a vote.
+    /// Starts an election immediately if this member is the only voter.
     pub(crate) fn campaign_if_alone(&mut self) -> Step {
         if self.raw.raft.prs().is_singleton() { self.campaign() } else { Ok(()) }
     }
 
-    /// raft-rs does not look here whether this member has a vote.
+    /// Starts an election if this member is a voter, which raft-rs does not check itself.
     fn campaign(&mut self) -> Step {
         self.settle()?;
         if self.raw.raft.promotable()
@@ -81,9 +81,9 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// Before an election may begin or end, what happened before it must be durable: raft-rs
-    /// panics if a leader is elected with entries that are not, and the leader's messages are not
-    /// held back, among which a vote of an earlier term could be.
+    /// Makes all pending state durable. This is required before an election starts or finishes.
+    /// raft-rs panics if a leader is elected with unstable entries. A leader's messages are also
+    /// sent before the write, and could include a vote from an earlier term.
     pub(super) fn settle(&mut self) -> Step {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
@@ -106,14 +106,14 @@ impl<H: Host> Owner<H> {
             last_index: raft.raft_log.last_index(),
             is_leader: raft.state == raft::StateRole::Leader,
         };
-        match inbound::judge(&message, receiver) {
+        match inbound::validate(&message, receiver) {
             Verdict::Step => self.receive_proper(message),
             Verdict::Ignore => Ok(()),
             Verdict::Malformed(reason) => {
                 refused(&message, reason);
                 Ok(())
             }
-            // R17: what this member acknowledged is gone, so its vote may undo what is committed.
+            // R17: this member lost entries that it acknowledged, so its vote could undo commits.
             Verdict::BeyondLog => {
                 let (leader, commit, last) = (message.from, message.commit, receiver.last_index);
                 Err(ConsensusError::LogLost { leader, commit, last }.into())
@@ -147,7 +147,7 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// raft-rs would restore a snapshot at its commit index if the terms differ.
+    /// Whether a snapshot at the commit index has a different term. raft-rs would restore it.
     fn contradicts(&self, snapshot: &raftpb::SnapshotMetadata) -> bool {
         let log = &self.raw.raft.raft_log;
         snapshot.index == log.committed && !log.match_term(snapshot.index, snapshot.term)

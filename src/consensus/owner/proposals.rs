@@ -1,4 +1,4 @@
-//! Proposals on their way into the log: many in one message, and patient while there is no leader.
+//! Batches proposals, and queues them while there is no leader.
 
 use std::collections::VecDeque;
 
@@ -10,16 +10,16 @@ use raft::{
 use super::{Owner, start::UNCOMMITTED_BYTES_MAX};
 use crate::Host;
 
-/// Proposals proposed at once, in bytes of payload.
+/// The maximum payload of one batch.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Proposals that may wait for a leader.
+/// The maximum number of queued proposals.
 const WAITING_MAX: usize = 16_384;
-/// What they may hold together.
+/// The maximum total payload of queued proposals.
 const WAITING_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Configuration changes that may wait.
+/// The maximum number of queued configuration changes.
 const CHANGES_WAITING_MAX: usize = 128;
-/// A proposal that found no leader for this many election timeouts is dropped; its proposer has
-/// given up.
+/// Proposals are dropped after this many election timeouts without a leader. Their proposers have
+/// timed out by then.
 const PATIENCE_ELECTIONS: u64 = 5;
 
 /// Proposals not yet given to raft.
@@ -27,14 +27,14 @@ const PATIENCE_ELECTIONS: u64 = 5;
 pub(super) struct Proposals {
     normal: Vec<Entry>,
     normal_bytes: usize,
-    /// How many of `normal` came in which tick, oldest first.
+    /// For each tick, the number of entries in `normal` that arrived in it, oldest first.
     ages: VecDeque<(u64, usize)>,
-    /// Configuration changes and when they came: one at a time.
+    /// Configuration changes with their arrival ticks. They are proposed one at a time.
     changes: VecDeque<(u64, Entry)>,
 }
 
 impl Proposals {
-    /// Queues an entry; what does not fit is dropped, as a message may be.
+    /// Queues an entry, or drops it if the queue is full. Proposals may always be lost.
     pub(super) fn add(&mut self, entry: Entry, tick: u64) {
         if entry.entry_type != EntryType::EntryNormal {
             if self.changes.len() < CHANGES_WAITING_MAX {
@@ -54,7 +54,7 @@ impl Proposals {
         }
     }
 
-    /// Drops what waited too long at `now`; `election` is an election timeout in ticks.
+    /// Drops proposals that have waited too long. `election` is the election timeout in ticks.
     pub(super) fn expire(&mut self, now: u64, election: u64) {
         let oldest = now.saturating_sub(election.saturating_mul(PATIENCE_ELECTIONS));
         let mut expired = 0;
@@ -105,7 +105,7 @@ impl Proposals {
 }
 
 impl<H: Host> Owner<H> {
-    /// Gives waiting proposals to raft, as far as it can take them.
+    /// Passes queued proposals to raft for as long as it accepts them.
     pub(super) fn propose_waiting(&mut self) {
         while !self.proposals.normal.is_empty() && self.takes_proposals() {
             let batch = self.proposals.take_batch();
@@ -129,7 +129,7 @@ impl<H: Host> Owner<H> {
         }
     }
 
-    /// Whether raft would keep proposals, or has a leader to pass them on to.
+    /// Whether raft would accept proposals, or knows a leader to forward them to.
     fn takes_proposals(&self) -> bool {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -141,8 +141,8 @@ impl<H: Host> Owner<H> {
             && uncommitted < UNCOMMITTED_BYTES_MAX
     }
 
-    /// A leader turns a change into an empty entry while another is not applied, and nobody hears
-    /// of it: so it waits here.
+    /// Whether raft would accept a configuration change. While one is pending, a leader silently
+    /// replaces the next with an empty entry.
     fn takes_changes(&self) -> bool {
         let raft = &self.raw.raft;
         let in_flight = raft.state == StateRole::Leader && raft.has_pending_conf();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped() {
+    fn proposals_beyond_the_queue_limits_are_dropped() {
         let mut proposals = Proposals::default();
         for _ in 0..WAITING_MAX + 5 {
             proposals.add(entry(1), 0);

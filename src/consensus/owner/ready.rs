@@ -1,12 +1,12 @@
-//! What raft wants done, in the order that makes it safe.
+//! Processes raft's `Ready` batches. Safety depends on this order:
 //!
-//! 1. committed entries go to the apply thread (they are durable already); configuration changes
-//!    among them are waited for, so that no vote or append of the old configuration leaves after;
-//! 2. what the host's own record has to hold before anything is acknowledged is noted elsewhere;
-//! 3. a leader's messages leave: the others write in parallel;
-//! 4. the log is written, with one sync;
-//! 5. what promises something leaves: votes, acknowledgements;
-//! 6. what became possible by the write: more committed entries, more messages.
+//! 1. Hand committed entries, which are already durable, to the apply thread. Wait for
+//!    configuration changes among them, so that no later vote or append uses the old configuration.
+//! 2. Update the external record.
+//! 3. Send a leader's messages, so that followers write in parallel.
+//! 4. Write the log, with one sync.
+//! 5. Send the messages that depend on that write: votes and acknowledgements.
+//! 6. Hand over the entries and send the messages that the write made possible.
 
 use raft::{
     Ready,
@@ -17,13 +17,14 @@ use wire::raftpb::{self, EntryType, HardState};
 use super::{Owner, Step};
 use crate::{Apply, ConsensusError, Host, ReadState, outbound, translate::wire_entry};
 
-/// Rounds of what raft wants done handled before the inbox is looked at again.
+/// The maximum number of `Ready` batches between checks of the inbox.
 const READIES_MAX: usize = 16;
-/// Committed payload that may wait for room in the apply queue; with more, the owner waits.
+/// The maximum committed payload buffered for the apply queue. Beyond it, the owner blocks.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl<H: Host> Owner<H> {
-    /// Proposes what waits and does what raft wants. Says whether there is more to do at once.
+    /// Submits queued proposals and processes `Ready` batches. Returns whether more work may be
+    /// pending.
     pub(crate) fn work(&mut self) -> Step<bool> {
         if !self.backlog.is_empty() && self.host.has_room() {
             self.deliver();
@@ -64,7 +65,8 @@ impl<H: Host> Owner<H> {
         }
     }
 
-    /// Writes snapshot, entries and state. After an error nothing of this `ready` may leave.
+    /// Writes the snapshot, entries and hard state. After an error, no further message of this
+    /// `ready` may be sent.
     fn persist(&mut self, ready: &mut Ready) -> Step {
         let snapshot = self.save_snapshot(ready)?;
         let entries: Vec<raftpb::Entry> =
@@ -79,7 +81,8 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// A commit index alone is not worth a write: the next one carries it, or the next tick.
+    /// Writes the commit index if it has advanced. It needs no write of its own in each round: the
+    /// next append or tick saves it.
     pub(super) fn save_commit(&mut self) -> Step {
         if self.raw.raft.raft_log.committed > self.saved.commit {
             self.write(&[], false)
@@ -98,7 +101,7 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// Gives committed entries to the host, or collects them while it has no room.
+    /// Hands committed entries to the host, or buffers them while its queue is full.
     fn hand_over(&mut self, committed: Vec<Entry>) -> Step {
         if committed.is_empty() {
             return Ok(());
@@ -117,15 +120,16 @@ impl<H: Host> Owner<H> {
             return Ok(());
         }
         self.deliver();
-        let mut last_words = Vec::new();
+        let mut final_messages = Vec::new();
         for index in changes {
-            last_words.extend(self.await_change(index)?);
+            final_messages.extend(self.await_change(index)?);
         }
-        self.send(last_words);
+        self.send(final_messages);
         Ok(())
     }
 
-    /// Whether the host has no room. Asks to be woken before it looks for the last time.
+    /// Whether the host's queue is full. Requests a wake-up before the final check, to avoid a
+    /// race.
     fn is_crowded(&self) -> bool {
         if self.host.has_room() {
             return false;
@@ -141,7 +145,7 @@ impl<H: Host> Owner<H> {
         }
     }
 
-    /// The last write of a member that was told to end.
+    /// Saves the commit index during a clean shutdown.
     pub(super) fn close(&mut self) -> Result<(), ConsensusError> {
         match self.save_commit() {
             Ok(()) | Err(super::Halt::Stopped) => Ok(()),

@@ -1,4 +1,4 @@
-//! Tells the world what became of raft: leadership at each change, positions now and then.
+//! Publishes raft's status: leadership on every change, and log positions once per tick.
 
 use base::{Index, MemberId, Term};
 use raft::StateRole;
@@ -6,7 +6,7 @@ use raft::StateRole;
 use super::Owner;
 use crate::{Host, Role, Status};
 
-/// What is published at each change.
+/// The part of the status that is published on every change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Leadership {
     term: u64,

@@ -1,4 +1,5 @@
-//! The owner's thread: waits for inputs and ticks, and ends with one last word to the host.
+//! The owner thread's main loop. It waits for inputs and ticks, and notifies the host when it
+//! exits.
 
 use std::{
     any::Any,
@@ -18,9 +19,10 @@ use crate::{
     shared::{Input, Shared},
 };
 
-/// Inputs taken between two writes of the log.
+/// The maximum number of inputs between two log writes.
 const INPUTS_PER_ROUND_MAX: usize = 2048;
-/// Verdicts of the apply thread that may wait; it sends one at a time.
+/// The capacity of the channel for configuration change results. The apply thread sends one at a
+/// time.
 const CHANGES_MAX: usize = 16;
 
 /// Starts the thread.
@@ -58,8 +60,8 @@ impl Pace {
         Self { clock, tick: config.tick, next, fast_forward: config.fast_forward_election }
     }
 
-    /// Whether a tick is due. Ticks missed during a stall are left out: their messages are still
-    /// in the inbox, and an election would be for nothing.
+    /// Whether a tick is due. Ticks missed during a stall are skipped: the leader's heartbeats are
+    /// still in the inbox, so an election would be pointless.
     fn due(&mut self) -> bool {
         let now = self.clock.now();
         if now < self.next {
@@ -120,7 +122,7 @@ fn rounds<H: Host>(
     }
 }
 
-/// The next input; nothing when the tick is due, or at once if there is more to do.
+/// Waits for the next input until the tick is due. Does not wait if `more` work is pending.
 fn next(inputs: &Receiver<Input>, more: bool, tick: Instant) -> Step<Option<Input>> {
     if more {
         return match inputs.try_recv() {

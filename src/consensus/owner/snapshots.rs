@@ -1,4 +1,4 @@
-//! Snapshots in the log: a leader's that replaces everything, and our own marks.
+//! Installs snapshots from the leader, and records local snapshots in the log.
 
 use raft::Ready;
 use wire::{raftpb, walpb};
@@ -7,7 +7,7 @@ use super::{Owner, Step};
 use crate::{Apply, ConsensusError, Host, translate::wire_snapshot};
 
 impl<H: Host> Owner<H> {
-    /// Makes a leader's snapshot durable: first its file, then its mark in the log.
+    /// Makes a leader's snapshot durable: first its file, then its marker in the log.
     pub(super) fn save_snapshot(&mut self, ready: &Ready) -> Step<Option<raftpb::Snapshot>> {
         if ready.snapshot().is_empty() {
             return Ok(None);
@@ -18,7 +18,8 @@ impl<H: Host> Owner<H> {
         Ok(Some(snapshot))
     }
 
-    /// After the state of the log was written too: forgets the old log and hands the snapshot over.
+    /// Discards the old log and hands the snapshot to the host. Call this after the hard state is
+    /// written.
     pub(super) fn install(&mut self, snapshot: raftpb::Snapshot) {
         self.raw.mut_store().install(&snapshot.metadata);
         self.deliver();
@@ -26,8 +27,7 @@ impl<H: Host> Owner<H> {
         self.host.apply(Apply::Snapshot(snapshot));
     }
 
-    /// A `.snap` of ours is durable: its mark goes into the log, behind the commit index that makes
-    /// it valid.
+    /// Writes the marker of a durable local snapshot, after the commit index that makes it valid.
     pub(super) fn mark_saved(&mut self, mark: &walpb::Snapshot) -> Step {
         self.settle()?;
         if mark.index > self.raw.raft.raft_log.committed {
@@ -43,7 +43,7 @@ impl<H: Host> Owner<H> {
         Ok(())
     }
 
-    /// Lets go of files that only restarts from before `index` would need. Failing is harmless.
+    /// Purges files that only a restart from before `index` would need. Failures are harmless.
     fn release(&mut self, index: u64) {
         self.wal.release_before(index.into());
         if self.keep.wals > 0

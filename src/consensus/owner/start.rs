@@ -1,4 +1,4 @@
-//! From what is on the disk to an owner, or to an error that says what does not fit.
+//! Validates the stored state and builds the owner from it.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use crate::{
     translate::raft_hard_state,
 };
 
-/// A leader takes no proposals while this much is not committed.
+/// A leader accepts no proposals while this many bytes are uncommitted.
 pub(super) const UNCOMMITTED_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Committed entries handed over at once.
+/// The maximum size of the committed entries in one `Ready`.
 const COMMITTED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// What the owner is connected to.
+/// The owner's host, shared state and channels.
 pub(crate) struct Wires<H> {
     pub(crate) host: H,
     pub(crate) shared: Arc<Shared>,
@@ -71,7 +71,7 @@ impl<H: Host> Owner<H> {
     }
 }
 
-/// The entries after the snapshot.
+/// Validates the entries and returns those after the snapshot.
 fn check_entries(
     snapshot: &SnapshotMetadata,
     mut entries: Vec<Entry>,
@@ -85,7 +85,7 @@ fn check_entries(
         return inconsistent(format!("the snapshot at {} has {reason}", snapshot.index));
     }
     entries.retain(|entry| entry.index > snapshot.index);
-    // A leader's snapshot replaced them, and nothing was written since.
+    // A leader's snapshot replaced these entries, and nothing was appended since.
     if entries.first().is_some_and(|entry| entry.term < snapshot.term) {
         tracing::info!(count = entries.len(), "entries that the snapshot replaced are dropped");
         entries.clear();
@@ -104,9 +104,9 @@ fn check_entries(
     Ok(entries)
 }
 
-/// The state to start with: what is applied or in a snapshot was committed, even if the log did
-/// not get to note it. A term without its vote can only be one in which this member never voted:
-/// a vote is durable before it leaves.
+/// Returns the hard state to start with. Entries that are applied or in a snapshot were committed,
+/// even if the log did not record that. If the term was not saved, this member did not vote in it,
+/// because a vote is durable before it is sent.
 fn check_state(
     snapshot: &SnapshotMetadata,
     entries: &[Entry],
@@ -148,7 +148,7 @@ fn raft_config(config: &Config, applied: u64) -> raft::Config {
         check_quorum: true,
         pre_vote: config.pre_vote,
         read_only_option: ReadOnlyOption::Safe,
-        // The owner itself stops proposing at half of it; a batch is far smaller than the rest.
+        // The owner stops proposing at half of this, which leaves ample space for one batch.
         max_uncommitted_size: 2 * UNCOMMITTED_BYTES_MAX,
         max_committed_size_per_ready: COMMITTED_BYTES_MAX,
         ..raft::Config::default()

@@ -1,4 +1,4 @@
-//! Members over simulated disks, and the messages between them, delivered by hand.
+//! A simulated cluster in which the test controls every tick and message delivery.
 
 mod durable;
 
@@ -31,7 +31,7 @@ use crate::{
 
 pub(super) const ELECTION_TICKS: usize = 10;
 
-/// One member: its disk, and while it runs its owner.
+/// One member: its disk, and its owner while it runs.
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) disk: SimDisk,
@@ -39,8 +39,8 @@ pub(super) struct Member {
     pub(super) outside: Arc<Mutex<Outside>>,
     pub(super) status: watch::Receiver<Status>,
     pub(super) failure: Option<String>,
-    /// What left in the step that failed.
-    pub(super) last_words: Vec<Message>,
+    /// The messages sent during the step that failed.
+    pub(super) final_messages: Vec<Message>,
 }
 
 impl Member {
@@ -61,11 +61,11 @@ impl Member {
     }
 }
 
-/// Members, what is on its way between them, and what they did.
+/// The members, the messages in flight and the history of the run.
 pub(super) struct Cluster {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) wire: Vec<Message>,
-    /// Directed links that lose everything.
+    /// Directed links that drop every message.
     pub(super) cut: BTreeSet<(u64, u64)>,
     pub(super) history: History,
     pub(super) seed: u64,
@@ -75,7 +75,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// A new cluster with members 1..=n, nobody leading.
+    /// Creates a cluster with members 1..=n and no leader.
     pub(super) fn new(voters: u64, seed: u64) -> Self {
         let mut cluster = Self {
             members: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster whose member 1 leads, everybody knows it, and nothing is on its way.
+    /// Creates a cluster that has elected member 1 and has no messages in flight.
     pub(super) fn led(voters: u64, seed: u64) -> Self {
         let mut cluster = Self::new(voters, seed);
         cluster.input(1, Input::Campaign);
@@ -105,7 +105,7 @@ impl Cluster {
         cluster
     }
 
-    /// Lets an owner do something and whatever follows; collects what it says.
+    /// Runs `act` on a member's owner, processes the resulting work and collects its messages.
     pub(super) fn act(
         &mut self,
         id: u64,
@@ -125,7 +125,7 @@ impl Cluster {
         if let Err(halt) = result {
             member.failure = Some(format!("{halt:?}"));
             member.owner = None;
-            member.last_words.clone_from(&sent);
+            member.final_messages.clone_from(&sent);
         } else {
             member.outside.lock().compare_members();
             compare_configurations(member);
@@ -134,13 +134,13 @@ impl Cluster {
         self.history.record(member);
         for message in sent {
             self.history.record_message(&message);
-            // What travels is bytes.
+            // Encode and decode each message, as the transport would.
             let bytes = message.encode_to_vec();
             self.wire.push(Message::decode(bytes.as_slice()).expect("a message"));
         }
     }
 
-    /// Drops what is on its way and what was seen.
+    /// Drops the messages in flight and the history.
     pub(super) fn forget(&mut self) {
         self.wire.clear();
         self.history = History::default();
@@ -164,7 +164,8 @@ impl Cluster {
         self.members.keys().copied().collect()
     }
 
-    /// Delivers one message, or loses it; the sender of a snapshot hears how it ended.
+    /// Delivers one message, or drops it on a cut link. Reports the result of a snapshot to its
+    /// sender.
     pub(super) fn deliver(&mut self, at: usize) {
         let message = self.wire.remove(at);
         let (from, to) = (message.from, message.to);
@@ -183,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers everything, in order, until nothing is on its way.
+    /// Delivers messages in order until none is in flight.
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             if self.wire.is_empty() {
@@ -243,7 +244,7 @@ impl Cluster {
         }
     }
 
-    /// Everybody runs, everything arrives; then all must have the same state.
+    /// Starts all members and restores all links, then asserts that the members converge.
     pub(super) fn heal_and_agree(&mut self) -> Machine {
         self.cut.clear();
         for id in self.ids() {
@@ -264,7 +265,7 @@ impl Cluster {
         machine
     }
 
-    /// A number that is applied somewhere in the end.
+    /// Proposes values until one is applied, and returns it.
     pub(super) fn propose_until_applied(&mut self) -> u64 {
         for _ in 0..50 {
             self.run_until("a leader", |cluster| cluster.leader().is_some());
@@ -283,7 +284,7 @@ impl Cluster {
     }
 }
 
-/// Every change that may come into force is noted, and the last one that has.
+/// Asserts that the external record has the current configuration and every pending one.
 fn compare_configurations(member: &Member) {
     let Some(owner) = &member.owner else { return };
     let log = owner.raw.store();
@@ -300,7 +301,7 @@ fn compare_configurations(member: &Member) {
     let in_force = changes.iter().copied().filter(|index| *index <= committed).max();
     let noted = &member.outside.lock().noted;
     if noted.term.get() == 0 {
-        return; // Started anew, and nothing said yet.
+        return; // Just restarted, with nothing recorded yet.
     }
     for index in changes.iter().copied().filter(|index| *index > committed).chain(in_force) {
         let found = noted.configurations.iter().any(|one| one.index.get() == index);
@@ -309,7 +310,7 @@ fn compare_configurations(member: &Member) {
     assert!(committed <= noted.index.get() || owner.raw.raft.state != StateRole::Leader);
 }
 
-/// raft-rs draws its election timeouts by itself; a run must be the same again for its seed.
+/// Overrides raft-rs's random election timeouts, so that a run is reproducible from its seed.
 fn steer_election(owner: &mut Owner<SimHost>, seed: u64, moves: u64) {
     let raft = &mut owner.raw.raft;
     let mut mix = seed ^ raft.id.rotate_left(17) ^ raft.term.rotate_left(29) ^ (moves / 64);

@@ -1,4 +1,4 @@
-//! Who leads, and how leadership moves.
+//! Tests of elections and leadership transfers.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn a_single_voter_elects_itself_without_a_tick() {
 }
 
 #[test]
-fn nobody_elects_itself_in_a_group_or_without_a_vote() {
+fn only_a_sole_voter_elects_itself_immediately() {
     let mut cluster = Cluster::new(3, 3);
     cluster.act(1, Owner::campaign_if_alone);
     assert!(cluster.wire.is_empty(), "it is not alone");
@@ -133,7 +133,7 @@ fn stale_disk_never_votes() {
 #[test]
 fn a_leader_is_not_elected_over_entries_that_are_not_durable() {
     let mut cluster = Cluster::new(1, 9);
-    // A member that took part in one batch: entries of another leader, and its own election.
+    // One batch holds both another leader's entries and this member's own election.
     let append = Message {
         r#type: MessageType::MsgApp.into(),
         to: 1,

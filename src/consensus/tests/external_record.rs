@@ -1,5 +1,5 @@
-//! What is noted elsewhere before anything is acknowledged. (That nothing leaves unnoted, every other test checks too:
-//! the host and the cluster compare each message and each log.)
+//! Tests of the external record. All other tests also check it: the host and the cluster compare it
+//! with every message and log.
 
 use wire::raftpb::{ConfChangeType, Message, MessageType};
 
@@ -10,7 +10,7 @@ fn is_promise(message: &Message) -> bool {
     kind == MessageType::MsgAppResp || kind == MessageType::MsgVoteResp && !message.reject
 }
 
-/// Voters and learners that a member has noted, oldest first.
+/// Returns the index, voters and learners of each recorded configuration, oldest first.
 fn noted(cluster: &Cluster, id: u64) -> Vec<(u64, Vec<u64>, Vec<u64>)> {
     let outside = cluster.members[&id].outside.lock();
     let all = outside.noted.configurations.iter();
@@ -19,7 +19,7 @@ fn noted(cluster: &Cluster, id: u64) -> Vec<(u64, Vec<u64>, Vec<u64>)> {
 }
 
 #[test]
-fn a_new_cluster_notes_one_configuration_and_not_its_first_steps() {
+fn a_new_cluster_records_only_its_complete_configuration() {
     let cluster = Cluster::led(3, 60);
     for id in 1..=3 {
         assert_eq!(noted(&cluster, id), [(3, vec![1, 2, 3], vec![])]);
@@ -27,10 +27,10 @@ fn a_new_cluster_notes_one_configuration_and_not_its_first_steps() {
 }
 
 #[test]
-fn a_change_is_noted_before_it_is_acknowledged_and_both_stand_until_it_is_applied() {
+fn a_change_is_recorded_before_it_is_acknowledged() {
     let mut cluster = Cluster::led(3, 61);
     let before = cluster.members[&1].machine().index;
-    // Nobody hears the leader: its own entry is noted though it may never be committed.
+    // The leader is isolated. Its entry is recorded although it may never be committed.
     cluster.isolate(1);
     cluster.propose_change(1, ConfChangeType::ConfChangeAddLearnerNode, 4);
     let both = [(3, vec![1, 2, 3], vec![]), (before + 1, vec![1, 2, 3], vec![4])];
@@ -58,7 +58,7 @@ fn a_member_that_cannot_note_acknowledges_nothing_and_stops() {
         let failed = &cluster.members[&id];
         let failure = failed.failure.clone().unwrap_or_default();
         assert!(failure.contains("ExternalRecord("), "{id}: {failure}");
-        assert!(!failed.last_words.iter().any(is_promise), "{:?}", failed.last_words);
+        assert!(!failed.final_messages.iter().any(is_promise), "{:?}", failed.final_messages);
         let committed = cluster.members[&3].machine().values.contains(&value);
         assert_eq!(committed, id == 2, "a leader that cannot note does not count itself");
         cluster.crash(id, 62);
@@ -67,7 +67,7 @@ fn a_member_that_cannot_note_acknowledges_nothing_and_stops() {
 }
 
 #[test]
-fn a_restarted_member_notes_anew_what_its_log_holds() {
+fn a_restarted_member_records_its_log_again() {
     let mut cluster = Cluster::led(3, 63);
     cluster.isolate(1);
     cluster.propose_change(1, ConfChangeType::ConfChangeRemoveNode, 3);

@@ -1,4 +1,4 @@
-//! Disks that fail and machines that lose power.
+//! Tests with disk errors and power failures.
 
 use disk::sim::Fault;
 use wire::raftpb::{Message, MessageType};
@@ -19,7 +19,7 @@ fn a_follower_whose_sync_failed_acknowledges_nothing_and_stops() {
         cluster.settle();
         let failed = &cluster.members[&2];
         assert!(failed.failure.as_ref().is_some_and(|failure| failure.contains("Log(")));
-        assert!(!failed.last_words.iter().any(is_promise), "{:?}", failed.last_words);
+        assert!(!failed.final_messages.iter().any(is_promise), "{:?}", failed.final_messages);
         assert!(cluster.members[&1].machine().values.contains(&value), "two of three suffice");
         cluster.crash(2, 20);
         cluster.heal_and_agree();
@@ -39,7 +39,7 @@ fn a_voter_whose_sync_failed_gives_no_vote() {
     cluster.settle();
     let failed = &cluster.members[&2];
     assert!(failed.failure.is_some());
-    assert!(!failed.last_words.iter().any(is_promise));
+    assert!(!failed.final_messages.iter().any(is_promise));
     cluster.crash(2, 21);
     cluster.heal_and_agree();
 }
@@ -56,21 +56,21 @@ fn a_leader_whose_sync_failed_applies_nothing_of_that_round() {
 }
 
 #[test]
-fn a_write_that_fails_ends_it_as_well() {
+fn a_failed_write_stops_the_member() {
     let mut cluster = Cluster::led(3, 23);
     cluster.members[&3].disk.fail_write(1, Fault::Enospc);
     cluster.propose(1);
     cluster.settle();
     let failed = &cluster.members[&3];
-    assert!(failed.failure.is_some() && !failed.last_words.iter().any(is_promise));
+    assert!(failed.failure.is_some() && !failed.final_messages.iter().any(is_promise));
     cluster.crash(3, 23);
     cluster.heal_and_agree();
 }
 
-/// Power goes at each operation in turn, on a leader and on a follower, while entries, changes of
-/// the term and snapshots are written.
+/// Cuts the power at each operation in turn, on a leader and on a follower, while entries, term
+/// changes and snapshots are written.
 #[test]
-fn power_may_go_at_any_operation() {
+fn members_survive_a_power_failure_at_any_operation() {
     for victim in [1, 2] {
         for operations in 0..60 {
             let seed = 1000 * victim + operations;

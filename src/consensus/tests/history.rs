@@ -1,4 +1,4 @@
-//! What all members together did, and the promises of raft that it must keep.
+//! Records the actions of all members and checks raft's safety properties.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use wire::raftpb::{Entry, Message, MessageType};
 
 use super::cluster::Member;
 
-/// Everything seen since the cluster was made; never forgets.
+/// All observations since the cluster was created.
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// By index: the entry that was applied there first.
@@ -29,12 +29,12 @@ impl History {
         self.committed.get(&index)
     }
 
-    /// The term at which the cluster arrived.
+    /// Returns the highest term of any member.
     pub(super) fn term(&self) -> u64 {
         self.terms.values().copied().max().unwrap_or_default()
     }
 
-    /// Takes in what a member did in one step.
+    /// Records and checks the effects of one member's step.
     pub(super) fn record(&mut self, member: &Member) {
         let outside = &mut *member.outside.lock();
         for entry in outside.applied.drain(..) {
@@ -60,7 +60,7 @@ impl History {
         }
     }
 
-    /// Takes in a message on its way.
+    /// Records and checks a sent message.
     pub(super) fn record_message(&mut self, message: &Message) {
         if message.r#type() == MessageType::MsgVoteResp && !message.reject {
             let voted = self.votes.entry((message.term, message.from)).or_insert(message.to);

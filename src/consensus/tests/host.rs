@@ -1,4 +1,4 @@
-//! A host that applies at once, and the state machine it applies to.
+//! A test host that applies entries immediately, and its state machine.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     shared::{ChangeApplied, Shared},
 };
 
-/// The replicated state: the numbers proposed, and who is a member (`true`: a learner).
+/// The replicated state: the proposed values and the members (`true` for a learner).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     pub(super) index: u64,
@@ -57,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// Judges a change as etcd does at apply, and follows it.
+    /// Validates a change as etcd does, and applies it if it is accepted.
     fn change(&mut self, change: &ConfChange) -> bool {
         let id = change.node_id;
         let voters = self.members.values().filter(|learner| !**learner).count();
@@ -82,32 +82,32 @@ impl Machine {
     }
 }
 
-/// What a member's owner has told the world.
+/// The outputs of a member's owner.
 #[derive(Debug, Default)]
 pub(super) struct Outside {
     pub(super) machine: Machine,
     pub(super) sent: Vec<raftpb::Message>,
     pub(super) reads: Vec<ReadState>,
-    /// Everything applied in this life, for the history to compare.
+    /// The entries applied since the last start, for comparison with the history.
     pub(super) applied: Vec<Entry>,
     pub(super) stopped: Option<Result<(), String>>,
-    /// Verdicts sent, and what the members must be after them.
+    /// For each change, the expected configuration and the channel with raft's result.
     verdicts: Vec<(ConfState, Receiver<ConfState>)>,
     /// In which order changes were applied and messages left.
     pub(super) order: Vec<&'static str>,
-    /// Says that there is no room in the apply queue.
+    /// Simulates a full apply queue.
     pub(super) crowded: bool,
-    /// What the host has recorded.
+    /// The simulated external record.
     pub(super) noted: Noted,
 }
 
-/// Notes on another disk, as they are in this life of the member.
+/// The content of the external record since the member's last start.
 #[derive(Debug, Default)]
 pub(super) struct Noted {
     pub(super) term: Term,
     pub(super) index: Index,
     pub(super) configurations: Vec<Configured>,
-    /// That disk is broken.
+    /// Makes writes of the record fail.
     pub(super) fails: bool,
 }
 
@@ -120,7 +120,7 @@ impl Noted {
         }
     }
 
-    /// Nothing is acknowledged that was not noted before (R17).
+    /// Asserts that the record covers everything that `message` acknowledges (R17).
     fn compare(&self, message: &raftpb::Message) {
         let (kind, accepts) = (message.r#type(), !message.reject);
         let acknowledges = kind == raftpb::MessageType::MsgAppResp && accepts;
@@ -155,7 +155,7 @@ impl Outside {
         Self { machine, ..Self::default() }
     }
 
-    /// Raft and the machine must agree on who is a member.
+    /// Asserts that raft and the state machine agree on the members.
     pub(super) fn compare_members(&mut self) {
         for (expected, answer) in self.verdicts.drain(..) {
             assert_eq!(answer.try_recv(), Ok(expected), "raft applied the change in time");
@@ -174,7 +174,7 @@ pub(super) struct SimHost {
 impl Host for SimHost {
     fn send(&mut self, messages: Vec<raftpb::Message>) {
         let mut outside = self.outside.lock();
-        // As etcd has it: no message of a ready leaves before its changes apply.
+        // As in etcd, a `Ready`'s messages are sent only after its changes are applied.
         outside.compare_members();
         outside.order.push("messages");
         for mut message in messages {
@@ -204,7 +204,7 @@ impl Host for SimHost {
             outside.machine.term = entry.term;
             let payload = entry.data.clone().unwrap_or_default();
             if entry.r#type() == EntryType::EntryConfChange {
-                self.judge(&mut outside, payload);
+                self.validate(&mut outside, payload);
             } else if payload.len() >= 8 {
                 let value = u64::from_be_bytes(payload[..8].try_into().expect("8 bytes"));
                 outside.machine.values.push(value);
@@ -232,8 +232,8 @@ impl Host for SimHost {
 }
 
 impl SimHost {
-    fn judge(&self, outside: &mut Outside, payload: Bytes) {
-        // What does not decode is refused, as any other senseless change.
+    fn validate(&self, outside: &mut Outside, payload: Bytes) {
+        // Reject an undecodable change like any other invalid one.
         let change = ConfChange::decode(payload)
             .unwrap_or(ConfChange { r#type: -1, ..ConfChange::default() });
         let accepted = outside.machine.change(&change);

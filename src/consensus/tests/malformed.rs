@@ -1,4 +1,4 @@
-//! Whatever a peer sends, nothing panics: at worst a member says that its log is lost.
+//! Tests that no peer message causes a panic. At worst, a member reports that its log is lost.
 
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};
@@ -7,7 +7,7 @@ use wire::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMet
 use super::cluster::Cluster;
 use crate::shared::Input;
 
-/// Mostly near what is true, sometimes anything.
+/// Generates mostly plausible positions, and occasionally arbitrary ones.
 fn position() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0_u64..12, 1 => any::<u64>(), 1 => (u64::MAX - 3)..=u64::MAX]
 }
@@ -71,7 +71,7 @@ prop_compose! {
     }
 }
 
-/// What happens between messages.
+/// One input to the member under test.
 #[derive(Debug, Clone)]
 enum Event {
     Message(Box<Message>),
@@ -89,7 +89,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Events in rounds: those of one round are taken together, as from a full inbox.
+/// Generates rounds of events. Each round is handled as one batch, as from a full inbox.
 fn rounds() -> impl Strategy<Value = Vec<Vec<Event>>> {
     vec(vec(event(), 1..6), 1..12)
 }
@@ -108,7 +108,7 @@ fn survive(voters: u64, leads: bool, rounds: Vec<Vec<Event>>) {
             }
             Ok(())
         });
-        // Lies are told about history here; only panics and failures matter.
+        // Forged messages invalidate the history, so check only for panics and failures.
         cluster.forget();
         if let Some(failure) = &cluster.members[&1].failure {
             assert!(failure.contains("LogLost"), "{failure}");

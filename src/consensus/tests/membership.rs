@@ -1,4 +1,4 @@
-//! Changes of the configuration.
+//! Tests of configuration changes.
 
 use prost::Message as _;
 use raft::StateRole;
@@ -66,7 +66,7 @@ fn updates_and_refused_changes_change_nothing_and_do_not_block_the_next() {
     let all = [(1, false), (2, false), (3, false)];
     cluster.propose_change(1, Update, 2);
     settle_members(&mut cluster, &all);
-    // Refused at apply: a learner that is a voter already, a member that is none.
+    // Rejected when applied: adding a voter as a learner, and removing an unknown member.
     cluster.propose_change(1, AddLearner, 2);
     cluster.propose_change(1, Remove, 9);
     settle_members(&mut cluster, &all);
@@ -102,7 +102,7 @@ fn etcds_bytes_reach_every_log_and_state_unchanged() {
     cluster.heal_and_agree();
 }
 
-/// As etcd has it: no message of the round in which a change is committed leaves before it.
+/// As in etcd, a change is applied before any message of the round that commits it is sent.
 #[test]
 fn a_change_is_applied_before_the_messages_of_its_round_leave() {
     let mut cluster = Cluster::led(3, 50);
@@ -118,7 +118,7 @@ fn a_change_is_applied_before_the_messages_of_its_round_leave() {
         }
     }
     assert_eq!(cluster.members[&1].machine().members.get(&4), Some(&true), "on the leader too");
-    // The same where it is committed by the leader's own write.
+    // The same holds if the leader's own write commits the change.
     let mut cluster = Cluster::led(1, 51);
     cluster.propose_change(1, AddLearner, 4);
     cluster.join(4);
@@ -148,7 +148,7 @@ fn changes_in_quick_succession_all_happen_on_a_leader() {
 }
 
 #[test]
-fn a_removed_leader_says_its_last_word_and_steps_down() {
+fn a_removed_leader_announces_the_commit_and_steps_down() {
     let mut cluster = Cluster::led(3, 45);
     cluster.propose_change(1, Remove, 1);
     for _ in 0..3 {
@@ -164,11 +164,12 @@ fn a_removed_leader_says_its_last_word_and_steps_down() {
 }
 
 #[test]
-fn a_removed_leader_repeats_its_last_word() {
+fn a_removed_leader_repeats_its_final_heartbeats() {
     let mut cluster = Cluster::led(2, 48);
     cluster.propose_change(1, Remove, 1);
     cluster.deliver(0);
-    // The acknowledgement comes, the change is applied; what the leader says then is lost.
+    // The acknowledgement arrives and the change is applied, but the leader's final messages are
+    // lost.
     cluster.deliver(0);
     assert_ne!(cluster.members[&1].role(), Some(StateRole::Leader));
     cluster.wire.clear();
@@ -184,8 +185,8 @@ fn a_candidate_learns_from_a_refused_vote_that_the_refuser_was_removed() {
     let mut cluster = Cluster::led(2, 49);
     cluster.propose_change(1, Remove, 1);
     cluster.propose(1);
-    // The change arrives and is acknowledged, nothing after it: member 1 has the longer log, no
-    // vote, and the only knowledge of the commit.
+    // Only the change arrives and is acknowledged. Member 1 then has the longer log and no vote,
+    // and is the only one that knows of the commit.
     cluster.deliver(0);
     cluster.wire.remove(0);
     cluster.deliver(0);
@@ -196,7 +197,7 @@ fn a_candidate_learns_from_a_refused_vote_that_the_refuser_was_removed() {
 }
 
 #[test]
-fn the_last_voter_but_one_may_go() {
+fn one_of_two_voters_can_be_removed() {
     let mut cluster = Cluster::led(2, 46);
     cluster.propose_change(1, Remove, 2);
     cluster.settle();

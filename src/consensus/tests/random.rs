@@ -1,5 +1,5 @@
-//! Random runs: messages late, lost, twice and out of order, links cut, power cut, reads, changes
-//! of members. A run is the same again for its seed.
+//! Randomized tests with delayed, lost, duplicated and reordered messages, partitions, power
+//! failures, reads and membership changes. Each run is reproducible from its seed.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use wire::raftpb::{ConfChangeType, MessageType};
 use super::cluster::Cluster;
 use crate::shared::Input;
 
-/// Messages on their way above which the oldest are delivered first.
+/// Above this many messages in flight, the oldest are delivered first.
 const WIRE_MAX: usize = 200;
 
 struct Run {
@@ -18,7 +18,7 @@ struct Run {
     random: StdRng,
     voters: u64,
     changes: bool,
-    /// By context: what was applied somewhere when the read was asked for.
+    /// For each read context, the highest index applied anywhere when the read was requested.
     reads: BTreeMap<Bytes, u64>,
     answered: u64,
     next_member: u64,
@@ -82,7 +82,7 @@ impl Run {
         self.collect_reads();
     }
 
-    /// Some messages, mostly in order.
+    /// Delivers a few messages, mostly in order.
     fn deliver(&mut self) {
         for _ in 0..self.random.random_range(1..6) {
             if self.cluster.wire.is_empty() {
@@ -99,12 +99,12 @@ impl Run {
             return None;
         }
         let at = self.random.random_range(0..self.cluster.wire.len());
-        // The sender of a snapshot must hear how it ended.
+        // Never lose a snapshot silently: its sender must get a result.
         let is_snapshot = self.cluster.wire[at].r#type() == MessageType::MsgSnap;
         (!is_snapshot).then(|| self.cluster.wire.remove(at))
     }
 
-    /// A proposal that comes twice is in the log twice: so not that.
+    /// Duplicates a message. Proposals are exempt, because they would be logged twice.
     fn duplicate(&mut self) {
         if let Some(message) = self.take_message() {
             if message.r#type() != MessageType::MsgProp {
@@ -173,7 +173,7 @@ impl Run {
         }
     }
 
-    /// The fair part: everything works again, so everybody must come to the same state.
+    /// Repairs all faults, and asserts that the members converge.
     fn finish(mut self) -> (u64, usize) {
         for id in self.cluster.ids() {
             let seed = self.random.random();
@@ -196,7 +196,7 @@ impl Run {
         (self.answered, committed)
     }
 
-    /// Who was removed, or never added, does not come to the same state.
+    /// Drops members that were removed or never added, because they do not converge.
     fn drop_strangers(&mut self) {
         self.cluster.propose_until_applied();
         let newest = self.cluster.members.values().map(super::cluster::Member::machine);
@@ -213,7 +213,7 @@ fn run(voters: u64, seed: u64, changes: bool) -> (u64, usize) {
     run.finish()
 }
 
-/// Runs seeds from a base; a failing one is in the panic's output, as it is printed first.
+/// Runs a range of seeds. Each is printed first, so a failure's output shows its seed.
 fn run_seeds(voters: u64, seeds: std::ops::Range<u64>, changes: bool) {
     let (mut answered, mut committed) = (0, 0);
     for seed in seeds {
@@ -227,23 +227,23 @@ fn run_seeds(voters: u64, seeds: std::ops::Range<u64>, changes: bool) {
 }
 
 #[test]
-fn three_members_keep_rafts_promises() {
+fn three_members_keep_rafts_safety_properties() {
     run_seeds(3, 0..120, false);
 }
 
 #[test]
-fn five_members_keep_rafts_promises() {
+fn five_members_keep_rafts_safety_properties() {
     run_seeds(5, 1000..1060, false);
 }
 
 #[test]
-fn members_that_come_and_go_keep_rafts_promises() {
-    // The first was found by a long run: a removed leader whose last words were lost.
+fn membership_changes_keep_rafts_safety_properties() {
+    // Regression seed: a removed leader whose final messages were lost.
     run_seeds(3, 30_350..30_351, true);
     run_seeds(3, 2000..2100, true);
 }
 
 #[test]
-fn a_run_is_the_same_again_for_its_seed() {
+fn a_run_is_reproducible_from_its_seed() {
     assert_eq!(run(3, 77, true), run(3, 77, true));
 }

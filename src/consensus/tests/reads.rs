@@ -1,4 +1,4 @@
-//! Linearizable reads.
+//! Tests of linearizable reads.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! From a proposal to every member's state.
+//! Tests of replication, from a proposal to every member's state.
 
 use base::Index;
 use bytes::Bytes;
@@ -87,7 +87,7 @@ fn a_lagging_follower_catches_up_from_the_log() {
 }
 
 #[test]
-fn a_host_without_room_does_not_stop_the_owner_and_gets_all_in_the_end() {
+fn a_full_apply_queue_neither_blocks_the_owner_nor_loses_entries() {
     let mut cluster = Cluster::led(3, 15);
     let outside = std::sync::Arc::clone(&cluster.members[&1].outside);
     outside.lock().crowded = true;
@@ -95,7 +95,7 @@ fn a_host_without_room_does_not_stop_the_owner_and_gets_all_in_the_end() {
     cluster.settle();
     assert!(holds(values[19])(&cluster.members[&2]), "the others go on");
     assert_eq!(cluster.members[&1].machine().values.len(), 0);
-    // What waits for room stays in memory, whatever the apply thread says.
+    // Entries waiting for the apply queue stay in memory despite a compaction request.
     let applied = outside.lock().machine.index;
     cluster.act(1, |owner| {
         owner.shared.leave_errand(|errands| errands.compact_to = Some(1000));
@@ -112,7 +112,7 @@ fn a_host_without_room_does_not_stop_the_owner_and_gets_all_in_the_end() {
 }
 
 #[test]
-fn a_change_of_members_is_handed_over_even_without_room() {
+fn a_configuration_change_is_delivered_despite_a_full_queue() {
     let mut cluster = Cluster::led(1, 16);
     cluster.members[&1].outside.lock().crowded = true;
     let value = cluster.propose(1);
@@ -123,7 +123,7 @@ fn a_change_of_members_is_handed_over_even_without_room() {
 }
 
 #[test]
-fn the_status_tells_positions_and_on_a_leader_those_of_all() {
+fn the_status_has_log_positions_and_a_leaders_match_indices() {
     let mut cluster = Cluster::led(3, 17);
     cluster.propose(1);
     cluster.settle();

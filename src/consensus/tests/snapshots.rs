@@ -1,4 +1,4 @@
-//! Members that fell behind what the log still has.
+//! Tests of members that fall behind the compacted log.
 
 use raft::Storage as _;
 use wire::raftpb::{ConfChangeType, MessageType};
@@ -69,7 +69,7 @@ fn a_snapshot_that_is_lost_is_sent_again() {
 }
 
 #[test]
-fn power_may_go_while_a_snapshot_is_installed() {
+fn a_power_failure_during_snapshot_installation_is_survived() {
     for operations in 0..40 {
         let mut cluster = fall_behind(5200 + operations);
         cluster.cut.clear();
@@ -105,7 +105,7 @@ fn a_learner_catches_up_through_a_snapshot_and_is_in_its_configuration() {
     cluster.heal_and_agree();
 }
 
-/// A mark above the last commit index in the log would not count at the next start.
+/// A marker above the last commit index in the log would be ignored at the next start.
 #[test]
 fn a_snapshot_at_a_commit_index_that_was_never_written_is_used_after_a_crash() {
     let mut cluster = Cluster::led(1, 55);

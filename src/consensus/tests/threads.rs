@@ -1,4 +1,4 @@
-//! The owner on its real thread, with an apply thread of its own.
+//! Tests of the owner on its real thread, with a separate apply thread.
 
 use std::{
     path::Path,
@@ -20,7 +20,7 @@ use crate::{Apply, Busy, ConsensusError, Durable, Host, Raft, ReadState, Role, b
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What came out of the owner thread.
+/// An output of the owner thread.
 #[derive(Debug)]
 enum Event {
     Applied(raftpb::Entry),
@@ -38,7 +38,7 @@ impl Host for Outlets {
     fn send(&mut self, _messages: Vec<raftpb::Message>) {}
 
     fn apply(&mut self, work: Apply) {
-        // An apply thread that ended hears nothing more.
+        // The apply thread may have exited.
         drop(self.apply.send(work));
     }
 
@@ -135,7 +135,7 @@ fn apply_all(raft: &Raft, work: &Receiver<Apply>, events: &Sender<Event>) {
 }
 
 #[test]
-fn a_single_member_takes_proposals_reads_and_changes_and_stops_when_told() {
+fn a_single_member_serves_proposals_reads_and_changes_until_stopped() {
     let node = Node::start();
     node.raft.propose(Bytes::from_static(b"first")).expect("room");
     let entry = node.wait_applied(b"first");
@@ -189,7 +189,7 @@ fn thousands_of_proposals_share_syncs_and_come_out_in_order() {
 }
 
 #[test]
-fn after_a_failed_sync_the_thread_ends_and_says_why() {
+fn a_failed_sync_stops_the_thread_with_the_error() {
     let node = Node::start();
     node.raft.propose(Bytes::from_static(b"first")).expect("room");
     node.wait_applied(b"first");

@@ -1,4 +1,4 @@
-//! What members have on their disks: made, started from, rolled back, lost in a crash.
+//! The simulated members' disks: creation, restart, rollback and crashes.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ const WAL: &str = "/data/wal";
 const SNAPS: &str = "/data/snap";
 
 impl Cluster {
-    /// A member that joins: nothing in its log.
+    /// Adds a member with an empty log.
     pub(in crate::tests) fn join(&mut self, id: u64) {
         self.create(id, &[], None);
     }
@@ -52,7 +52,7 @@ impl Cluster {
                 outside: Arc::default(),
                 status: watch::channel(Status::default()).1,
                 failure: None,
-                last_words: Vec::new(),
+                final_messages: Vec::new(),
             },
         );
         self.start(id);
@@ -99,7 +99,7 @@ impl Cluster {
         self.act(id, |_| Ok(()));
     }
 
-    /// A disk rolled back: starts a stopped member with only a part of its log.
+    /// Simulates a disk rollback by restarting a member with a truncated log.
     pub(in crate::tests) fn restart_with_log_up_to(&mut self, id: u64, last: u64) {
         let member = self.members.remove(&id).expect("a member");
         let disk: Arc<dyn disk::Disk> = Arc::new(member.disk);
@@ -111,14 +111,14 @@ impl Cluster {
         self.create(id, &replay.entries, Some(&replay.hard_state));
     }
 
-    /// Loses power; what was not synced may be gone.
+    /// Simulates a power failure, which may lose unsynced data.
     pub(in crate::tests) fn crash(&mut self, id: u64, seed: u64) {
         let member = self.members.get_mut(&id).expect("a member");
         member.owner = None;
         member.disk.crash(seed);
     }
 
-    /// Saves a `.snap` of the applied state; entries up to `keep` before it leave the memory.
+    /// Saves a snapshot of the applied state, and compacts all but `keep` earlier entries.
     pub(in crate::tests) fn snapshot(&mut self, id: u64, keep: u64) {
         let Some(member) = self.members.get(&id) else { return };
         let machine = member.machine();
