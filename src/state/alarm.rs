@@ -1,5 +1,5 @@
-//! Alarms: raised and disarmed through the log, kept in the backend, blocking requests cluster-wide. Facts:
-//! docs/etcd-behaviour.md, "Keys and transactions", "The store's buckets".
+//! Alarms. They are raised and cleared through the log, stored in the backend, and block requests
+//! on every member. See docs/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
 
 use std::{
     collections::BTreeSet,
@@ -20,10 +20,10 @@ use crate::{
     quota,
 };
 
-/// Shared with whoever reports health. Written by the applier only.
+/// The active alarms. Written only by the applier, and shared with health checks.
 #[derive(Debug, Default)]
 pub struct Alarms {
-    /// Kind and member, so that listing goes by kind.
+    /// Pairs of alarm type and member, so that the list is ordered by type.
     active: RwLock<BTreeSet<(i32, u64)>>,
 }
 
@@ -48,7 +48,7 @@ impl Alarms {
         chosen.map(|(kind, member)| AlarmMember { member_id: *member, alarm: *kind }).collect()
     }
 
-    /// Reads the bucket anew.
+    /// Reloads the alarms from the backend.
     pub(crate) fn load(&self, backend: &Backend) -> Result<(), StateError> {
         let mut active = BTreeSet::new();
         let mut damaged = false;
@@ -67,8 +67,8 @@ impl Alarms {
         Ok(())
     }
 
-    /// Why the active alarms forbid a request, if they do. Depends on the set of alarms only, not on
-    /// the order they were raised in; data loss weighs more than lack of space.
+    /// Returns the error with which the active alarms reject `request`, if any. CORRUPT takes
+    /// precedence over NOSPACE, regardless of the order in which they were raised.
     pub(crate) fn forbid(&self, request: &InternalRaftRequest) -> Option<ApiError> {
         if self.active.read().is_empty() {
             return None;
@@ -94,7 +94,7 @@ impl Alarms {
         let row_key = || Bytes::from(member.encode_to_vec());
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => kind.map(|kind| self.of_kind(kind)).unwrap_or_default(),
-            // A kind we do not know would make a Go member panic; it has no effect here.
+            // An unknown alarm type would make a Go member panic. Here it has no effect.
             Ok(AlarmAction::Activate) => match kind {
                 Ok(AlarmType::None) | Err(_) => Vec::new(),
                 Ok(AlarmType::Nospace | AlarmType::Corrupt) => {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn no_space_blocks_what_grows_and_corrupt_blocks_what_touches_keys() {
+    fn nospace_blocks_growth_and_corrupt_blocks_all_key_access() {
         let put = PutRequest { key: "k".into(), ..Default::default() };
         let put_op = RequestOp { request: Some(request_op::Request::RequestPut(put.clone())) };
         let base = InternalRaftRequest::default;

@@ -1,6 +1,6 @@
-//! Users, roles and what they may do: part of the replicated state, in the buckets `auth`, `authUsers` and `authRoles`.
-//! The applier changes it (`change`), whoever answers a call asks it (`permit`). Tokens are the node's business: they
-//! are made from what an apply reports, and live in memory.
+//! Users, roles and permissions, stored in the buckets `auth`, `authUsers` and `authRoles`. The
+//! applier modifies them (`change`), and request handlers query them (`permit`). Tokens are not
+//! replicated: each node keeps them in memory, driven by [`AuthEvent`].
 
 mod change;
 mod password;
@@ -22,50 +22,48 @@ pub use self::password::{Password, hash as hash_password};
 use self::ranges::KeyRanges;
 use crate::error::{ApiError, StateError};
 
-/// The user, and the role, that may do everything.
+/// The name of the superuser and of its role.
 const ROOT: &str = "root";
 
-/// Shared with whoever answers calls. Written by the applier only.
+/// The auth store. Written only by the applier, and shared with request handlers.
 #[derive(Debug, Default)]
 pub struct Auth {
     store: RwLock<Store>,
 }
 
-/// Who asks, as a token, a certificate or an entry's header says.
+/// The caller's identity, from a token, a certificate or an entry's header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// User name.
     pub user: String,
-    /// Revision of the auth store at which that was found out.
+    /// The auth revision at which the caller was authenticated.
     pub revision: u64,
 }
 
 impl Identity {
-    /// The member itself, for requests of its own accord (leases that ended).
+    /// Returns the identity for a member's own requests, such as revoking expired leases.
     #[must_use]
     pub fn of_member(revision: u64) -> Self {
         Self { user: ROOT.to_owned(), revision }
     }
 }
 
-/// What the node has to do about tokens after an apply, on every member.
+/// A change that requires every member to update its tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthEvent {
-    /// Auth was turned on.
+    /// Authentication was enabled.
     Enabled,
-    /// Auth was turned off: all tokens end.
+    /// Authentication was disabled, which invalidates all tokens.
     Disabled,
-    /// A user was deleted or has another password: its tokens end.
+    /// This user was deleted or changed its password, which invalidates its tokens.
     UserChanged(String),
-    /// A user's password was right: its simple token is `PREFIX.INDEX`.
+    /// A user logged in. Its simple token is `PREFIX.INDEX`.
     Authenticated {
-        /// User name.
         user: String,
         /// The random part.
         prefix: String,
         /// Index of the entry.
         index: u64,
-        /// The auth revision then.
+        /// The auth revision at the login.
         revision: u64,
     },
 }
@@ -73,15 +71,15 @@ pub enum AuthEvent {
 #[derive(Debug, Default)]
 struct Store {
     enabled: bool,
-    /// Counts changes of users and roles; 1 is a store without any.
+    /// Incremented by each change to users and roles. A new store is at 1.
     revision: u64,
     users: BTreeMap<String, authpb::User>,
     roles: BTreeMap<String, authpb::Role>,
-    /// Of each user what its roles permit together. Looked up only, never walked.
+    /// Each user's combined permissions. Never iterated, so its order does not matter.
     permitted: HashMap<String, Permitted>,
 }
 
-/// What a user may do with keys.
+/// The keys that a user may read and write.
 #[derive(Debug, Default)]
 struct Permitted {
     everything: bool,
@@ -90,13 +88,13 @@ struct Permitted {
 }
 
 impl Auth {
-    /// Whether calls are checked.
+    /// Whether authentication is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.store.read().enabled
     }
 
-    /// Counts changes of users and roles.
+    /// Returns the auth revision, which each change to users and roles increments.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.store.read().revision
@@ -123,7 +121,7 @@ impl Auth {
         self.store.read().roles.keys().cloned().collect()
     }
 
-    /// What a role permits, by key.
+    /// Returns a role's permissions, ordered by key.
     ///
     /// # Errors
     /// `RoleNotFound`.
@@ -132,10 +130,11 @@ impl Auth {
         store.roles.get(role).map(|role| role.key_permission.clone()).ok_or(ApiError::RoleNotFound)
     }
 
-    /// What a login has to be checked against, with the auth revision. Checking takes long: not under any lock.
+    /// Returns a user's password hash and the auth revision. Verifying a password is slow, so the
+    /// caller does it outside the lock.
     ///
     /// # Errors
-    /// `AuthNotEnabled`, `AuthFailed` (no such user), or that the user has no password.
+    /// `AuthNotEnabled`, `AuthFailed` for an unknown user, or `Other` if the user has no password.
     pub fn password_of(&self, user: &str) -> Result<(Password, u64), ApiError> {
         let store = self.store.read();
         if !store.enabled {
@@ -148,7 +147,7 @@ impl Auth {
         Ok((Password::stored(user.password.clone()), store.revision))
     }
 
-    /// Reads the buckets anew. A store that no etcd has seen yet gets revision 1, as etcd gives it at its start.
+    /// Reloads the store from the backend. As in etcd, a new store gets revision 1.
     pub(crate) fn load(&self, backend: &Backend) -> Result<(), StateError> {
         let mut store = Store {
             enabled: rows::read_enabled(backend)?,
@@ -175,7 +174,7 @@ impl Store {
         rows::write_revision(self.revision, batch);
     }
 
-    /// Works out anew what a user's roles permit together.
+    /// Recomputes a user's combined permissions.
     fn unify(&mut self, name: &str) {
         let Some(user) = self.users.get(name) else {
             self.permitted.remove(name);
@@ -202,7 +201,7 @@ impl Store {
         self.permitted.insert(name.to_owned(), permitted);
     }
 
-    /// The same for all who have a role.
+    /// Recomputes the permissions of every user that has `role`.
     fn unify_with_role(&mut self, role: &str) {
         let holders =
             self.users.iter().filter(|(_, user)| user.roles.iter().any(|one| one == role));
@@ -219,13 +218,13 @@ fn has_no_password(user: &authpb::User) -> bool {
     user.options.as_ref().is_some_and(|options| options.no_password)
 }
 
-/// Not in etcd's table of client errors, hence without its prefix.
+/// This error is not in etcd's table of client errors, so it lacks the `etcdserver: ` prefix.
 fn no_password_user() -> ApiError {
     let text = "auth: authentication failed, password was given for no password user";
     ApiError::Other(text.to_owned())
 }
 
-/// Bytes of their own: a decoded request's keep its whole buffer.
+/// Copies the bytes, because a slice of a decoded request would keep its whole buffer alive.
 fn own(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

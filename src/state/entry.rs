@@ -1,4 +1,5 @@
-//! Tells the two formats of normal entries apart and decodes them. Facts: docs/etcd-behaviour.md, "The log's entries".
+//! Decodes normal log entries, which are in either the v2 or the v3 format. See
+//! docs/etcd-behaviour.md, "The log's entries".
 
 use base::Index;
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use wire::{etcdserverpb::InternalRaftRequest, raftpb::Entry};
 
 use crate::{error::StateError, v2};
 
-/// What a normal entry asks for.
+/// The request in a normal entry.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "one at a time, and nearly always of that variant")]
 pub(crate) enum Command {
@@ -20,7 +21,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Format and name, as etcd's metrics have them.
+    /// Returns the API version and operation name, as used in etcd's metrics.
     pub(crate) fn op(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Empty => None,
@@ -95,8 +96,8 @@ fn v2_request(payload: &Bytes, index: Index) -> Result<Command, StateError> {
     Ok(Command::V2(request))
 }
 
-/// Whether a payload is a v2 request: field 1 is the id, and field 2 is one of the method names. In
-/// an internal request field 2 is a whole message, which none of these names can be.
+/// Whether a payload is a v2 request: field 1 is the ID and field 2 is a method name. In an
+/// internal request, field 2 is a nested message, which none of these names can be.
 fn is_v2(payload: &[u8]) -> bool {
     let mut rest = payload;
     if rest.first() != Some(&0x08) {
@@ -111,7 +112,7 @@ fn is_v2(payload: &[u8]) -> bool {
     v2::METHODS.iter().any(|name| method == Some(name.as_bytes()))
 }
 
-/// The id under which the proposer waits for the outcome.
+/// Returns the ID under which the proposer waits for the result.
 pub(crate) fn request_id(request: &InternalRaftRequest) -> u64 {
     match (request.id, &request.header) {
         (0, Some(header)) => header.id,
@@ -119,7 +120,7 @@ pub(crate) fn request_id(request: &InternalRaftRequest) -> u64 {
     }
 }
 
-/// Requests whose only effect is an answer: skipped where nobody waits for it.
+/// Whether the request has no side effects, so that members without a waiting client can skip it.
 pub(crate) fn only_reads(request: &InternalRaftRequest) -> bool {
     request.range.is_some()
         || request.auth_status.is_some()

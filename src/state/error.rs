@@ -1,8 +1,9 @@
-//! What can go wrong: [`ApiError`], whose text and code etcd's clients match on, and [`StateError`], after which the node must stop.
+//! [`ApiError`] is returned to clients, which match on its text and code. [`StateError`] is fatal
+//! to the node.
 
 use base::Index;
 
-/// gRPC status codes, by number (this crate knows nothing of gRPC).
+/// gRPC status codes as numbers, because this crate does not depend on gRPC.
 mod code {
     pub(super) const CANCELED: i32 = 1;
     pub(super) const UNKNOWN: i32 = 2;
@@ -20,13 +21,14 @@ mod code {
 
 macro_rules! api_errors {
     ($($variant:ident, $code:ident, $text:literal;)*) => {
-        /// What a client is told. The text is API: Go clients map errors by it.
+        /// An error returned to a client. The text is part of the API, because Go clients match on
+        /// it.
         #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
         pub enum ApiError {
             $(#[doc = concat!("`etcdserver: ", $text, "`.")]
             #[error("etcdserver: {}", $text)]
             $variant,)*
-            /// Any other failure: code Unknown with the given text and no prefix, as Go answers.
+            /// Any other failure. As in Go, it has code Unknown and no prefix.
             #[error("{0}")]
             Other(String),
         }
@@ -73,7 +75,8 @@ api_errors! {
     LeaseNotFound, NOT_FOUND, "requested lease not found";
     PermissionDenied, PERMISSION_DENIED, "permission denied";
     NoSpace, RESOURCE_EXHAUSTED, "mvcc: database space exceeded";
-    // A Go server sends the two marked ones as Unknown: its table holds the client's error there.
+    // Go etcd sends the two marked errors as Unknown, because its table holds the client-side error
+    // for them.
     TooManyRequests, UNKNOWN, "too many requests"; // marked
     PeerUrlExists, FAILED_PRECONDITION, "Peer URLs already exists";
     AuthNotEnabled, FAILED_PRECONDITION, "authentication is not enabled";
@@ -119,42 +122,31 @@ api_errors! {
     InvalidAuthToken, UNAUTHENTICATED, "invalid auth token";
 }
 
-/// The replicated state cannot be carried on: the node must stop and a human must look.
+/// A fatal error in the replicated state. The node must stop, and an operator must intervene.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The backend failed; its handle is dead.
+    /// The backend has failed.
     #[error("access the backend")]
     Backend(#[from] backend::BackendError),
-    /// An entry that no version we know would write.
+    /// An entry that no known etcd version would write.
     #[error("entry {index} cannot be decoded: {reason}")]
-    Entry {
-        /// Where in the raft log.
-        index: Index,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Entry { index: Index, reason: String },
     /// A kind of entry that this build does not implement. Skipping it would fork the state.
     #[error("entry {index} is a {kind} request, which this build cannot apply")]
     Unsupported {
-        /// Where in the raft log.
         index: Index,
         /// The request's name.
         kind: &'static str,
     },
-    /// What is stored contradicts itself.
+    /// The stored state is inconsistent.
     #[error("the stored state is damaged: {0}")]
     Damaged(String),
     /// The v2 store of a `.snap` file cannot be read.
     #[error("the snapshot's v2 store cannot be read: {0}")]
     Snapshot(String),
-    /// An entry names a member that never existed (a Go member panics here).
+    /// An entry refers to a member that never existed. A Go member would panic.
     #[error("entry {index} changes member {member}, which is unknown")]
-    UnknownMember {
-        /// Where in the raft log.
-        index: Index,
-        /// Whom it names.
-        member: base::MemberId,
-    },
+    UnknownMember { index: Index, member: base::MemberId },
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! The key-value store: all revisions since the last compaction, after etcd's MVCC. Facts: docs/etcd-behaviour.md,
-//! "Keys and transactions", "The store's buckets".
+//! The MVCC key-value store, which holds all revisions since the last compaction. See
+//! docs/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
 //!
-//! One applier writes (see [`write`]); any number of readers read at the same time. A writing
-//! transaction changes the in-memory index at once but under a revision that readers do not look
-//! at yet; its rows go to the backend with the batch; only then is the revision published. So a
-//! reader sees whole transactions, and finds the row of everything it sees.
+//! One applier writes (see [`mod@write`]) while any number of readers read. A write updates the
+//! in-memory index at once, under a revision that readers cannot see yet. The revision is published
+//! only after its rows have gone to the backend. Readers therefore see only whole transactions, and
+//! find a row for every index entry that they see.
 
 mod chunk;
 mod compact;
@@ -43,14 +43,15 @@ pub(crate) use self::{
 };
 use crate::error::{ApiError, StateError};
 
-/// Compacted revision of a store that never was.
+/// The compacted revision of a store that has never been compacted.
 pub(crate) const NEVER_COMPACTED: i64 = -1;
-/// For reads that nobody cancels.
+/// The cancellation flag for reads that cannot be canceled.
 static NEVER_CANCELED: AtomicBool = AtomicBool::new(false);
-/// How often a read is started again because compaction or a snapshot took rows from under it.
+/// The maximum number of attempts for a read whose rows a compaction or snapshot removes
+/// concurrently.
 const READ_ATTEMPTS: usize = 32;
 
-/// Handle to the store, shared by all who read it. It outlives a replacement of the backend.
+/// The shared handle to the store. It stays valid when a snapshot replaces the backend.
 #[derive(Debug)]
 pub struct Kv {
     store: RwLock<Arc<Store>>,
@@ -64,20 +65,21 @@ pub(crate) struct Store {
     index: RwLock<Index>,
     /// Newest revision that readers may see.
     published: AtomicI64,
-    /// Revisions below this are gone.
+    /// Revisions below this can no longer be read.
     compacted: AtomicI64,
-    /// Rows below this may be gone. It follows `compacted` once watchers were given what they wait for.
+    /// Rows below this may have been deleted. It catches up with `compacted` once watchers have
+    /// received their events.
     removing: AtomicI64,
-    /// Held while rows are removed, and by hashes while they take their cut.
+    /// Held while rows are deleted, and while a hash takes its view.
     compaction: Mutex<Compaction>,
 }
 
-/// Why a read came to nothing.
+/// The reason why a read failed.
 #[derive(Debug)]
 pub(crate) enum ReadError {
     Api(ApiError),
     State(StateError),
-    /// Compaction overtook the read: start again.
+    /// A concurrent compaction removed the revision being read. Retry.
     Overtaken,
 }
 
@@ -93,22 +95,22 @@ impl From<backend::BackendError> for ReadError {
     }
 }
 
-/// A cut of the store, at which ranges and compares are evaluated.
+/// A consistent view of the store, against which ranges and compares are evaluated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct View<'a> {
     store: &'a Store,
     /// Rows of the applier's batch that the backend does not have yet, in revision order.
     pending: &'a [(Rev, Bytes)],
-    /// The current revision, as far as this view is concerned.
+    /// The view's current revision.
     revision: i64,
     compacted: i64,
-    /// True once whoever asked has left.
+    /// Set when the caller has canceled the request.
     canceled: &'a AtomicBool,
 }
 
 impl Store {
     fn view(&self) -> View<'_> {
-        // Compacted first: what is compacted later is noticed while reading.
+        // Load `compacted` first. A later compaction is detected during the read.
         let compacted = self.compacted.load(Ordering::Acquire);
         let revision = self.published.load(Ordering::Acquire);
         View { store: self, pending: &[], revision, compacted, canceled: &NEVER_CANCELED }
@@ -116,7 +118,7 @@ impl Store {
 }
 
 impl View<'_> {
-    /// The row of `rev`, which the index showed for a read at revision `at`.
+    /// Returns the row of `rev`, which the index gave for a read at revision `at`.
     fn row(&self, rev: Rev, at: i64) -> Result<Bytes, ReadError> {
         if let Ok(position) = self.pending.binary_search_by_key(&rev, |(rev, _)| *rev) {
             return Ok(self.pending[position].1.clone());
@@ -161,7 +163,8 @@ impl Kv {
         self.store.read().published.load(Ordering::Acquire)
     }
 
-    /// The compacted revision, which is still readable; -1 if there never was a compaction.
+    /// Returns the compacted revision, which is still readable, or -1 if there has been no
+    /// compaction.
     #[must_use]
     pub fn compacted(&self) -> i64 {
         self.store.read().compacted.load(Ordering::Acquire)
@@ -175,10 +178,10 @@ impl Kv {
         self.range_unless(&NEVER_CANCELED, request)
     }
 
-    /// [`Kv::range`], which ends early once `canceled` is true.
+    /// Like [`Kv::range`], but stops early once `canceled` is set.
     ///
     /// # Errors
-    /// As there; `RequestCanceled`.
+    /// As [`Kv::range`], or `RequestCanceled`.
     pub fn range_unless(
         &self,
         canceled: &AtomicBool,
@@ -188,10 +191,11 @@ impl Kv {
         self.read(&mut |view| View { canceled, ..*view }.range(request))
     }
 
-    /// Evaluates a transaction for which [`crate::validate::txn_is_read_only`] holds; ends early once `canceled` is true.
+    /// Evaluates a transaction that satisfies [`crate::validate::txn_is_read_only`]. Stops early
+    /// once `canceled` is set.
     ///
     /// # Errors
-    /// As [`Kv::range_unless`]; `Other` if there is a write in it, too.
+    /// As [`Kv::range_unless`], or `Other` if the transaction contains a write.
     pub fn txn_read_only(
         &self,
         canceled: &AtomicBool,
@@ -202,19 +206,19 @@ impl Kv {
         Ok(response)
     }
 
-    /// How many keys a range will look at, about. Costs little.
+    /// Cheaply estimates how many keys a range will visit.
     #[must_use]
     pub fn range_width(&self, request: &RangeRequest) -> usize {
         self.store().view().range_width(request)
     }
 
-    /// The same for all ranges and compares of a transaction.
+    /// Cheaply estimates how many keys a transaction's ranges and compares will visit.
     #[must_use]
     pub fn txn_width(&self, request: &TxnRequest) -> usize {
         self.store().view().txn_width(request)
     }
 
-    /// What was executed since the process started.
+    /// Returns the operation counts since the process started.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.tally.counts(self.store().index.read().living())
@@ -230,7 +234,7 @@ impl Kv {
                 Ok(answer) => return Ok(answer),
                 Err(ReadError::Api(error)) => return Err(error),
                 Err(ReadError::Overtaken) => {}
-                // A closed backend is no failure if another took its place meanwhile.
+                // A snapshot replaced the backend during the read, so retry.
                 Err(ReadError::State(_)) if !Arc::ptr_eq(&store, &self.store()) => {}
                 Err(ReadError::State(error)) => {
                     return Err(ApiError::Other(base::ErrorChain(&error).to_string()));

@@ -1,6 +1,6 @@
-//! Leases: which exist, with what time to live, and which keys hang on them. Written by the applier only.
+//! Leases, with their TTLs and attached keys. Written only by the applier.
 //!
-//! There is no clock here: expiry is the leader's business and arrives as a revoke entry.
+//! This module has no clock. The leader detects expiry and proposes a revoke entry.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -16,10 +16,10 @@ use wire::leasepb;
 
 use crate::error::{ApiError, StateError};
 
-/// Largest time to live that can be asked for, in seconds.
+/// The largest TTL that can be requested, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Shared with whoever answers lease requests.
+/// The set of leases, shared with the handlers of lease requests.
 #[derive(Debug, Default)]
 pub struct Lessor {
     inner: RwLock<Leases>,
@@ -28,7 +28,7 @@ pub struct Lessor {
 #[derive(Debug, Default)]
 struct Leases {
     leases: BTreeMap<i64, Lease>,
-    /// Looked up only, never walked: its order does not matter.
+    /// Maps each key to its lease. Never iterated, so its order does not matter.
     by_key: HashMap<Arc<[u8]>, i64>,
 }
 
@@ -38,7 +38,7 @@ struct Lease {
     keys: BTreeSet<Arc<[u8]>>,
 }
 
-/// What was granted, in seconds.
+/// A lease's granted and remaining TTL, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeaseTerms {
     /// Time to live after each renewal.
@@ -47,29 +47,22 @@ pub struct LeaseTerms {
     pub remaining_ttl: i64,
 }
 
-/// What an entry did to a lease.
+/// The effect of an entry on a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// It was granted with this time to live, in seconds.
+    /// The lease was granted.
     Granted {
-        /// Which lease.
         id: i64,
         /// In seconds.
         ttl: i64,
     },
-    /// It ended, and its keys were deleted.
-    Revoked {
-        /// Which lease.
-        id: i64,
-    },
-    /// The time it has left was noted.
-    Checkpointed {
-        /// Which lease.
-        id: i64,
-    },
+    /// The lease was revoked and its keys deleted.
+    Revoked { id: i64 },
+    /// The lease's remaining TTL was recorded.
+    Checkpointed { id: i64 },
 }
 
-/// How leases are granted; the same on all members, or their states part.
+/// Lease settings. They must be equal on all members, or their states diverge.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseOptions {
     /// Smaller requests are raised to this: 1.5 election timeouts, rounded up to seconds.
@@ -79,7 +72,8 @@ pub struct LeaseOptions {
 }
 
 impl LeaseTerms {
-    /// The time that it has when nobody knows when it was renewed last, in seconds.
+    /// Returns the seconds to allow when the last renewal is unknown: the checkpointed time, or
+    /// else the full TTL.
     #[must_use]
     pub const fn left(&self) -> i64 {
         if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl }
@@ -105,7 +99,7 @@ impl Lessor {
         self.inner.read().leases.iter().map(|(id, lease)| (*id, lease.terms)).collect()
     }
 
-    /// The keys that a lease's end will delete, in order.
+    /// Returns the keys attached to a lease, in order.
     #[must_use]
     pub fn keys(&self, id: i64) -> Vec<Bytes> {
         let inner = self.inner.read();
@@ -113,13 +107,13 @@ impl Lessor {
         keys.into_iter().flatten().map(|key| Bytes::copy_from_slice(key)).collect()
     }
 
-    /// The lease that a key hangs on; zero is none.
+    /// Returns the ID of the lease that `key` is attached to, or zero.
     #[must_use]
     pub fn of_key(&self, key: &[u8]) -> i64 {
         self.inner.read().by_key.get(key).copied().unwrap_or(0)
     }
 
-    /// Reads the bucket anew. Keys are attached afterwards, as the key space is loaded.
+    /// Reloads the leases from the backend. Keys are attached later, while the key space is loaded.
     pub(crate) fn load(&self, backend: &Backend) -> Result<(), StateError> {
         let mut leases = BTreeMap::new();
         let mut damaged = None;
@@ -164,7 +158,8 @@ impl Lessor {
         Ok(terms)
     }
 
-    /// Notes how much time a lease has left; unknown leases stop the walk as in etcd.
+    /// Records a lease's remaining TTL. As in etcd, an unknown lease is an error that aborts the
+    /// remaining checkpoints.
     pub(crate) fn checkpoint(
         &self,
         id: i64,
@@ -181,13 +176,13 @@ impl Lessor {
         Ok(())
     }
 
-    /// Forgets a lease. Its keys must have been deleted before, which detaches them.
+    /// Removes a lease. Its keys must already be deleted, which detaches them.
     pub(crate) fn remove(&self, id: i64, batch: &mut WriteBatch) {
         self.inner.write().leases.remove(&id);
         batch.delete(Bucket::Lease, row_key(id));
     }
 
-    /// Hangs a key on a lease, or on none (zero), instead of what it hung on before.
+    /// Attaches a key to lease `id`, detaching it from any other. Zero only detaches it.
     pub(crate) fn bind(&self, key: &[u8], id: i64) {
         if id == 0 && self.inner.read().by_key.is_empty() {
             return;
@@ -199,7 +194,7 @@ impl Lessor {
         {
             lease.keys.remove(key);
         }
-        // A lease that is missing was revoked behind a restored store's back: etcd only logs it.
+        // A restored store may refer to a lease that no longer exists. etcd only logs this.
         if let Some(lease) = leases.get_mut(&id) {
             let key: Arc<[u8]> = Arc::from(key);
             lease.keys.insert(Arc::clone(&key));
@@ -244,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_hangs_on_its_latest_lease_only() {
+    fn a_key_is_attached_only_to_its_latest_lease() {
         let (lessor, _batch) = granted(&[1, 2]);
         lessor.bind(b"k", 1);
         lessor.bind(b"j", 1);

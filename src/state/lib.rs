@@ -1,8 +1,12 @@
-//! The replicated state machine: the same log gives the same state on every member, Go's included.
+//! The replicated state machine. The same log produces the same state on every member, including Go
+//! etcd members.
 //!
-//! The apply thread owns the [`Machine`] and feeds it committed entries; [`Kv`], [`Membership`],
-//! [`Alarms`] and [`Lessor`] are shared with whoever answers reads. No clock, no randomness, no
-//! asynchronous runtime, no order taken from a hash map.
+//! The node's apply thread owns the [`Machine`] and feeds it committed entries. [`Kv`],
+//! [`Membership`], [`Alarms`], [`Lessor`] and [`Auth`] are shared with the threads that serve
+//! reads. [`validate`] checks requests before they are proposed.
+//!
+//! The crate starts no threads or tasks. To stay deterministic it uses no clock, no randomness and
+//! no hash map iteration order.
 
 mod alarm;
 mod auth;

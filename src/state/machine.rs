@@ -1,5 +1,5 @@
-//! The state machine as the apply thread sees it: opened over a backend, fed with committed entries,
-//! asked for snapshots. Reads go to the shared parts, not through here.
+//! The apply thread's interface to the state machine: opening it, applying committed entries and
+//! taking snapshots. Reads use the shared components directly.
 
 mod apply;
 mod auth;
@@ -30,38 +30,32 @@ use crate::{
     v2::{self, V2Error},
 };
 
-/// Meta row: index of the last entry that the backend has seen.
+/// The meta row that holds the index of the last entry applied to the backend.
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// Meta row: that entry's term.
 const TERM: &[u8] = b"term";
 
-/// What the machine is told of its surroundings.
+/// The state machine's settings.
 #[derive(Debug, Clone)]
 pub struct MachineOptions {
     /// This member, for response headers.
     pub member: MemberId,
     /// The cluster, for response headers.
     pub cluster: ClusterId,
-    /// `--quota-backend-bytes`: zero means the default, a negative number none.
+    /// `--quota-backend-bytes`: zero means the default, and a negative value disables the quota.
     pub quota_bytes: i64,
-    /// How leases are granted.
     pub leases: LeaseOptions,
-    /// `--bcrypt-cost`, for passwords that etcd 3.4 left in the log.
+    /// `--bcrypt-cost`, for plain-text passwords in entries from etcd 3.4.
     pub bcrypt_cost: u32,
 }
 
-/// The state, with everything that changes it.
+/// The replicated state and the logic that applies entries to it.
 #[derive(Debug)]
 pub struct Machine {
-    /// The key space.
     pub kv: Arc<Kv>,
-    /// The members.
     pub membership: Arc<Membership>,
-    /// The alarms.
     pub alarms: Arc<Alarms>,
-    /// The leases.
     pub lessor: Arc<Lessor>,
-    /// Users and roles.
     pub auth: Arc<Auth>,
     options: MachineOptions,
     quota: Quota,
@@ -70,14 +64,14 @@ pub struct Machine {
     v2: v2::Store,
     /// The membership as of the last applied entry.
     roster: Roster,
-    /// What the backend's buckets said when it was opened.
+    /// The membership in the backend's buckets when it was opened.
     stored_roster: Roster,
     /// Last entry whose effect is in the backend or in the batch.
     consistent: Index,
     term: Term,
     /// Last entry applied since the machine was opened.
     applied: Index,
-    /// What the entry that is being applied has done to leases.
+    /// The lease changes of the entry being applied.
     lease_changes: Vec<LeaseChange>,
     /// Whether the consistent index has to be written.
     moved: bool,
@@ -85,28 +79,30 @@ pub struct Machine {
     size_bytes: u64,
 }
 
-/// Tells whether somebody on this member waits for the outcome of the request with that id. If not,
-/// no answer is made.
+/// Returns whether a client on this member is waiting for the request with the given ID. If not,
+/// building the response is skipped.
 pub type Interest<'a> = &'a dyn Fn(u64) -> bool;
 
-/// What became of an entry. It may be told to the client once [`Machine::finish_batch`] returned.
+/// The result of applying an entry. Send it to the client only after [`Machine::finish_batch`] has
+/// returned.
 #[derive(Debug)]
 pub struct Applied {
     /// The id under which the proposer waits; zero if there is none.
     pub request_id: u64,
-    /// Format and name of the request, as etcd's metrics have them: `v3` and `Put`; none for an empty entry.
+    /// The API version and operation name for metrics, such as `v3` and `Put`; `None` for an empty
+    /// entry.
     pub op: Option<(&'static str, &'static str)>,
-    /// The answer.
     pub response: Result<Response, ApiError>,
-    /// The alarm that this member should propose for itself before the client is told.
+    /// An alarm that this member should propose before it responds to the client.
     pub raise_alarm: Option<AlarmType>,
-    /// Whether a compaction was ordered: [`Kv::compact_step`] has work.
+    /// Whether a compaction was scheduled, so that [`Kv::compact_step`] has work.
     pub compaction: bool,
-    /// What it did to leases, whatever the answer says: the member that leads counts their time.
+    /// The changes to leases, even if `response` is an error. The leader uses them to track expiry.
     pub leases: Vec<LeaseChange>,
 }
 
-/// The answer to a logged request. Headers have cluster, member and revision; the term is the caller's to fill.
+/// The response to a logged request. Headers have the cluster, member and revision; the caller
+/// fills in the term.
 #[derive(Debug)]
 pub enum Response {
     None,
@@ -119,7 +115,7 @@ pub enum Response {
     LeaseRevoke(LeaseRevokeResponse),
     LeaseCheckpoint(LeaseCheckpointResponse),
     Alarm(AlarmResponse),
-    /// A request about users, roles or auth itself. The event is for the node, on every member.
+    /// The response to an auth request. Every member must handle the event.
     Auth {
         header: ResponseHeader,
         event: Option<AuthEvent>,
@@ -128,13 +124,13 @@ pub enum Response {
     Version(String),
     /// A member published its attributes.
     Attributes(MemberId),
-    /// A downgrade was begun (its target) or ended.
+    /// A downgrade to this version was started, or canceled if `None`.
     Downgrade(Option<String>),
     /// An API v2 request; SYNC has no event.
     V2(Result<Option<Box<v2::Event>>, V2Error>),
 }
 
-/// What a backend held when it was opened.
+/// The state read from a backend when it is opened.
 struct Opened {
     store: Arc<Store>,
     roster: Roster,
@@ -177,11 +173,11 @@ fn meta_number(backend: &Backend, name: &'static [u8]) -> Result<u64, StateError
 }
 
 impl Machine {
-    /// Reads all state that the backend holds. What only snapshot and log hold (the v2 store, and
-    /// with it the membership) comes with [`Machine::restore`] and the entries after it.
+    /// Loads the state from the backend. The v2 store, which holds the authoritative membership,
+    /// comes from [`Machine::restore`] and the entries after it.
     ///
     /// # Errors
-    /// The backend's, or `Damaged`.
+    /// A backend error, or `Damaged`.
     pub fn open(backend: Backend, options: MachineOptions) -> Result<Self, StateError> {
         let (lessor, alarms, auth) = (Lessor::default(), Alarms::default(), Auth::default());
         let opened = Opened::read(&backend, &lessor, &alarms, &auth)?;
@@ -209,19 +205,20 @@ impl Machine {
         })
     }
 
-    /// The last entry whose effect is in a backend. Unlike [`Machine::open`], this reads no keys.
+    /// Returns the index of the last entry applied to `backend`. Unlike [`Machine::open`], this
+    /// reads no keys.
     ///
     /// # Errors
-    /// The backend's, or `Damaged`.
+    /// A backend error, or `Damaged`.
     pub fn stored_index(backend: &Backend) -> Result<Index, StateError> {
         meta_number(backend, CONSISTENT_INDEX).map(Index::new)
     }
 
-    /// Goes over to another backend, which a leader's snapshot brought. [`Machine::restore`] must
-    /// follow. The shared parts stay the same objects; readers see the new content at once.
+    /// Switches to the backend from a leader's snapshot. [`Machine::restore`] must follow. Existing
+    /// handles to the shared components see the new content at once.
     ///
     /// # Errors
-    /// The backend's, or `Damaged`; the machine must then not be used any more.
+    /// A backend error, or `Damaged`. The machine is then unusable.
     pub fn reopen(&mut self, backend: Backend) -> Result<(), StateError> {
         let opened = Opened::read(&backend, &self.lessor, &self.alarms, &self.auth)?;
         self.kv.replace(Arc::clone(&opened.store));
@@ -236,7 +233,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes over the v2 store of a `.snap` file or of a leader's snapshot: its JSON.
+    /// Loads the v2 store from the JSON in a `.snap` file or a leader's snapshot.
     ///
     /// # Errors
     /// `Snapshot`, or `Damaged` if the membership in it cannot be read.
@@ -256,7 +253,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Index of the last entry that the backend has seen (flushed or not): later ones must be applied.
+    /// Returns the index of the last entry applied to the backend, flushed or not.
     #[must_use]
     pub fn consistent_index(&self) -> Index {
         self.consistent
@@ -271,26 +268,27 @@ impl Machine {
     /// Checks a configuration change against the membership as of the last applied entry.
     ///
     /// # Errors
-    /// What the client is told, as etcd says it.
+    /// Returns etcd's error for the client.
     pub fn validate_conf_change(&self, change: &ConfChange) -> Result<(), ApiError> {
         membership::check(&self.roster, change).map(drop)
     }
 
-    /// Counts an entry as applied without carrying it out: for a copy of the state that is to have other members.
+    /// Marks an entry as applied without executing it. Used to build a copy of the state with
+    /// different members.
     ///
     /// # Errors
-    /// `Entry` if it comes after a later one.
+    /// `Entry` if the entry is out of order.
     pub fn pass_over(&mut self, entry: &Entry) -> Result<(), StateError> {
         self.begin(entry)?;
         self.end(entry, false);
         Ok(())
     }
 
-    /// Writes what was applied since the last call, with the consistent index, in one batch; then
-    /// readers see it.
+    /// Writes all changes since the last call and the consistent index in one batch, then makes
+    /// them visible to readers.
     ///
     /// # Errors
-    /// The backend's: the node must stop.
+    /// A backend error, after which the node must stop.
     pub fn finish_batch(&mut self) -> Result<(), StateError> {
         if self.moved {
             let index = self.consistent.get().to_be_bytes();
@@ -313,7 +311,7 @@ impl Machine {
         self.v2.save()
     }
 
-    /// Entries come in order. True if the backend has not seen this one.
+    /// Checks that `entry` is in order. Returns true if it has not been applied to the backend yet.
     fn begin(&mut self, entry: &Entry) -> Result<bool, StateError> {
         let index = Index::new(entry.index);
         if index <= self.applied {
@@ -323,10 +321,11 @@ impl Machine {
         Ok(index > self.consistent)
     }
 
-    /// Notes that an entry was applied.
+    /// Records that an entry was applied, and publishes the membership if needed.
     fn end(&mut self, entry: &Entry, membership_changed: bool) {
         let index = Index::new(entry.index);
-        // Up to here readers saw the backend's membership, which is newer than that of old entries.
+        // During replay, readers saw the backend's membership, which is newer than that of old
+        // entries.
         let caught_up = self.applied < self.consistent && index >= self.consistent;
         self.applied = index;
         if index > self.consistent {

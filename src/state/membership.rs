@@ -1,8 +1,8 @@
-//! Who belongs to the cluster, and the cluster version. Changed by the applier only, read by everyone.
+//! The cluster's members and version. Written only by the applier, and shared with all readers.
 //!
-//! The truth is the v2 store, rebuilt from `.snap` and log at start; the backend's buckets are kept
-//! as etcd 3.5 keeps them. While old entries are replayed, readers go on seeing what the backend
-//! knew: that is newer.
+//! The v2 store is authoritative, and is rebuilt from the `.snap` file and the log at startup. The
+//! backend's buckets are maintained as in etcd 3.5. While old entries are replayed, readers see the
+//! backend's newer membership.
 
 mod change;
 mod member;
@@ -24,7 +24,7 @@ pub(crate) use self::{
     roster::Roster,
 };
 
-/// Most learners that a cluster may have at a time.
+/// The maximum number of learners in a cluster.
 pub const LEARNERS_MAX: usize = 1;
 
 /// The membership as readers see it.
@@ -48,7 +48,6 @@ impl Membership {
         self.current().members.values().cloned().collect()
     }
 
-    /// One member.
     #[must_use]
     pub fn member(&self, id: MemberId) -> Option<Member> {
         self.current.read().members.get(&id).cloned()
@@ -79,13 +78,14 @@ impl Membership {
         current.members.values().filter(|member| !member.is_learner).cloned().collect()
     }
 
-    /// The version that all members can do, such as `3.5.0`; none before the first leader set it.
+    /// Returns the version that all members support, such as `3.5.0`. `None` until the first leader
+    /// sets it.
     #[must_use]
     pub fn cluster_version(&self) -> Option<String> {
         self.current.read().version.clone()
     }
 
-    /// The version to which a downgrade is under way.
+    /// Returns the target version of a downgrade in progress.
     #[must_use]
     pub fn downgrade_target(&self) -> Option<String> {
         self.current.read().downgrade.clone()

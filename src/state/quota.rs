@@ -1,12 +1,12 @@
-//! The space quota: what a request costs, and whether the backend still has room. Facts: docs/etcd-behaviour.md, "Keys
-//! and transactions".
+//! The space quota: the cost of each request, and whether it fits in the backend. See
+//! docs/etcd-behaviour.md, "Keys and transactions".
 
 use base::limits::QUOTA_BACKEND_BYTES_DEFAULT;
 use wire::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
 
-/// What a key costs beside its own bytes.
+/// The cost of a key in addition to its own bytes.
 const KEY_OVERHEAD_BYTES: i64 = 256;
-/// What a lease costs.
+/// The cost of a lease.
 const LEASE_BYTES: i64 = 64;
 
 /// Upper bound of the backend's size.
@@ -16,7 +16,8 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// From `--quota-backend-bytes`: zero means the default, a negative number switches it off.
+    /// Interprets `--quota-backend-bytes`: zero means the default, and a negative value disables
+    /// the quota.
     #[must_use]
     pub fn new(bytes: i64) -> Self {
         let bytes_max = match bytes {
@@ -36,7 +37,7 @@ impl Quota {
     }
 }
 
-/// Cost of a logged request in bytes; zero for what frees space or leaves it alone.
+/// Returns the cost of a logged request in bytes; zero if it adds no data.
 #[must_use]
 pub fn cost(request: &InternalRaftRequest) -> i64 {
     if let Some(put) = &request.put {
@@ -56,7 +57,8 @@ pub fn cost_put(request: &PutRequest) -> i64 {
     KEY_OVERHEAD_BYTES.saturating_add(length(&request.key)).saturating_add(length(&request.value))
 }
 
-/// Cost of a transaction in bytes: its dearer branch. Nested transactions are not counted, as in etcd.
+/// Returns the cost of a transaction's more expensive branch. As in etcd, nested transactions are
+/// not counted.
 #[must_use]
 pub fn cost_txn(request: &TxnRequest) -> i64 {
     branch(&request.success).max(branch(&request.failure))
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_costs_its_dearer_branch_without_nested_ones() {
+    fn a_transaction_costs_its_larger_branch_without_nested_ones() {
         let nested = TxnRequest {
             success: vec![op(request_op::Request::RequestPut(put("kk", "v")))],
             ..Default::default()

@@ -1,5 +1,5 @@
-//! What a backup's store has to forget before it is the beginning of another cluster: who the members were, and how far
-//! the old log went. Keys, leases, users and alarms stay. Facts: docs/etcd-behaviour.md, "Hashes and snapshots", and
+//! Prepares a backup's store to start a new cluster, by removing the old members and log position.
+//! Keys, leases, users and alarms are kept. See docs/etcd-behaviour.md, "Hashes and snapshots", and
 //! etcdutl 3.6.
 
 use std::ops::{Bound, ControlFlow};
@@ -11,16 +11,17 @@ use crate::{
     kv::{FINISHED_COMPACTION, Rev, SCHEDULED_COMPACTION, stored_revision},
 };
 
-/// Rows that belong to a log and to a configuration.
+/// The meta rows that describe the old log and raft configuration.
 const OF_THE_LOG: [&str; 3] = ["consistent_index", "term", "confState"];
-/// Rows that belong to the members.
+/// The buckets that describe the old members.
 const OF_THE_MEMBERS: [Bucket; 2] = [Bucket::Members, Bucket::MembersRemoved];
 
-/// Makes a store the beginning of another cluster. With `bump` its revision goes up by so much, and everything up to there
-/// counts as compacted: clients that watched the old cluster are told so, and no revision ever goes back.
+/// Prepares a store to start a new cluster. `bump` raises the revision by that amount and marks
+/// everything before it as compacted. Watchers of the old cluster then get a compaction error, and
+/// revisions never decrease.
 ///
 /// # Errors
-/// The store's; `Damaged` if a revision cannot be read, or the bump leaves no room.
+/// A backend error, or `Damaged` if a revision cannot be read or the bump overflows.
 pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
     let mut batch = WriteBatch::default();
     for name in OF_THE_LOG {
@@ -37,7 +38,8 @@ pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
         let bumped = i64::try_from(bump).ok().and_then(|bump| latest.checked_add(bump));
         let too_much = || StateError::Damaged(format!("revision {latest} cannot go up by {bump}"));
         let rev = Rev::new(bumped.filter(|rev| *rev < i64::MAX).ok_or_else(too_much)?, 0);
-        // An empty row, as etcdutl leaves: whoever reads the newest revision off the rows finds it.
+        // Write an empty row, as etcdutl does, because the current revision is read from the last
+        // row.
         batch.put(Bucket::Key, rev.encode().to_vec(), Vec::new());
         batch.put(Bucket::Meta, SCHEDULED_COMPACTION, rev.encode().to_vec());
     }
@@ -46,7 +48,7 @@ pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
     Ok(())
 }
 
-/// The newest revision of the key space: of its last row, or the last that was compacted.
+/// Returns the current revision: that of the last row or the last compaction, whichever is higher.
 fn latest(backend: &Backend) -> Result<i64, StateError> {
     // The backend scans only forwards. Bisection takes at most 63 seeks instead of a pass over all rows.
     let (mut latest, mut most) = (1, i64::MAX);

@@ -1,6 +1,6 @@
-//! The v2 store: a tree of files, in which etcd 3.4 and 3.5 keep membership and cluster version, and
-//! whose JSON is the content of their `.snap` files. Driven by the log only; no clock. Facts: docs/etcd-behaviour.md,
-//! "The log's entries", "Files".
+//! The v2 store: a tree of files in which etcd 3.4 and 3.5 keep the membership and the cluster
+//! version. Its JSON is the content of `.snap` files. It is driven only by the log and has no
+//! clock. See docs/etcd-behaviour.md, "The log's entries" and "Files".
 
 mod event;
 mod node;
@@ -21,10 +21,9 @@ use self::{
     tree::event,
 };
 
-/// Folders that always exist and cannot be changed themselves.
+/// Directories that always exist and cannot themselves be modified.
 const READ_ONLY: [&str; 3] = ["/", "/0", "/1"];
 
-/// The store.
 #[derive(Debug)]
 pub(crate) struct Store {
     root: Node,
@@ -32,11 +31,11 @@ pub(crate) struct Store {
     index: u64,
     history: History,
     stats: Stats,
-    /// When each expiring node does, earliest first.
+    /// The expiry time and path of each expiring node, earliest first.
     expiries: BTreeSet<(i64, String)>,
 }
 
-/// What became of the requests so far; part of the snapshot.
+/// Counts of successful and failed operations. Part of the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Stats {
@@ -58,15 +57,15 @@ pub(crate) struct Stats {
     pub(crate) watchers: u64,
 }
 
-/// Why a v2 operation was refused: API v2's error body.
+/// A rejected v2 operation, in the form of API v2's error body.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message} ({cause}) [{index}]")]
 pub struct V2Error {
-    /// API v2's number.
+    /// The API v2 error code.
     pub code: u16,
-    /// API v2's text for it.
+    /// The API v2 message for the code.
     pub message: &'static str,
-    /// Mostly the path.
+    /// Usually the path.
     pub cause: String,
     /// The store's index.
     pub index: u64,
@@ -77,18 +76,19 @@ pub struct V2Error {
 pub(crate) struct Ttl {
     /// Nanoseconds since 1970.
     pub(crate) expires: Option<i64>,
-    /// Keep the value, tell no watcher.
+    /// Only renew the TTL: keep the value and do not notify watchers.
     pub(crate) refresh: bool,
 }
 
-/// What a file must be for a compare-and-… to happen. Empty and zero compare with nothing.
+/// The precondition of a compare-and-swap or compare-and-delete. An empty value or zero index is
+/// not compared.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Previous<'a> {
     pub(crate) value: &'a str,
     pub(crate) index: u64,
 }
 
-/// How much may be removed.
+/// The kinds of node that a deletion may remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Removal {
     File,
@@ -96,7 +96,7 @@ pub(crate) enum Removal {
     Tree,
 }
 
-/// What to create.
+/// The parameters of a node to create.
 struct Creation<'a> {
     action: Action,
     content: Option<&'a str>,
@@ -113,7 +113,7 @@ const ROOT: (u16, &str) = (107, "Root is read only");
 const NOT_EMPTY: (u16, &str) = (108, "Directory not empty");
 
 impl Default for Store {
-    /// As etcd makes it: the two name spaces exist.
+    /// Creates a store with etcd's two namespaces, `/0` and `/1`.
     fn default() -> Self {
         let mut root = Node::folder(0);
         if let Some(children) = root.children_mut() {
@@ -144,14 +144,14 @@ impl Store {
         }
     }
 
-    /// Names in a folder, sorted; empty if there is none.
+    /// Returns the sorted names in a directory, or none if it does not exist.
     pub(crate) fn list(&self, path: &str) -> Vec<&str> {
         let node = self.find(&clean(path)).ok();
         let children = node.and_then(Node::children);
         children.into_iter().flatten().map(|(name, _)| name.as_str()).collect()
     }
 
-    /// Reads a node and what is in it.
+    /// Reads a node and its children.
     pub(crate) fn get(&mut self, path: &str, recursive: bool) -> Result<Event, V2Error> {
         let path = clean(path);
         let found = self.find(&path).map(|node| node.view_with_children(&path, recursive));
@@ -160,7 +160,7 @@ impl Store {
         found.map(|node| Event { store_index: index, ..event(Action::Get, node) })
     }
 
-    /// Makes a file (`value`) or a folder (none); folders on the way are made too.
+    /// Creates a file, or a directory if `value` is `None`, along with any missing parents.
     pub(crate) fn create(
         &mut self,
         path: &str,
@@ -173,7 +173,7 @@ impl Store {
         result.inspect(|event| self.history.push(event.clone()))
     }
 
-    /// As [`Store::create`], under a name that is the next index: an in-order queue.
+    /// Like [`Store::create`], but names the node after the next index, forming an ordered queue.
     pub(crate) fn create_in_order(
         &mut self,
         folder: &str,
@@ -184,7 +184,7 @@ impl Store {
         self.create(&join(folder, &name), value, expires)
     }
 
-    /// Makes or replaces a file, or makes a folder.
+    /// Creates or replaces a file, or creates a directory.
     pub(crate) fn set(
         &mut self,
         path: &str,
@@ -219,7 +219,7 @@ impl Store {
         Ok(event)
     }
 
-    /// Changes a file in place. Folders cannot be updated (in etcd, too, since 3.3).
+    /// Updates a file in place. As in etcd since 3.3, directories cannot be updated.
     pub(crate) fn update(&mut self, path: &str, value: &str, ttl: Ttl) -> Result<Event, V2Error> {
         let path = clean(path);
         let result = self.change(Action::Update, &path, value, ttl);
@@ -227,7 +227,7 @@ impl Store {
         result
     }
 
-    /// Changes a file in place if it is as expected.
+    /// Updates a file in place if it matches `previous`.
     pub(crate) fn compare_and_swap(
         &mut self,
         path: &str,
@@ -246,7 +246,7 @@ impl Store {
         result
     }
 
-    /// Removes a node, if it is no more than `removal` allows.
+    /// Removes a node, if `removal` allows its kind.
     pub(crate) fn delete(&mut self, path: &str, removal: Removal) -> Result<Event, V2Error> {
         let path = clean(path);
         let result = self
@@ -257,7 +257,7 @@ impl Store {
         result
     }
 
-    /// Removes a file if it is as expected.
+    /// Removes a file if it matches `previous`.
     pub(crate) fn compare_and_delete(
         &mut self,
         path: &str,
@@ -273,7 +273,7 @@ impl Store {
         result
     }
 
-    /// Removes what expired up to `cutoff` (nanoseconds since 1970), each with an event of its own.
+    /// Removes the nodes that expire by `cutoff` (nanoseconds since 1970), with one event each.
     pub(crate) fn expire(&mut self, cutoff: i64) {
         while let Some((expires, path)) = self.expiries.first().cloned() {
             if expires > cutoff {

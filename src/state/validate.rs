@@ -1,5 +1,5 @@
-//! Checks of a client's request before it is proposed, as etcd's API layer makes them. Facts: docs/etcd-behaviour.md,
-//! "Keys and transactions".
+//! Validates client requests before they are proposed, like etcd's API layer. See
+//! docs/etcd-behaviour.md, "Keys and transactions".
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,10 @@ use wire::etcdserverpb::{
 
 use crate::error::ApiError;
 
-/// What a server is configured to accept.
+/// The server's limits on requests.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Most operations in one transaction, a nested one's included (`--max-txn-ops`).
+    /// The maximum number of operations in a transaction, including nested ones (`--max-txn-ops`).
     pub max_txn_ops: usize,
 }
 
@@ -56,11 +56,11 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
     key(&request.key)
 }
 
-/// Checks a transaction and everything in it.
+/// Validates a transaction and all its operations.
 ///
 /// # Errors
-/// `TooManyOps`, `EmptyKey`, `KeyNotFound` (an operation without content), `DuplicateKey`, and
-/// what the operations' own checks say.
+/// `TooManyOps`, `EmptyKey`, `KeyNotFound` for an empty operation, `DuplicateKey`, or an error from
+/// an operation's own check.
 pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
     operations(request, limits.max_txn_ops)?;
     branch(&request.success)?;
@@ -68,7 +68,8 @@ pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether the transaction only reads, so that it need not enter the log. A nested one counts as a write.
+/// Whether the transaction only reads, so that it can bypass the log. A nested transaction counts
+/// as a write.
 #[must_use]
 pub fn txn_is_read_only(request: &TxnRequest) -> bool {
     both(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
@@ -107,7 +108,7 @@ fn operations(request: &TxnRequest, budget: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What one branch changes: keys put, and intervals deleted, its nested transactions' included.
+/// The keys put and the intervals deleted by one branch, including its nested transactions.
 #[derive(Default)]
 struct Changes<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -166,9 +167,9 @@ fn branch_nested<'a>(request: &'a TxnRequest, changes: &mut Changes<'a>) -> Resu
 struct Intervals(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Intervals {
-    /// Adds what a deletion covers. A range end of one zero byte ("everything from key on") is not
-    /// understood here: the interval `[key, "\0")` is empty. That is etcd's behaviour, and clients
-    /// may rely on put + delete-everything passing.
+    /// Adds the interval that a deletion covers. As in etcd, a `range_end` of one zero byte is
+    /// treated as the empty interval `[key, "\0")` rather than as unbounded. Clients may rely on
+    /// combining a put with a delete of everything.
     fn insert(&mut self, key: &[u8], range_end: &[u8]) {
         if range_end.is_empty() {
             let mut end = key.to_vec();

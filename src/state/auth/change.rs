@@ -1,6 +1,6 @@
-//! Changes of the auth store, as logged requests order them. Each writes its rows and counts the auth revision; one
-//! that is refused changes nothing. Facts: docs/etcd-behaviour.md, "Users and roles"; the order of roles and
-//! permissions is etcd's.
+//! Applies requests that modify the auth store. A successful change writes its rows and increments
+//! the auth revision; a rejected one changes nothing. Roles and permissions are ordered as in etcd.
+//! See docs/etcd-behaviour.md, "Users and roles".
 
 use backend::WriteBatch;
 use wire::{
@@ -19,8 +19,8 @@ use crate::error::ApiError;
 type Verdict = Result<(), ApiError>;
 
 impl Auth {
-    /// Carries out a request about users, roles or auth itself; none if it is about something else. The event
-    /// is for the node.
+    /// Applies an auth request, and returns the event for the node's tokens, if any. Returns `None`
+    /// for other kinds of request.
     pub(crate) fn apply(
         &self,
         request: &InternalRaftRequest,
@@ -83,7 +83,7 @@ impl Store {
         Some(AuthEvent::Disabled)
     }
 
-    /// The password was compared before the request was proposed.
+    /// The password was verified before the request was proposed.
     fn authenticate(
         &self,
         login: &InternalAuthenticateRequest,
@@ -205,7 +205,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whoever has it loses it.
+    /// Deletes a role and revokes it from all users.
     fn delete_role(&mut self, name: &str, batch: &mut WriteBatch) -> Verdict {
         if self.protects(name) {
             return Err(ApiError::InvalidAuthManagement);
@@ -226,7 +226,7 @@ impl Store {
         Ok(())
     }
 
-    /// Only the first permission that begins at this key is compared with it, as in etcd.
+    /// As in etcd, only the first existing permission with the same start key can be replaced.
     fn grant_permission(
         &mut self,
         grant: &AuthRoleGrantPermissionRequest,

@@ -1,4 +1,4 @@
-//! Passwords and their bcrypt hashes. Neither is ever shown: [`Password`] and [`PlainText`] print as dots.
+//! Passwords and their bcrypt hashes. The `Debug` output of [`Password`] hides the hash.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use sha1::{Digest, Sha1};
 use super::no_password_user;
 use crate::error::ApiError;
 
-/// Longest password that bcrypt takes in whole.
+/// The longest password that bcrypt does not truncate.
 const BYTES_MAX: usize = 72;
 
 /// A stored hash.
@@ -27,7 +27,8 @@ impl Password {
         Self(hash)
     }
 
-    /// Whether this is the password. Takes as long as the cost says (some 50 ms at 10): not for an async worker.
+    /// Verifies a password. This takes about 50 ms at cost 10, so do not call it on an async
+    /// worker.
     #[must_use]
     pub fn is(&self, password: &str) -> bool {
         let hash = std::str::from_utf8(&self.0).unwrap_or_default();
@@ -35,11 +36,11 @@ impl Password {
     }
 }
 
-/// The hash of a password with this salt, as an entry carries it: base64 of bcrypt's own form. Takes as long as
-/// the cost says.
+/// Hashes a password into the form used in log entries: bcrypt's encoding, in base64. As slow as
+/// `cost` makes it.
 ///
 /// # Errors
-/// Go's text for a password that is too long, or bcrypt's.
+/// Fails with Go's message if the password is too long, or with bcrypt's error.
 pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, ApiError> {
     if password.len() > BYTES_MAX {
         return Err(ApiError::Other("bcrypt: password length exceeds 72 bytes".to_owned()));
@@ -47,15 +48,16 @@ pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, ApiErro
     Ok(STANDARD.encode(hash_cut(password, cost, salt)?))
 }
 
-/// The same, but what bcrypt does not look at is left out, as etcd 3.4 does.
+/// Returns bcrypt's encoding, silently truncating a long password as etcd 3.4 does.
 fn hash_cut(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, ApiError> {
     let parts = bcrypt::hash_with_salt(password, cost, salt);
     let parts = parts.map_err(|error| ApiError::Other(format!("bcrypt: {error}")))?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }
 
-/// How a password that an entry carries in plain text (etcd 3.4 does that) is hashed at the apply. The salt comes
-/// from the entry, so that all our members store the same; a salt need not be secret.
+/// The parameters for hashing a password that an entry holds in plain text, as etcd 3.4's entries
+/// do. The salt is derived from the entry, so that all our members store the same hash. A salt need
+/// not be secret.
 #[derive(Clone, Copy)]
 pub(crate) struct PlainText {
     pub(crate) cost: u32,
@@ -64,7 +66,7 @@ pub(crate) struct PlainText {
 }
 
 impl PlainText {
-    /// What is to be stored for a request's `password` and `hashed_password`.
+    /// Returns the hash to store for a request's `password` and `hashed_password` fields.
     pub(super) fn select(self, password: &str, hashed: &str) -> Result<Bytes, ApiError> {
         if !password.is_empty() && hashed.is_empty() {
             return Ok(hash_cut(password, self.cost, self.salt())?.into());
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_knows_its_password_only_and_is_in_go_s_version() {
+    fn a_hash_verifies_only_its_password_and_uses_gos_bcrypt_version() {
         let hash = STANDARD.decode(hash("secret", COST, [3; 16]).unwrap()).unwrap();
         assert!(hash.starts_with(b"$2a$04$"));
         let stored = Password::stored(hash.into());
@@ -105,7 +107,7 @@ mod tests {
 
     #[test]
     fn go_s_hash_is_understood() {
-        // A vector of golang.org/x/crypto/bcrypt.
+        // A test vector from golang.org/x/crypto/bcrypt.
         let go = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
         assert!(Password::stored(go.into()).is("allmine"));
     }
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_bcrypt_would_cut_off_is_refused() {
+    fn a_password_too_long_for_bcrypt_is_rejected() {
         let error = hash(&"x".repeat(73), COST, [0; 16]).unwrap_err();
         assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
         assert!(hash(&"x".repeat(72), COST, [0; 16]).is_ok());

@@ -1,6 +1,6 @@
-//! Who may do what. Asked by the applier for each logged request, and by the API for what does not enter the log.
-//! Facts: etcd 3.5.33's checks (docs/etcd-behaviour.md, "Users and roles"); docs/decisions/0020-auth.md says where
-//! 3.5.1 checks less.
+//! Permission checks. The applier runs them for each logged request, and the API for requests that
+//! bypass the log. They match etcd 3.5.33 (docs/etcd-behaviour.md, "Users and roles");
+//! docs/decisions/0020-auth.md lists the checks that 3.5.1 lacks.
 
 use wire::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
@@ -9,7 +9,7 @@ use wire::etcdserverpb::{
 use super::{Auth, Identity, ROOT, Store, has_root_role};
 use crate::{error::ApiError, lease::Lessor};
 
-/// Who asks; none without token and certificate.
+/// The caller; `None` if it has neither a token nor a certificate.
 type Who<'a> = Option<&'a Identity>;
 
 type Verdict = Result<(), ApiError>;
@@ -21,15 +21,15 @@ enum Access {
 }
 
 impl Auth {
-    /// Whether these keys may be read, or watched.
+    /// Checks that the caller may read or watch this range.
     ///
     /// # Errors
-    /// `UserEmpty` (nobody asks), `AuthOldRevision`, `PermissionDenied`.
+    /// `UserEmpty` for an anonymous caller, `AuthOldRevision` or `PermissionDenied`.
     pub fn may_range(&self, who: Who<'_>, key: &[u8], range_end: &[u8]) -> Verdict {
         self.store.read().may(who, Access::Read, key, range_end)
     }
 
-    /// Whether all these keys may be written.
+    /// Checks that the caller may write all these keys.
     ///
     /// # Errors
     /// As [`Auth::may_range`].
@@ -38,7 +38,7 @@ impl Auth {
         keys.iter().try_for_each(|key| store.may(who, Access::Write, key.as_ref(), b""))
     }
 
-    /// Whether all these keys may be read.
+    /// Checks that the caller may read all these keys.
     ///
     /// # Errors
     /// As [`Auth::may_range`].
@@ -47,7 +47,8 @@ impl Auth {
         keys.iter().try_for_each(|key| store.may(who, Access::Read, key.as_ref(), b""))
     }
 
-    /// Whether a transaction may run: every comparison and every operation of both branches, nested ones too.
+    /// Checks every comparison and every operation in both branches of a transaction, including
+    /// nested ones.
     ///
     /// # Errors
     /// As [`Auth::may_range`].
@@ -55,7 +56,7 @@ impl Auth {
         Check { store: &self.store.read(), who, lessor }.txn(txn)
     }
 
-    /// Whether this is an administrator: a user with the role `root`.
+    /// Checks that the caller has the `root` role.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
@@ -63,7 +64,8 @@ impl Auth {
         self.store.read().is_admin(who)
     }
 
-    /// Whether it is known who asks; what every call needs while auth is on.
+    /// Checks that the caller is identified, which every call requires while authentication is
+    /// enabled.
     ///
     /// # Errors
     /// `UserEmpty`.
@@ -71,17 +73,18 @@ impl Auth {
         if who.is_none() && self.store.read().enabled { Err(ApiError::UserEmpty) } else { Ok(()) }
     }
 
-    /// Whether a user may be shown: to itself and to administrators.
+    /// Checks that the caller is `user` or an administrator.
     ///
     /// # Errors
     /// As [`Auth::is_admin`].
     pub fn may_see_user(&self, who: Who<'_>, user: &str) -> Verdict {
-        // Nobody is the user without a name, as in etcd: there is none to be seen.
+        // As in etcd, an anonymous caller counts as the user with the empty name, which cannot
+        // exist.
         let oneself = who.map_or("", |who| who.user.as_str()) == user;
         if oneself { Ok(()) } else { self.is_admin(who) }
     }
 
-    /// Whether a role may be shown: to its holders and to administrators.
+    /// Checks that the caller has `role` or is an administrator.
     ///
     /// # Errors
     /// As [`Auth::is_admin`].
@@ -93,7 +96,8 @@ impl Auth {
         if holder { Ok(()) } else { store.is_admin(who) }
     }
 
-    /// Whether what was read for somebody may be handed out: nothing has changed since it was found out who asks.
+    /// Checks that the auth store is unchanged since the caller was authenticated, so that the
+    /// result of a read may be returned.
     ///
     /// # Errors
     /// `AuthOldRevision`.
@@ -102,7 +106,7 @@ impl Auth {
         if who.revision == self.revision() { Ok(()) } else { Err(ApiError::AuthOldRevision) }
     }
 
-    /// What the applier asks before it carries out a logged request.
+    /// Checks a logged request before it is applied.
     pub(crate) fn permit(&self, request: &InternalRaftRequest, lessor: &Lessor) -> Verdict {
         let store = self.store.read();
         if !store.enabled {
@@ -156,7 +160,7 @@ struct Check<'a> {
 impl Check<'_> {
     fn put(&self, put: &PutRequest) -> Verdict {
         self.store.may(self.who, Access::Write, &put.key, b"")?;
-        // Who hangs a key on a lease can end the lease, and with it the keys of others.
+        // Attaching a key to a lease requires write access to all keys of that lease.
         self.lease(put.lease)?;
         if put.prev_kv { self.store.may(self.who, Access::Read, &put.key, b"") } else { Ok(()) }
     }
@@ -188,7 +192,7 @@ impl Check<'_> {
         }
     }
 
-    /// All keys of a lease must be the asker's to write.
+    /// Checks that the caller may write every key attached to the lease.
     fn lease(&self, id: i64) -> Verdict {
         if id == 0 || self.store.is_admin(self.who).is_ok() {
             return Ok(());
@@ -225,7 +229,8 @@ impl Store {
         if has_root_role(user) { Ok(()) } else { Err(ApiError::PermissionDenied) }
     }
 
-    /// Root keeps its name and role while auth is on.
+    /// Whether `name` is the root user or role, which cannot be removed while authentication is
+    /// enabled.
     pub(super) fn protects(&self, name: &str) -> bool {
         self.enabled && name == ROOT
     }

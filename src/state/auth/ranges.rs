@@ -1,9 +1,9 @@
-//! Sets of keys as unified ranges: what a user may read or write, and whether a range asked for lies wholly inside.
-//! Facts: docs/etcd-behaviour.md, "Users and roles".
+//! Sets of keys as merged ranges, for checking that a requested range lies entirely within a user's
+//! permissions. See docs/etcd-behaviour.md, "Users and roles".
 
 use bytes::Bytes;
 
-/// Where a range ends. The order of the variants makes "no end" the largest.
+/// The end of a range. The variant order makes `Never` the greatest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
@@ -11,7 +11,8 @@ enum End {
 }
 
 impl End {
-    /// The end of a range by its wire form: one zero byte is "no end". An empty one is a single key, not for here.
+    /// Decodes a `range_end`, in which a single zero byte means unbounded. The caller handles the
+    /// empty value, which means a single key.
     fn of(range_end: &[u8]) -> Self {
         if range_end == [0] { Self::Never } else { Self::Before(Bytes::copy_from_slice(range_end)) }
     }
@@ -30,14 +31,15 @@ struct Range {
     end: End,
 }
 
-/// Disjoint ranges that do not touch, in order.
+/// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct KeyRanges {
     ranges: Vec<Range>,
 }
 
 impl KeyRanges {
-    /// The union of permissions' `(key, range_end)`. Those of no key (an old etcd let them be granted) add nothing.
+    /// Builds the union of `(key, range_end)` pairs. Empty ranges, which old etcd versions could
+    /// grant, are ignored.
     pub(super) fn unify<'a>(granted: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Self {
         let mut all: Vec<Range> =
             granted.into_iter().filter_map(|(key, end)| range(key, end)).collect();
@@ -54,15 +56,15 @@ impl KeyRanges {
         Self { ranges }
     }
 
-    /// Whether the key (with an empty `range_end`) or the whole range is inside.
+    /// Whether the set contains the whole range, or only `key` if `range_end` is empty.
     pub(super) fn contain(&self, key: &[u8], range_end: &[u8]) -> bool {
         let Some(range) = self.around(key) else { return false };
-        // A range that ends before it begins holds nothing: its key decides.
+        // An inverted range is empty, so check only its start key.
         let end = Some(End::of(range_end)).filter(|end| !range_end.is_empty() && end.is_after(key));
         end.map_or_else(|| range.end.is_after(key), |end| end <= range.end)
     }
 
-    /// The last range that begins at the key or before it.
+    /// Returns the last range that starts at or before `key`.
     fn around(&self, key: &[u8]) -> Option<&Range> {
         let after = self.ranges.partition_point(|range| range.begin <= key);
         self.ranges.get(after.checked_sub(1)?)
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_no_key_is_not_granted() {
+    fn an_empty_range_cannot_be_granted() {
         for (key, end) in
             [(&b""[..], &b""[..]), (b"", b"\0"), (b"", b"z"), (b"b", b"a"), (b"b", b"b")]
         {
@@ -148,7 +150,7 @@ mod tests {
         })
     }
 
-    /// A hole in a range can only begin at its own start, or where something granted ends.
+    /// A gap can start only at the start of the range or at the end of a granted range.
     fn all_inside(granted: &[Granted], key: &[u8], range_end: &[u8]) -> bool {
         let in_range = |point: &[u8]| point >= key && (range_end == [0] || point < range_end);
         let ends = granted.iter().map(|(begin, end)| match end.as_slice() {

@@ -1,5 +1,5 @@
-//! The three buckets of the auth store, row for row as etcd keeps them. Facts: docs/etcd-behaviour.md, "The store's
-//! buckets".
+//! Reads and writes the three auth buckets in etcd's format. See docs/etcd-behaviour.md, "The
+//! store's buckets".
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ pub(super) fn read_roles(backend: &Backend) -> Result<BTreeMap<String, authpb::R
     read(backend, Bucket::AuthRoles)
 }
 
-/// What is wrong is told without the row: it may hold a password's hash.
+/// Reads a bucket of protobuf messages. Errors omit the row, because it may hold a password hash.
 fn read<M: Message + Default>(
     backend: &Backend,
     bucket: Bucket,

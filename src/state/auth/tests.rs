@@ -1,4 +1,4 @@
-//! The auth store through its requests.
+//! Fixtures that drive the auth store with requests.
 
 mod changes;
 mod permits;
@@ -74,7 +74,7 @@ impl World {
         Identity { user: "ann".to_owned(), revision: self.auth.revision() }
     }
 
-    /// What the applier says to `ann`'s request.
+    /// Returns the applier's permission check for a request from `ann`.
     fn permits(&self, request: InternalRaftRequest) -> Result<(), ApiError> {
         let Identity { user: username, revision: auth_revision } = self.ann();
         let header = Some(RequestHeader { id: 1, username, auth_revision });

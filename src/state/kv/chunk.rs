@@ -1,4 +1,4 @@
-//! Neighbouring keys of the index, in one piece of memory, with the number of those that exist.
+//! A chunk of the index: adjacent keys in one allocation, with a count of the live ones.
 
 use std::ops::Bound;
 
@@ -8,25 +8,26 @@ use super::{
     revision::Rev,
 };
 
-/// A key and all that is known of it. The key has a box of its own size: a receive buffer is never kept.
+/// A key and its history. The key is copied into its own allocation, so it never keeps a receive
+/// buffer alive.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) key: Box<[u8]>,
     pub(super) history: History,
 }
 
-/// Neighbouring keys, in order.
+/// Adjacent keys, in order.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     entries: Vec<Entry>,
-    /// Keys that exist now.
+    /// The number of keys that currently exist.
     living: usize,
-    /// No key came into being or was deleted after this revision.
+    /// No key in this chunk was created or deleted after this revision.
     changed: i64,
 }
 
 impl Chunk {
-    /// More are never in one.
+    /// The maximum number of keys in a chunk.
     pub(super) const KEYS_MAX: usize = 256;
 
     pub(super) fn entries(&self) -> &[Entry] {
@@ -42,7 +43,7 @@ impl Chunk {
         self.entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
     }
 
-    /// Those that lie between the bounds.
+    /// Returns the entries within the bounds.
     pub(super) fn between(&self, (from, to): Bounds<'_>) -> &[Entry] {
         let before = |entry: &Entry| match from {
             Bound::Included(from) => *entry.key < *from,
@@ -58,12 +59,12 @@ impl Chunk {
         &rest[..rest.partition_point(not_behind)]
     }
 
-    /// How many of its keys exist at `at`, and how many had to be looked at for that.
+    /// Returns the number of keys that exist at `at`, and the number of steps that counting took.
     pub(super) fn count(&self, at: i64) -> (usize, usize) {
         if self.changed <= at { (self.living, 1) } else { count(&self.entries, at) }
     }
 
-    /// Notes a put of the key that stands at `position`.
+    /// Records a put of the key at `position`.
     pub(super) fn put(&mut self, position: usize, rev: Rev) -> Found {
         let found = self.entries[position].history.put(rev);
         if found.version == 1 {
@@ -73,7 +74,7 @@ impl Chunk {
         found
     }
 
-    /// Notes a deletion of the key that stands at `position`; false if it does not exist.
+    /// Records a deletion of the key at `position`. Returns false if the key does not exist.
     pub(super) fn tombstone(&mut self, position: usize, rev: Rev) -> bool {
         let existed = self.entries[position].history.tombstone(rev);
         if existed {
@@ -83,12 +84,11 @@ impl Chunk {
         existed
     }
 
-    /// Takes in a key that it does not have. A full chunk gives some of its keys away: returns the chunk of those
-    /// that belong behind it.
+    /// Inserts a new key. If the chunk is full, splits it and returns the upper part.
     pub(super) fn insert(&mut self, position: usize, entry: Entry, rev: Rev) -> Option<Self> {
         let mut behind = None;
         if self.entries.len() == Self::KEYS_MAX {
-            // Keys that come in their order fill one chunk after the other.
+            // Split at the end for ascending inserts, so that they fill each chunk completely.
             let middle = if position == Self::KEYS_MAX { position } else { Self::KEYS_MAX / 2 };
             let entries = self.entries.split_off(middle);
             self.entries.shrink_to_fit();
@@ -123,7 +123,7 @@ impl Chunk {
         }
     }
 
-    /// Takes in the chunk behind it.
+    /// Merges the following chunk into this one.
     pub(super) fn append(&mut self, mut behind: Self) {
         self.entries.append(&mut behind.entries);
         self.living += behind.living;
@@ -131,7 +131,7 @@ impl Chunk {
     }
 }
 
-/// How many of these keys exist at `at`, and how many they are.
+/// Returns the number of keys that exist at `at`, and the number of entries examined.
 pub(super) fn count(entries: &[Entry], at: i64) -> (usize, usize) {
     let living = entries.iter().filter(|entry| entry.history.get(at).is_some()).count();
     (living, entries.len())

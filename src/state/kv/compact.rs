@@ -1,4 +1,5 @@
-//! Removes, in steps, what a compaction made unreadable: first from the index, then rows. Driven by the node between other work.
+//! Incrementally deletes compacted revisions, first from the index and then from the backend. The
+//! node runs the steps between other work.
 
 use std::{ops::Bound, ops::ControlFlow, sync::atomic::Ordering};
 
@@ -8,26 +9,26 @@ use bytes::Bytes;
 use super::{Kv, Store, revision::Rev, tally::Tally};
 use crate::error::StateError;
 
-/// Meta row: the revision whose compaction was carried out.
+/// The meta row that holds the revision of the last completed compaction.
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 /// Histories pruned under one lock of the index.
 const PRUNE_STEPS: usize = 2048;
 
-/// What a step of the compaction came to.
+/// The result of one compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompactStep {
     /// There is nothing to compact.
     Idle,
-    /// There is more to do: call again, after a pause.
+    /// More work remains. Call again after a pause.
     More,
     /// The compaction of this revision is complete; `Backend::flush` makes that durable.
     Finished(i64),
 }
 
-/// Progress of the worker.
+/// The progress of compaction.
 #[derive(Debug)]
 pub(crate) struct Compaction {
-    /// Revision up to which all is removed.
+    /// The revision of the last completed compaction.
     finished: i64,
     run: Option<Run>,
 }
@@ -35,7 +36,7 @@ pub(crate) struct Compaction {
 #[derive(Debug)]
 struct Run {
     target: i64,
-    /// Rows up to `target` that stay. Sorted once pruning is over.
+    /// The rows up to `target` that must be kept. Sorted once the index is pruned.
     keep: Vec<Rev>,
     phase: Phase,
 }
@@ -44,7 +45,7 @@ struct Run {
 enum Phase {
     /// Histories after this key are still to be pruned.
     Index(Option<Box<[u8]>>),
-    /// Rows from this revision on are still to be looked at.
+    /// Rows from this revision on are still to be scanned.
     Rows(Rev),
 }
 
@@ -61,16 +62,19 @@ impl Kv {
         self.store().compaction.lock().finished
     }
 
-    /// Does a bit of the ordered compaction, if there is one: looks at up to `rows` rows. Readers and the
-    /// applier are not held up. A compaction above `delivered` does not begin: up to that revision all who
-    /// watch have got their events, which are read from the rows.
+    /// Runs one step of the pending compaction, scanning up to `rows` rows without blocking readers
+    /// or the applier for long.
+    ///
+    /// `delivered` is the revision up to which all watchers have received their events. Events are
+    /// read from the rows, so a compaction beyond it is delayed.
     ///
     /// # Errors
-    /// The backend's. A step that fails because a snapshot replaced the store is [`CompactStep::More`].
+    /// Returns backend errors. A step interrupted by a snapshot returns [`CompactStep::More`]
+    /// instead.
     pub fn compact_step(&self, rows: usize, delivered: i64) -> Result<CompactStep, StateError> {
         let store = self.store();
         match store.compact_step(rows.max(1), delivered, &self.tally) {
-            // The store is about to be replaced, or was.
+            // A snapshot is replacing the store, or has replaced it.
             Err(StateError::Backend(backend::BackendError::Closed)) => Ok(CompactStep::More),
             Err(_) if !std::sync::Arc::ptr_eq(&store, &self.store()) => Ok(CompactStep::More),
             result => result,
@@ -127,8 +131,8 @@ impl Store {
         Ok(CompactStep::More)
     }
 
-    /// Removes what is not kept among the next `rows` rows; none if there are no more. The end is
-    /// noted in the same batch as the last removals.
+    /// Scans up to `rows` rows and deletes those that are not kept. Returns where to continue, or
+    /// `None` at the end. Completion is recorded in the same batch as the last deletions.
     fn remove_rows(
         &self,
         run: &Run,

@@ -1,4 +1,5 @@
-//! Evaluates the compares of a transaction on a [`View`]. Facts: docs/etcd-behaviour.md, "Keys and transactions".
+//! Evaluates the compares of a transaction on a [`View`]. See docs/etcd-behaviour.md, "Keys and
+//! transactions".
 
 use std::{cmp::Ordering, ops::ControlFlow};
 
@@ -20,8 +21,8 @@ impl View<'_> {
         Ok(true)
     }
 
-    /// A compare on a range must hold for each key in it. A missing key compares as zeroes, save
-    /// that no value equals, exceeds or falls short of a missing one.
+    /// A compare on a range must hold for every key in it. A missing key compares as zero, except
+    /// that value comparisons always fail.
     fn compare(&self, compare: &Compare) -> Result<bool, ReadError> {
         let target = CompareTarget::try_from(compare.target);
         let mut found = Vec::new();
@@ -33,12 +34,12 @@ impl View<'_> {
         if count == 0 {
             return Ok(match target {
                 Ok(CompareTarget::Value) => false,
-                _ => judge(compare, 0.cmp(&operand(compare))),
+                _ => satisfies(compare, 0.cmp(&operand(compare))),
             });
         }
         for found in found {
             let ordering = self.ordering(compare, target.ok(), found)?;
-            if !judge(compare, ordering) {
+            if !satisfies(compare, ordering) {
                 return Ok(false);
             }
         }
@@ -70,7 +71,7 @@ impl View<'_> {
     }
 }
 
-/// The number to compare with. A member of the union that does not fit the target counts as zero.
+/// Returns the number to compare with, or zero if the union does not match the target.
 fn operand(compare: &Compare) -> i64 {
     match (CompareTarget::try_from(compare.target), &compare.target_union) {
         (Ok(CompareTarget::Version), Some(TargetUnion::Version(number)))
@@ -81,8 +82,8 @@ fn operand(compare: &Compare) -> i64 {
     }
 }
 
-/// An unknown kind of comparison holds.
-fn judge(compare: &Compare, ordering: Ordering) -> bool {
+/// Whether `ordering` satisfies the comparison. An unknown operator always holds.
+fn satisfies(compare: &Compare, ordering: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),

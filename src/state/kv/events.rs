@@ -1,5 +1,5 @@
-//! The history as watchers read it: whole revisions, oldest first, a page at a time. Facts: docs/etcd-behaviour.md,
-//! "Watch".
+//! Reads the history for watchers, in pages of whole revisions, oldest first. See
+//! docs/etcd-behaviour.md, "Watch".
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -13,39 +13,38 @@ use wire::mvccpb::{Event, KeyValue, event::EventType};
 use super::{Kv, Store, record, revision::Rev};
 use crate::error::StateError;
 
-/// Revisions in a page at most, as in a batch of etcd's.
+/// The maximum number of revisions in a page, which matches etcd's batch size.
 const PAGE_REVISIONS_MAX: i64 = 1000;
-/// A page ends after the revision with which its rows reach this many bytes.
+/// A page ends after the revision that takes it to this size.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// All changes of some revisions that follow each other.
+/// All events in a range of consecutive revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EventPage {
     /// The first revision of the page.
     pub from: i64,
-    /// In the order in which they happened; without previous values.
+    /// The events in order, without previous values.
     pub events: Vec<Event>,
     /// The first revision after the page.
     pub next: i64,
 }
 
-/// Why there is no page.
+/// The reason why events cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum EventsError {
-    /// Rows of the first revisions may be gone: compaction or a leader's snapshot took them.
+    /// A compaction or a leader's snapshot may have removed the first revisions.
     #[error("the asked revisions are compacted")]
     Removed,
-    /// The store is closed: the member ends.
+    /// The store is closed because the member is shutting down.
     #[error("the store is closed")]
     Closed,
-    /// The backend failed, or what it holds is damaged: the node must stop.
+    /// The backend failed or is corrupt. The node must stop.
     #[error("read the history")]
     State(#[source] StateError),
 }
 
 impl Kv {
-    /// The changes from revision `from` to `to` (both included), as far as one page goes. `to` must not be
-    /// above [`Kv::revision`].
+    /// Returns the first page of events in `from..=to`. `to` must not exceed [`Kv::revision`].
     ///
     /// # Errors
     /// See [`EventsError`].
@@ -53,7 +52,7 @@ impl Kv {
         self.store().events(from.max(1), to)
     }
 
-    /// What a key was before this change, if that can still be read.
+    /// Returns the key's state before `change`, if it existed and has not been compacted.
     #[must_use]
     pub fn before(&self, change: &KeyValue) -> Option<KeyValue> {
         let at = change.mod_revision.checked_sub(1).filter(|at| *at > 0)?;
@@ -95,7 +94,7 @@ impl Store {
                 ControlFlow::Continue(())
             },
         );
-        // Only now: whatever was removed meanwhile was announced before.
+        // Check after the scan: `removing` is raised before any row is deleted.
         if self.removing.load(Ordering::Acquire) > from {
             return Err(EventsError::Removed);
         }
@@ -110,7 +109,7 @@ impl Store {
     }
 }
 
-/// Reads a row as the change it records.
+/// Decodes a row into the event that it records.
 fn event(key: &[u8], row: &[u8]) -> Option<(Rev, Event)> {
     let (rev, tombstone) = Rev::decode(key)?;
     let mut kv = record::decode(Bytes::copy_from_slice(row))?;

@@ -1,5 +1,5 @@
-//! HashKV and Hash: checksums by which members compare their states, byte for byte as etcd's. Facts:
-//! docs/etcd-behaviour.md, "Hashes and snapshots".
+//! The `HashKV` and `Hash` checksums with which members compare their states. They equal etcd's.
+//! See docs/etcd-behaviour.md, "Hashes and snapshots".
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -12,9 +12,9 @@ use base::Revision;
 use super::{Kv, Store, revision::Rev};
 use crate::error::{ApiError, StateError};
 
-/// Meta rows that differ between members in step; `Hash` leaves them out.
+/// Meta rows that `Hash` skips, because they differ even between consistent members.
 const UNHASHED: [&[u8]; 2] = [b"consistent_index", b"term"];
-/// Histories looked at under one lock of the index.
+/// Histories visited under one lock of the index.
 const WALK_STEPS: usize = 4096;
 
 /// A checksum of the key space's history.
@@ -22,7 +22,8 @@ const WALK_STEPS: usize = 4096;
 pub struct HashKv {
     /// CRC-32C.
     pub hash: u32,
-    /// Compacted revision when it was taken; -1 if there was none. Only hashes with equal ones compare.
+    /// The compacted revision at the time of the hash, or -1. Hashes are comparable only if this is
+    /// equal.
     pub compact_revision: i64,
     /// The revision that was hashed.
     pub revision: i64,
@@ -62,7 +63,7 @@ impl Kv {
 
 impl Store {
     fn hash_kv(&self, revision: i64) -> Result<HashKv, ApiError> {
-        // While this is held no row goes away; the view then is a cut of its own.
+        // The lock prevents rows from being deleted until the view is taken.
         let compaction = self.compaction.lock();
         let compact_revision = self.compacted.load(Ordering::Acquire);
         let current = self.published.load(Ordering::Acquire);
@@ -86,7 +87,7 @@ impl Store {
             if rev.main > revision {
                 return ControlFlow::Break(());
             }
-            // Members need not agree on which compacted rows are still there.
+            // Skip compacted rows, because members delete them at different times.
             let removed = rev.main <= compact_revision && kept.binary_search(&rev).is_err();
             let skipped = removed || (tombstone && rev.main == compact_revision);
             if !skipped {
@@ -102,9 +103,11 @@ impl Store {
         Ok(HashKv { hash, compact_revision, revision, current })
     }
 
-    /// The rows up to the compacted revision that count: what a compaction at the hashed revision
-    /// would keep of them. Where that keeps nothing at all, etcd hashes what it finds; that is, once
-    /// it is done with it, what the last compaction kept.
+    /// Returns the rows up to the compacted revision that the hash includes: those that a
+    /// compaction at `revision` would keep.
+    ///
+    /// If that compaction would keep nothing, etcd hashes every row that it finds. Once its last
+    /// compaction has finished, these are the rows that it kept.
     fn kept(&self, revision: i64, compact_revision: i64) -> Vec<Rev> {
         let mut any = false;
         let mut kept = Vec::new();

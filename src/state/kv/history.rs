@@ -1,15 +1,16 @@
-//! The revisions of one key, in generations: from a creation to its deletion. Semantics of etcd's key index.
+//! The revisions of one key, grouped into generations from creation to deletion, as in etcd's key
+//! index.
 //!
-//! Most keys of a compacted store have one live revision; that case takes 24 bytes.
+//! Most keys in a compacted store have a single live revision. That case takes 24 bytes.
 
 use std::num::NonZeroI64;
 
 use super::revision::Rev;
 
-/// Where a key stands at some revision.
+/// A key's state at some revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
-    /// Its last change up to there: the row to read.
+    /// The revision of the last change, which identifies the row to read.
     pub(crate) modified: Rev,
     /// Main revision of its creation.
     pub(crate) created: i64,
@@ -17,7 +18,7 @@ pub(crate) struct Found {
     pub(crate) version: i64,
 }
 
-/// All revisions known of a key, oldest first. Never without any.
+/// All known revisions of a key, oldest first. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum History {
     /// One live revision and no past.
@@ -27,11 +28,11 @@ pub(crate) enum History {
     Many(Box<Vec<Generation>>),
 }
 
-/// A life of the key. All but the last end with a tombstone.
+/// One lifetime of a key. Every generation but the last ends with a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Generation {
     created: i64,
-    /// Number of changes, the tombstone included, also those compacted away.
+    /// The number of changes, including the tombstone and compacted ones.
     version: i64,
     revs: Vec<Rev>,
 }
@@ -58,7 +59,7 @@ impl History {
         Self::Many(Box::new(vec![ended, Generation::EMPTY]))
     }
 
-    /// Adds a put and says where the key stands after it.
+    /// Adds a put and returns the key's new state.
     pub(crate) fn put(&mut self, rev: Rev) -> Found {
         let generation = self.last_generation();
         if generation.revs.is_empty() {
@@ -69,7 +70,7 @@ impl History {
         Found { modified: rev, created: generation.created, version: generation.version }
     }
 
-    /// Ends the key's life; false if it has none.
+    /// Adds a deletion. Returns false if the key does not exist.
     pub(crate) fn tombstone(&mut self, rev: Rev) -> bool {
         let generation = self.last_generation();
         if generation.revs.is_empty() {
@@ -81,7 +82,7 @@ impl History {
         true
     }
 
-    /// Where the key stands at main revision `at`, if it exists there.
+    /// Returns the key's state at main revision `at`, if it existed then.
     pub(crate) fn get(&self, at: i64) -> Option<Found> {
         let generations = match self {
             Self::One { main, created, sub, version } => {
@@ -116,8 +117,8 @@ impl History {
         }
     }
 
-    /// Drops what nobody can read once `at` is compacted, noting in `keep` which row stays for
-    /// this key. True if nothing is left and the key can go.
+    /// Drops the revisions that a compaction at `at` makes unreadable, and adds the surviving row
+    /// to `keep`. Returns true if nothing is left and the key can be removed.
     pub(crate) fn compact(&mut self, at: i64, keep: &mut Vec<Rev>) -> bool {
         let (generation, position) = self.survivor(at);
         if let Some(rev) = self.rev(generation, position) {
@@ -135,8 +136,8 @@ impl History {
         false
     }
 
-    /// The row that a compaction at `at` would keep, as hashes count it: none if it is the
-    /// tombstone that ends a generation. That way all versions of etcd get the same hash.
+    /// Returns the row that a compaction at `at` would keep, for hashing. A tombstone that ends a
+    /// generation is excluded, so that all etcd versions get the same hash.
     pub(crate) fn kept(&self, at: i64) -> Option<Rev> {
         let (generation, position) = self.survivor(at);
         if let Self::Many(generations) = self {
@@ -148,14 +149,15 @@ impl History {
         self.rev(generation, position)
     }
 
-    /// The first generation not wholly before `at`, and in it the newest revision up to `at`.
+    /// Returns the first generation that does not end before `at`, and the position of its last
+    /// revision up to `at`.
     fn survivor(&self, at: i64) -> (usize, Option<usize>) {
         let generations = match self {
             Self::One { main, .. } => return (0, (main.get() <= at).then_some(0)),
             Self::Many(generations) => generations,
         };
-        // A deletion at exactly `at` counts as over if the same transaction made the key anew. (etcd
-        // since 3.5.16 looks at the tombstone only, and so loses the new row.)
+        // A generation deleted at exactly `at` is dropped if the same transaction recreated the
+        // key. etcd since 3.5.16 checks only the tombstone, and so loses the new row.
         let over = |pair: &&[Generation]| match (pair[0].revs.last(), pair[1].revs.first()) {
             (Some(end), Some(next)) if next.main <= at => end.main <= at,
             (Some(end), _) => end.main < at,
@@ -189,7 +191,7 @@ impl History {
         self.generations_mut().last_mut().expect("a history has a generation")
     }
 
-    /// Back to the small form where that is possible; spare room is given back.
+    /// Switches to the compact form if possible, and otherwise frees spare capacity.
     fn narrow(&mut self) {
         let Self::Many(generations) = self else { return };
         if let [Generation { created, version, revs }] = generations.as_slice()

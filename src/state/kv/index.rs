@@ -1,4 +1,4 @@
-//! The key index: every key that a readable revision knows, with its [`History`]. Held in memory.
+//! The in-memory key index: every key that appears in a readable revision, with its [`History`].
 
 use std::{
     collections::BTreeMap,
@@ -11,17 +11,18 @@ use super::{
     revision::Rev,
 };
 
-/// Keys in byte order, in [`Chunk`]s: how many there are between two of them is known without passing them all.
+/// Keys in byte order. Grouping them into [`Chunk`]s allows counting a range without visiting every
+/// key.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// By the least key that belongs into each; that of the first is empty.
+    /// The chunks by their lower bound. The first chunk's bound is the empty key.
     chunks: BTreeMap<Box<[u8]>, Chunk>,
 }
 
-/// Where a walk over the keys begins and ends.
+/// The bounds of a scan over the keys.
 pub(crate) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// An asked range, with etcd's reading of its end.
+/// A requested range, with `range_end` interpreted as in etcd.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Span<'a> {
     /// One key.
@@ -41,7 +42,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Bounds for a walk; none where nothing can lie between.
+    /// Returns the bounds to scan, or `None` if the range is empty.
     fn bounds(self) -> Option<Bounds<'a>> {
         match self {
             Self::Point(key) => Some((Bound::Included(key), Bound::Included(key))),
@@ -52,7 +53,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// What remains after a key of the span was seen.
+    /// Returns the bounds of the part of the span after the key `seen`.
     pub(crate) fn bounds_after<'k>(self, seen: Option<&'k [u8]>) -> Option<Bounds<'k>>
     where
         'a: 'k,
@@ -86,7 +87,8 @@ impl Index {
         chunk
     }
 
-    /// The chunks that keys between the bounds belong into. Only the first and the last may hold others as well.
+    /// Returns the chunks that overlap the bounds. Only the first and last may hold keys outside
+    /// them.
     fn chunks_between(&self, (from, to): Bounds<'_>) -> impl Iterator<Item = &Chunk> {
         let first = match from {
             Bound::Included(key) | Bound::Excluded(key) => {
@@ -111,13 +113,14 @@ impl Index {
         self.upsert(key, rev, || History::new(first)).unwrap_or(first)
     }
 
-    /// False if the key does not exist.
+    /// Records a deletion. Returns false if the key does not exist.
     pub(crate) fn tombstone(&mut self, key: &[u8], rev: Rev) -> bool {
         let chunk = self.chunk_mut(key);
         chunk.position(key).is_ok_and(|position| chunk.tombstone(position, rev))
     }
 
-    /// Takes a row of the store in, in revision order. `found` is what the row itself says.
+    /// Adds a stored row while loading. Rows must arrive in revision order; `found` holds the row's
+    /// own fields.
     pub(crate) fn restore(&mut self, key: &[u8], found: Found) {
         self.upsert(key, found.modified, || History::new(found));
     }
@@ -131,7 +134,8 @@ impl Index {
         }
     }
 
-    /// A put. Says where a known key stands after it; a new one gets the given history.
+    /// Records a put and returns an existing key's new state. A new key gets the history from
+    /// `begin`.
     fn upsert(&mut self, key: &[u8], rev: Rev, begin: impl FnOnce() -> History) -> Option<Found> {
         let chunk = self.chunk_mut(key);
         match chunk.position(key) {
@@ -152,8 +156,8 @@ impl Index {
         }
     }
 
-    /// Calls `visit` for each key between the bounds that exists at `at`, in key order, passing
-    /// over at most `steps` entries. Returns the last entry passed if the walk is not over.
+    /// Calls `visit` in key order for each key within the bounds that exists at `at`, examining at
+    /// most `steps` entries. Returns the last key examined if the scan is incomplete.
     pub(crate) fn walk<'i>(
         &'i self,
         bounds: Bounds<'_>,
@@ -174,8 +178,9 @@ impl Index {
         None
     }
 
-    /// Adds to `count` how many keys between the bounds exist at `at`, looking at `steps` entries and a chunk's at most.
-    /// Returns the last entry counted if there are more. What existed at the current revision is known of whole chunks.
+    /// Adds to `count` the keys within the bounds that exist at `at`, examining at most `steps`
+    /// entries plus one chunk. Returns the last key counted if more may remain. A whole chunk that
+    /// is unchanged since `at` takes one step.
     pub(crate) fn count<'i>(
         &'i self,
         bounds: Bounds<'_>,
@@ -202,8 +207,8 @@ impl Index {
         None
     }
 
-    /// Prunes the histories after the key `after` for a compaction at `at`: `steps` and a chunk's at most. Returns the
-    /// last key passed if there are more.
+    /// Prunes the histories after the key `after` for a compaction at `at`, examining at most
+    /// `steps` entries plus one chunk. Returns the last key examined if more may remain.
     pub(crate) fn compact(
         &mut self,
         at: i64,
@@ -237,7 +242,7 @@ impl Index {
         last
     }
 
-    /// Adds a chunk to the one before it, if there is room.
+    /// Merges a chunk into its predecessor if the result is at most half full.
     fn merge(&mut self, least: &[u8]) {
         let Some(chunk) = self.chunks.remove(least) else { return };
         let before = self
@@ -254,8 +259,8 @@ impl Index {
         }
     }
 
-    /// Calls `visit` with each row that a compaction at `at` would keep, as hashes count them, for
-    /// up to `steps` histories after the key `after`. Returns the last key passed if there are more.
+    /// Calls `visit` with [`History::kept`] of up to `steps` keys after `after`. Returns the last
+    /// key examined if more may remain.
     pub(crate) fn kept(
         &self,
         at: i64,
@@ -334,9 +339,9 @@ mod tests {
         count
     }
 
-    /// Keys come and go in many chunks, in any order, with compactions between.
+    /// Creates and deletes keys at random across many chunks, with compactions in between.
     #[test]
-    fn a_count_is_what_a_walk_finds() {
+    fn counting_agrees_with_scanning() {
         use rand::{RngExt, SeedableRng};
         let mut random = rand::rngs::StdRng::seed_from_u64(7);
         let mut index = Index::default();

@@ -1,5 +1,5 @@
-//! Builds the store from the backend at start: index, current revision, compaction, keys of leases. Facts:
-//! docs/etcd-behaviour.md, "The store's buckets".
+//! Rebuilds the store from the backend at startup: the index, the current and compacted revisions,
+//! and the keys attached to leases. See docs/etcd-behaviour.md, "The store's buckets".
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,8 @@ impl Store {
         for (key, lease) in &loaded.leases {
             lessor.bind(key, *lease);
         }
-        // Rows may all be older than the compacted revision: a deletion, compacted away, was the last write.
+        // All rows may be older than the compacted revision, if the last write was a deletion that
+        // was compacted.
         let current = loaded.revision.max(finished).max(scheduled).max(1);
         Ok(Self {
             backend,
@@ -44,7 +45,7 @@ impl Store {
     }
 }
 
-/// A revision that a meta row names; none if there is no such row.
+/// Reads a revision from the meta row `name`, if it exists.
 pub(crate) fn stored_revision(backend: &Backend, name: &[u8]) -> Result<Option<i64>, StateError> {
     let Some(bytes) = backend.get(Bucket::Meta, name)? else { return Ok(None) };
     match Rev::decode(&bytes) {

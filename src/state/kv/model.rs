@@ -1,5 +1,5 @@
-//! A second, dumb implementation of the key space's semantics: a list of all changes ever made,
-//! replayed for every question. The real one must answer the same.
+//! A simple reference model of the key space, for tests. It keeps every change in a list and
+//! replays the list for each query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,7 @@ impl Model {
             && r.sort_order == 0
             && filters == [0; 4]
         {
-            // No more than this is fetched, whatever it is sorted by.
+            // etcd fetches only this many keys, regardless of the sort target.
             cut = kvs.len() > limit + 1;
             kvs.truncate(limit + 1);
         }
@@ -207,7 +207,7 @@ impl Model {
         Ok(response)
     }
 
-    /// The operations on the path that `self` decides.
+    /// Returns the operations that the transaction would run in this state.
     fn flatten(&self, request: &TxnRequest) -> Vec<RequestOp> {
         let mut ops = Vec::new();
         for op in self.branch(request) {
@@ -294,7 +294,8 @@ impl Model {
         live.map(|change| (change.main, change.sub)).collect()
     }
 
-    /// CRC-32C over the rows up to `revision`, those left out that a compaction may have removed.
+    /// Computes the CRC-32C of the rows up to `revision`, excluding those that a compaction may
+    /// have removed.
     pub(crate) fn hash(&self, revision: i64) -> Result<u32, ApiError> {
         if revision > 0 && revision < self.compacted {
             return Err(ApiError::Compacted);

@@ -1,4 +1,4 @@
-//! Evaluates range reads on a [`View`]. Facts: docs/etcd-behaviour.md, "Keys and transactions".
+//! Evaluates range reads on a [`View`]. See docs/etcd-behaviour.md, "Keys and transactions".
 
 use std::{cmp::Ordering, ops::ControlFlow};
 
@@ -19,13 +19,13 @@ use super::{
 };
 use crate::error::{ApiError, StateError};
 
-/// Keys passed while the index is locked, before the applier gets a turn.
+/// Keys visited under one lock of the index, before the applier gets a turn.
 const WALK_STEPS: usize = 2048;
 
-/// Records read before a look whether anybody still waits for them.
+/// Records read between checks for cancellation.
 const RECORDS_AT_A_TIME: usize = 256;
 
-/// How a request wants its result ordered.
+/// The requested order of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
     /// By key, as the index has it.
@@ -37,14 +37,14 @@ enum Order {
 }
 
 impl Order {
-    /// Unknown sort targets do not sort. Unknown orders were never compared with by etcd: they sort nothing.
+    /// As in etcd, an unknown sort target or order leaves the result in key order.
     fn of(request: &RangeRequest) -> Self {
         let by = SortTarget::try_from(request.sort_target);
         let order = SortOrder::try_from(request.sort_order);
         match (order, by) {
             (Ok(SortOrder::None | SortOrder::Ascend), Ok(SortTarget::Key)) => Self::Natural,
             (_, Err(_)) | (Err(_), _) => Self::Natural,
-            // Any other target sorts ascending even where no order is asked for.
+            // Other targets sort in ascending order even if no order is given.
             (Ok(SortOrder::None | SortOrder::Ascend), Ok(by)) => {
                 Self::Sorted { by, descending: false }
             }
@@ -53,8 +53,8 @@ impl Order {
     }
 }
 
-/// etcd fetches no more than it needs unless a sort order or a filter is given; a sort target alone then sorts just
-/// what was fetched.
+/// Whether the limit applies before sorting. etcd fetches all keys only if a sort order or filter
+/// is given; a sort target alone sorts just the fetched keys.
 fn limits_first(request: &RangeRequest) -> bool {
     request.sort_order == i32::from(SortOrder::None)
         && request.min_mod_revision == 0
@@ -64,7 +64,7 @@ fn limits_first(request: &RangeRequest) -> bool {
 }
 
 impl View<'_> {
-    /// The revision at which a request wants to read.
+    /// Resolves and validates the revision to read at.
     fn revision_asked(&self, revision: i64) -> Result<i64, ApiError> {
         if revision > self.revision {
             return Err(ApiError::FutureRevision);
@@ -84,7 +84,7 @@ impl View<'_> {
         }
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let order = Order::of(request);
-        // One more than asked for tells whether there is more.
+        // Fetch one extra key to learn whether there are more.
         let wanted = match limit {
             Some(limit) if limits_first(request) => limit.saturating_add(1),
             _ => usize::MAX,
@@ -120,7 +120,7 @@ impl View<'_> {
         Ok(response)
     }
 
-    /// How many keys [`View::range`] will look at, about.
+    /// Estimates how many keys [`View::range`] will visit.
     pub(crate) fn range_width(&self, request: &RangeRequest) -> usize {
         if request.count_only && request.revision <= 0 {
             return 0;
@@ -137,11 +137,11 @@ impl View<'_> {
         if let Span::Point(_) = span {
             return 1;
         }
-        // A compaction that overtakes the count leaves a guess.
+        // This is only an estimate, so ignore a concurrent compaction.
         self.count(span, self.revision).map_or(0, |keys| usize::try_from(keys).unwrap_or(0))
     }
 
-    /// Where a key stands at the view's revision.
+    /// Returns a key's state at the view's revision.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Found> {
         self.store.index.read().get(key, self.revision)
     }
@@ -160,8 +160,8 @@ impl View<'_> {
         })
     }
 
-    /// Visits every key of the span that exists at `at`, in order, and counts those visited. The index is
-    /// let go every now and then, so that a long walk does not hold up the applier.
+    /// Visits the keys of `span` that exist at `at`, in order, and returns how many were visited.
+    /// Releases the index lock periodically, so that a long scan does not block the applier.
     pub(crate) fn walk(
         &self,
         span: Span<'_>,
@@ -174,7 +174,7 @@ impl View<'_> {
             self.check_not_overtaken(at)?;
             if let Some(found) = index.get(key, at) {
                 count += 1;
-                // A point has no more to stop.
+                // There is only one key, so `Break` has no effect.
                 let (ControlFlow::Continue(()) | ControlFlow::Break(())) = visit(key, found);
             }
             return Ok(count);
@@ -189,7 +189,8 @@ impl View<'_> {
         Ok(count)
     }
 
-    /// How many keys of the span exist at `at`. Costs little at the current revision, however many they are.
+    /// Counts the keys of `span` that exist at `at`. This is cheap at the current revision, even
+    /// for many keys.
     fn count(&self, span: Span<'_>, at: i64) -> Result<i64, ReadError> {
         let mut count = 0;
         self.in_steps(span, at, &mut |index, bounds| {
@@ -198,7 +199,8 @@ impl View<'_> {
         Ok(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// Takes the index again for each step, which begins behind the key that the last one returned.
+    /// Runs `step` repeatedly, locking the index each time. Each step starts after the key that the
+    /// previous one returned.
     fn in_steps(
         &self,
         span: Span<'_>,
@@ -209,7 +211,8 @@ impl View<'_> {
         while let Some(bounds) = span.bounds_after(seen.as_deref()) {
             self.check_not_canceled()?;
             let index = self.store.index.read();
-            // Checked under the lock: pruning follows the publication of the compacted revision.
+            // Check under the lock, because the index is pruned only after the compacted revision
+            // is published.
             self.check_not_overtaken(at)?;
             seen = step(&index, bounds);
             if seen.is_none() {
@@ -220,7 +223,8 @@ impl View<'_> {
     }
 }
 
-/// The filters on modification and creation; zero switches one off.
+/// Whether a key passes the filters on its modification and creation revisions. Zero disables a
+/// filter.
 fn passes(request: &RangeRequest, found: Found) -> bool {
     let (modified, created) = (found.modified.main, found.created);
     let above = |number: i64, max: i64| max != 0 && number > max;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::{Message, encoding::decode_varint};
 use wire::mvccpb::KeyValue;
 
-/// Encodes once, into a buffer of exactly the right size. Zero fields are left out, in both languages.
+/// Encodes a record. As in Go, fields with zero values are omitted.
 pub(crate) fn encode(record: &KeyValue) -> Bytes {
     Bytes::from(record.encode_to_vec())
 }
@@ -14,7 +14,7 @@ pub(crate) fn decode(row: Bytes) -> Option<KeyValue> {
     KeyValue::decode(row).ok()
 }
 
-/// What the index needs of a row, read without touching its value.
+/// The fields of a row that the index needs, decoded without touching the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Outline<'a> {
     pub(crate) key: &'a [u8],
@@ -24,7 +24,7 @@ pub(crate) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    /// None if the bytes are no `KeyValue`.
+    /// Returns `None` if the bytes are not a `KeyValue`.
     pub(crate) fn read(row: &'a [u8]) -> Option<Self> {
         let mut outline = Self::default();
         let mut rest = row;
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outline_agrees_with_the_whole() {
+    fn an_outline_agrees_with_the_decoded_record() {
         let row = encode(&sample());
         let expected = Outline { key: b"foo", created: 2, version: 1, lease: -1 };
         assert_eq!(Outline::read(&row), Some(expected));

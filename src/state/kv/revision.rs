@@ -1,10 +1,10 @@
-//! A position in the key space's history, and its form as a row key of the `key` bucket. Facts: docs/etcd-behaviour.md,
-//! "The store's buckets".
+//! Revisions and their encoding as row keys of the `key` bucket. See docs/etcd-behaviour.md, "The
+//! store's buckets".
 
-/// Length of a row key without the tombstone's mark.
+/// The length of a row key without the tombstone marker.
 pub(crate) const REVISION_BYTES: usize = 17;
 
-/// The `main`-th write, its `sub`-th change.
+/// Identifies a change: `main` numbers the transaction, and `sub` the change within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Rev {
     pub(crate) main: i64,
@@ -24,14 +24,14 @@ impl Rev {
         bytes
     }
 
-    /// A deletion's row key: the revision and a mark.
+    /// Encodes the row key of a deletion: the revision followed by `t`.
     pub(crate) fn encode_tombstone(self) -> [u8; REVISION_BYTES + 1] {
         let mut bytes = [b't'; REVISION_BYTES + 1];
         bytes[..REVISION_BYTES].copy_from_slice(&self.encode());
         bytes
     }
 
-    /// Reads a row key; the flag says whether it is a deletion's.
+    /// Decodes a row key. The flag is true for a tombstone.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, bool)> {
         let tombstone = match bytes.len() {
             REVISION_BYTES => false,

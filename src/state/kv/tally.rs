@@ -1,5 +1,5 @@
-//! How many operations the store has executed, for metrics. Kept apart from the store, so that no count goes back when a
-//! leader's snapshot replaces it.
+//! Operation counters for metrics. They are separate from the store, so that they do not reset when
+//! a snapshot replaces it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -68,7 +68,7 @@ impl Tally {
         self.deletes.fetch_add(u64::try_from(keys).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Counts what a transaction did, nested ones included.
+    /// Counts a transaction's operations, including nested ones.
     pub(crate) fn txn(&self, response: &TxnResponse) {
         if self.ops(response) > 1 {
             self.txns.fetch_add(1, Ordering::Relaxed);

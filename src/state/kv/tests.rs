@@ -40,11 +40,11 @@ enum Step {
     Compact(i64),
     /// Ends the batch.
     Finish,
-    /// Removes compacted rows, so many at a time.
+    /// Deletes compacted rows in steps of this size.
     Remove(usize),
     /// Ends the batch and compares hashes at this revision relative to the current one.
     Hash(i64),
-    /// Ends the batch, flushes, and goes on from what is on the disk.
+    /// Ends the batch, flushes and reopens the store from disk.
     Reopen,
 }
 
@@ -103,7 +103,7 @@ impl Bench {
     }
 }
 
-/// Headers of outer responses carry ids that the model does not have.
+/// Strips the cluster and member IDs from the outer header, because the model has none.
 fn without_ids<M: Message + Default + Clone>(message: &M) -> M {
     let mut bytes = message.encode_to_vec();
     // Field 1 is the header: cluster 2 and member 1 stand first in it when they are set.
@@ -124,7 +124,7 @@ fn same<M: Message + Default + Clone + PartialEq + std::fmt::Debug>(
 fn run(steps: &[Step]) {
     let mut bench = Bench::new();
     let mut model = Model::new(&[LEASE]);
-    // What readers see: the model as of the last end of a batch.
+    // Readers see the model as of the last completed batch.
     let mut visible = model.clone();
     for step in steps {
         match step {
@@ -332,7 +332,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn config() -> ProptestConfig {
-    // Failing seeds are kept beside this file and run first.
+    // Failing seeds are stored next to this file and run first.
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/kv/regressions.txt");
     let persistence = FileFailurePersistence::Direct(path);
     ProptestConfig {

@@ -1,5 +1,5 @@
-//! What all transactions share: the path through their branches, the checks before anything is
-//! done, and the evaluation of those that only read. Facts: docs/etcd-behaviour.md, "Keys and transactions".
+//! Logic common to all transactions: choosing branches, checking operations in advance, and
+//! evaluating read-only transactions. See docs/etcd-behaviour.md, "Keys and transactions".
 
 use wire::etcdserverpb::{
     RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
@@ -9,12 +9,12 @@ use wire::etcdserverpb::{
 use super::{ReadError, View, index::Span};
 use crate::{error::ApiError, lease::Lessor};
 
-/// Which branch each transaction takes, outermost first, then nested ones in the order they stand
-/// on the path. Decided before anything is written.
+/// The branch that each transaction takes, in depth-first order. It is decided before anything is
+/// written.
 #[derive(Debug)]
 pub(crate) struct Path(Vec<bool>);
 
-/// Reads a [`Path`] along the way.
+/// A cursor over a [`Path`].
 #[derive(Debug)]
 pub(crate) struct Steps<'p>(std::slice::Iter<'p, bool>);
 
@@ -25,7 +25,8 @@ impl Path {
 }
 
 impl Steps<'_> {
-    /// The branch of the next transaction met, and its operations.
+    /// Returns whether the next transaction's compares succeeded, and the operations of that
+    /// branch.
     pub(crate) fn enter<'r>(&mut self, request: &'r TxnRequest) -> (bool, &'r [RequestOp]) {
         let succeeded = *self.0.next().expect("the path was made from the same request");
         (succeeded, if succeeded { &request.success } else { &request.failure })
@@ -33,7 +34,7 @@ impl Steps<'_> {
 }
 
 impl View<'_> {
-    /// Decides all compares against the state as it is.
+    /// Evaluates all compares, including nested ones, against this view.
     pub(crate) fn path(&self, request: &TxnRequest) -> Result<Path, ReadError> {
         let mut path = Vec::with_capacity(1);
         self.path_into(request, &mut path)?;
@@ -52,8 +53,8 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Everything that could fail is found here, before the first write: all puts on the path
-    /// first, then all ranges, as etcd orders them.
+    /// Finds any error before the first write. As in etcd, all puts on the path are checked before
+    /// all ranges.
     pub(crate) fn check(
         &self,
         request: &TxnRequest,
@@ -79,7 +80,7 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Unlike in a plain range, a negative revision is a past one here.
+    /// Unlike in a plain range, a negative revision counts as a past revision here.
     fn check_range(&self, op: &RequestOp) -> Result<(), ApiError> {
         let Some(Request::RequestRange(range)) = &op.request else { return Ok(()) };
         match range.revision {
@@ -90,7 +91,7 @@ impl View<'_> {
         }
     }
 
-    /// How many keys [`View::txn`] will look at, about.
+    /// Estimates how many keys [`View::txn`] will visit.
     pub(crate) fn txn_width(&self, request: &TxnRequest) -> usize {
         let compares = request
             .compare

@@ -28,30 +28,31 @@ use crate::{
     lease::Lessor,
 };
 
-/// Meta row: the revision whose compaction was ordered.
+/// The meta row that holds the revision of the last requested compaction.
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 
-/// The applier's end of the store.
+/// The applier's write handle to the store.
 #[derive(Debug)]
 pub(crate) struct Writer {
     store: Arc<Store>,
-    /// Everything the batch will write; the state machine's other parts add theirs.
+    /// The pending writes. Other parts of the state machine add theirs too.
     pub(crate) batch: WriteBatch,
-    /// The key rows in `batch`, to be read before they are in the backend.
+    /// The key rows in `batch`, so that the applier can read them before they reach the backend.
     pending: Vec<(Rev, Bytes)>,
     revision: i64,
     compacted: i64,
-    /// Bytes of keys and values put since they were last asked for.
+    /// Bytes of keys and values put since the last `take_put_bytes`.
     put_bytes: usize,
 }
 
-/// Splits what a write may come to: a refusal is an answer, anything else stops the node.
+/// Separates errors for the client (inner) from errors that stop the node (outer).
 fn refusal<T>(result: Result<T, ReadError>) -> Result<Result<T, ApiError>, StateError> {
     match result {
         Ok(answer) => Ok(Ok(answer)),
         Err(ReadError::Api(error)) => Ok(Err(error)),
         Err(ReadError::State(error)) => Err(error),
-        // Compactions are ordered by the applier itself, and rows go only after that.
+        // This cannot happen: the applier schedules compactions itself, and rows are deleted only
+        // afterwards.
         Err(ReadError::Overtaken) => {
             Err(StateError::Damaged("a row was compacted under the applier".to_owned()))
         }
@@ -95,7 +96,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Answers a read that came through the log.
+    /// Evaluates a read that came through the log.
     pub(crate) fn range(
         &self,
         request: &RangeRequest,
@@ -172,7 +173,8 @@ impl Writer {
         Ok(answer)
     }
 
-    /// Orders a compaction. It is noted in meta before any row goes; the rows go later, in steps.
+    /// Schedules a compaction. It is recorded in the meta bucket first, and its rows are deleted
+    /// later in steps.
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), ApiError> {
         if revision <= self.compacted {
             return Err(ApiError::Compacted);
@@ -191,7 +193,8 @@ impl Writer {
 struct Transaction<'w> {
     writer: &'w mut Writer,
     lessor: &'w Lessor,
-    /// Whether somebody waits for the answer: if not, nothing is read just for it.
+    /// Whether a client is waiting for the response. If not, reads that only serve the response are
+    /// skipped.
     wanted: bool,
     /// Revision before the transaction.
     before: i64,
@@ -204,12 +207,13 @@ impl<'w> Transaction<'w> {
         Self { writer, lessor, wanted, before, changes: 0 }
     }
 
-    /// Readers see nothing of it before the batch is published, so there is nothing to undo.
+    /// Finishes the transaction. Readers see none of it before the batch is published.
     fn end(self) {
         debug_assert!(self.writer.revision == self.before + i64::from(self.changes > 0));
     }
 
-    /// The revision of the next change. From the first one on, the transaction reads itself.
+    /// Allocates the revision of the next change. From then on, the transaction sees its own
+    /// writes.
     fn next_rev(&mut self) -> Rev {
         let rev = Rev::new(self.before + 1, self.changes);
         self.changes += 1;
@@ -255,8 +259,8 @@ impl<'w> Transaction<'w> {
         let prev_wanted = request.prev_kv && self.wanted;
         if prev_wanted || request.ignore_value || request.ignore_lease {
             let current = self.writer.view().current(&request.key)?;
-            // The key was there when the transaction was checked. If the transaction itself deleted
-            // it since (Go members panic then), what is to be kept is nothing.
+            // The key existed when the transaction was checked. If the transaction has since
+            // deleted it, use an empty value and no lease. A Go member would panic.
             if request.ignore_value {
                 value = current.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
             }

@@ -1,4 +1,4 @@
-//! Applies normal entries: decides what an entry is, what forbids it, and which part carries it out.
+//! Applies normal entries: decodes each one, checks alarms and permissions, and dispatches it.
 
 use base::{Index, MemberId};
 use wire::{
@@ -18,18 +18,18 @@ use crate::{
     quota, v2,
 };
 
-/// An answer for the client, unless the node must stop.
+/// The outer error stops the node; the inner result goes to the client.
 type Outcome = Result<Result<Response, ApiError>, StateError>;
 
 const ATTRIBUTES_FOLDER: &str = "/0/members/";
 const VERSION_PATH: &str = "/0/version";
 
 impl Machine {
-    /// Applies a committed normal entry. Entries that the backend has seen only rebuild the v2
-    /// store and the membership.
+    /// Applies a committed normal entry. Entries that the backend already contains only rebuild the
+    /// v2 store and the membership.
     ///
     /// # Errors
-    /// The node must stop: the backend failed, or the entry cannot be applied by this build.
+    /// Fails if the backend fails or this build cannot apply the entry. The node must then stop.
     pub fn apply(&mut self, entry: &Entry, interest: Interest<'_>) -> Result<Applied, StateError> {
         if EntryType::try_from(entry.r#type) != Ok(EntryType::EntryNormal) {
             let kind = "configuration change of an unknown format";
@@ -72,7 +72,8 @@ impl Machine {
         }
     }
 
-    /// Two plain PUTs of the v2 format are about the cluster itself; the rest is the tree's.
+    /// Applies a v2 request. Plain PUTs of member attributes or the cluster version also update the
+    /// membership.
     fn apply_v2(
         &mut self,
         entry: &Entry,
@@ -93,7 +94,8 @@ impl Machine {
         Ok(Response::V2(self.v2.apply(request).map(|event| event.map(Box::new))))
     }
 
-    /// The requests about the cluster itself in the v3 format; none if it is another one.
+    /// Applies a v3 request for the cluster version, member attributes or a downgrade. Returns
+    /// `None` for other requests.
     fn apply_cluster(
         &mut self,
         entry: &Entry,
@@ -152,12 +154,13 @@ impl Machine {
             return Ok(Err(error));
         }
         let fits = self.quota.allows(self.size_bytes, quota::cost(request));
-        let answer = self.carry_out(entry, request, wanted)?;
-        // What does not fit is applied all the same, as on every member: only the answer differs.
+        let answer = self.execute(entry, request, wanted)?;
+        // A request over the quota is still applied, to keep members consistent. Only the response
+        // differs.
         Ok(if fits { answer } else { answer.and(Err(ApiError::NoSpace)) })
     }
 
-    fn carry_out(&mut self, entry: &Entry, request: &InternalRaftRequest, wanted: bool) -> Outcome {
+    fn execute(&mut self, entry: &Entry, request: &InternalRaftRequest, wanted: bool) -> Outcome {
         if let Some(put) = &request.put {
             let answer = self.writer.put(put, &self.lessor, wanted)?;
             return Ok(answer.map(|mut response| {
@@ -197,13 +200,13 @@ impl Machine {
         if entry::only_reads(request) {
             return self.read(request, wanted);
         }
-        if let Some(answer) = self.carry_out_auth(entry, request) {
+        if let Some(answer) = self.execute_auth(entry, request) {
             return Ok(answer);
         }
-        self.carry_out_lease(entry, request)
+        self.execute_lease(entry, request)
     }
 
-    fn carry_out_lease(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Outcome {
+    fn execute_lease(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Outcome {
         if let Some(grant) = &request.lease_grant {
             return Ok(self.grant(grant));
         }
@@ -247,7 +250,7 @@ impl Machine {
         }))
     }
 
-    /// A read in the log changes nothing; it is answered if somebody waits for it.
+    /// Evaluates a logged read, if a client is waiting for it.
     fn read(&self, request: &InternalRaftRequest, wanted: bool) -> Outcome {
         let Some(range) = request.range.as_ref().filter(|_| wanted) else {
             return Ok(Ok(Response::None));

@@ -6,8 +6,8 @@ use super::{Machine, Response};
 use crate::{auth::PlainText, error::ApiError};
 
 impl Machine {
-    /// None if the request is about something else.
-    pub(super) fn carry_out_auth(
+    /// Applies an auth request. Returns `None` for other kinds of request.
+    pub(super) fn execute_auth(
         &mut self,
         entry: &Entry,
         request: &InternalRaftRequest,

@@ -1,5 +1,5 @@
-//! Applies configuration changes, in step with raft's own bookkeeping. Facts: docs/etcd-behaviour.md, "Members", "The
-//! log's entries", "The store's buckets".
+//! Applies configuration changes, in step with raft's own bookkeeping. See docs/etcd-behaviour.md,
+//! "Members", "The log's entries" and "The store's buckets".
 
 use backend::Bucket;
 use serde::Serialize;
@@ -34,12 +34,12 @@ fn is_empty(list: &&[u64]) -> bool {
 }
 
 impl Machine {
-    /// Applies a committed configuration change: `change` is what the entry holds, and `conf_state`
-    /// what raft made of it. A change that [`Machine::validate_conf_change`] refuses is rejected
-    /// here, too; raft must have been told of none then.
+    /// Applies a committed configuration change. `change` is the entry's content, and `conf_state`
+    /// is raft's resulting configuration. A change that fails [`Machine::validate_conf_change`] is
+    /// rejected here too, and must not have been applied to raft.
     ///
     /// # Errors
-    /// The node must stop.
+    /// Any error is fatal to the node.
     pub fn apply_conf_change(
         &mut self,
         entry: &Entry,

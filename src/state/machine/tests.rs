@@ -101,7 +101,7 @@ fn feed(machine: &mut Machine, entry: &Entry) -> Applied {
     }
 }
 
-/// A log with something of everything.
+/// Builds a log with every kind of entry.
 fn sample_log() -> Vec<Entry> {
     let base = InternalRaftRequest::default;
     let mut log = vec![
@@ -138,7 +138,7 @@ fn sample_log() -> Vec<Entry> {
     log
 }
 
-/// What members compare.
+/// Returns the hashes, v2 store and members, which must be equal on all members.
 fn fingerprint(machine: &Machine) -> (u32, u32, Vec<u8>, Vec<Member>) {
     while machine.kv.compact_step(7, i64::MAX).unwrap() == crate::CompactStep::More {}
     (
@@ -234,13 +234,13 @@ fn a_leader_s_snapshot_replaces_everything_behind_the_same_handles() {
 }
 
 #[test]
-fn a_snapshot_completes_what_the_members_bucket_lacks() {
+fn a_snapshot_fills_in_attributes_missing_from_the_members_bucket() {
     let disk = Arc::new(SimDisk::new());
     let mut machine = open(&disk);
     feed(&mut machine, &add(1, 1));
     feed(&mut machine, &v2(2, "/0/members/1/attributes", r#"{"name":"n1"}"#));
     let snapshot = machine.v2_snapshot().unwrap();
-    // As etcd 3.5.1 leaves the bucket: without what the member published.
+    // etcd 3.5.1 leaves the bucket without the member's published attributes.
     let bare = Member {
         id: MemberId::new(1),
         peer_urls: vec!["http://1".to_owned()],
@@ -280,7 +280,7 @@ fn entries_that_this_build_cannot_apply_stop_the_node() {
     let unknown = v2(1, "/0/members/77/attributes", "{}");
     let error = machine.apply(&unknown, &|_| false).unwrap_err();
     assert!(matches!(error, StateError::UnknownMember { .. }), "{error}");
-    // A mere read is passed over.
+    // A read-only request is skipped.
     let status =
         InternalRaftRequest { auth_status: Some(AuthStatusRequest {}), ..Default::default() };
     assert!(matches!(feed(&mut machine, &v3(1, &status)).response, Ok(Response::None)));

@@ -1,5 +1,5 @@
-//! Changes of the membership: their validation, and their effect on v2 store, backend and roster. Facts:
-//! docs/etcd-behaviour.md, "Members", "The log's entries".
+//! Validates membership changes and applies them to the v2 store, the backend and the roster. See
+//! docs/etcd-behaviour.md, "Members" and "The log's entries".
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::{
     v2::{self, Removal, Ttl, V2Error},
 };
 
-/// What a committed configuration change did.
+/// The effect of a committed configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberEvent {
     /// A voter or learner joined.
@@ -31,7 +31,7 @@ pub enum MemberEvent {
     Updated(Member),
     /// A learner became a voter.
     Promoted(Member),
-    /// It was not valid any more when its turn came; nothing changed.
+    /// The change was invalid when it was applied, and had no effect.
     Rejected(ApiError),
 }
 
@@ -44,8 +44,8 @@ pub(crate) enum Change {
     Remove(MemberId),
 }
 
-/// Decodes a configuration change and checks it against the membership. Contexts that a Go member
-/// would panic on are refused: all members of our kind refuse them alike.
+/// Decodes a configuration change and validates it against the membership. A context that would
+/// make a Go member panic is rejected, identically on all our members.
 pub(crate) fn check(roster: &Roster, change: &ConfChange) -> Result<Change, ApiError> {
     let id = MemberId::new(change.node_id);
     let known = roster.members.get(&id);
@@ -110,7 +110,8 @@ fn malformed(text: &str) -> ApiError {
     ApiError::Other(format!("membership: {text}"))
 }
 
-/// The canonical form of a version, `major.minor.patch` with what may follow; none if it is no version.
+/// Normalizes a version of the form `major.minor.patch` with an optional suffix. Returns `None` if
+/// it is invalid.
 pub(crate) fn check_version(version: &str) -> Option<String> {
     let numbers = version.split(['-', '+']).next()?;
     let rest = version.get(numbers.len()..)?;
@@ -119,8 +120,8 @@ pub(crate) fn check_version(version: &str) -> Option<String> {
     Some(format!("{major}.{minor}.{patch}{rest}"))
 }
 
-/// Carries changes out. Entries that the backend has already seen come without a batch: they rebuild
-/// the v2 store only.
+/// Applies membership changes. `batch` is `None` for entries that the backend already contains,
+/// which only rebuild the v2 store and the roster.
 pub(crate) struct Changer<'a> {
     pub(crate) store: &'a mut v2::Store,
     pub(crate) roster: &'a mut Roster,
@@ -137,7 +138,8 @@ impl Changer<'_> {
                 self.rewrite(&member)?;
                 Ok(MemberEvent::Promoted(member))
             }
-            // The context of an update has no learner flag unless it is set: so it is cleared, as in etcd.
+            // As in etcd, an update takes the learner flag from its context, and so clears it
+            // unless the context sets it.
             Change::Update(update) => {
                 let Member { peer_urls, is_learner, .. } = update;
                 let member = Member { peer_urls, is_learner, ..self.member(update.id)? };
@@ -179,7 +181,8 @@ impl Changer<'_> {
         Ok(MemberEvent::Removed(id))
     }
 
-    /// A member published its name and client URLs. False if there never was such a member.
+    /// Records a member's published name and client URLs. Returns false if the member never
+    /// existed.
     pub(crate) fn set_attributes(
         &mut self,
         id: MemberId,

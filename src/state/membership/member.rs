@@ -1,5 +1,5 @@
-//! One member: its attributes, their JSON forms, and its id. Facts: docs/etcd-behaviour.md, "Members", "Between
-//! members", "The log's entries".
+//! A member's attributes, their JSON encodings, and the derivation of member and cluster IDs. See
+//! docs/etcd-behaviour.md, "Members", "Between members" and "The log's entries".
 
 use base::{ClusterId, MemberId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,27 +7,25 @@ use sha1::{Digest, Sha1};
 
 use crate::gojson;
 
-/// A member of the cluster, voting or learning.
+/// A voter or learner of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// Given at its addition, never used again after its removal.
+    /// Assigned when the member is added, and never reused.
     #[serde(serialize_with = "id_to_number", deserialize_with = "id_from_number")]
     pub id: MemberId,
-    /// Where its peers reach it.
     #[serde(
         rename = "peerURLs",
         serialize_with = "null_if_empty",
         deserialize_with = "empty_if_null"
     )]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote yet.
     #[serde(rename = "isLearner", skip_serializing_if = "is_false")]
     pub is_learner: bool,
-    /// Empty until it has started.
+    /// Empty until the member has started.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Where clients reach it; empty until it has started.
+    /// Empty until the member has started.
     #[serde(
         rename = "clientURLs",
         skip_serializing_if = "Vec::is_empty",
@@ -50,14 +48,12 @@ pub(crate) struct RaftAttributes {
     pub(crate) is_learner: bool,
 }
 
-/// What a member says of itself once it runs: the v2 store's `attributes`.
+/// The attributes that a member publishes once it runs: the v2 store's `attributes`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attributes {
-    /// Its configured name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Where clients reach it.
     #[serde(
         rename = "clientURLs",
         skip_serializing_if = "Vec::is_empty",
@@ -77,7 +73,7 @@ pub(crate) struct ChangeContext {
 }
 
 impl Member {
-    /// A voter to be, with the id that etcd gives it.
+    /// Creates a voter with the ID that etcd would give it; see [`member_id`].
     #[must_use]
     pub fn new(name: &str, peer_urls: &[String], token: &str, now: Option<u64>) -> Self {
         Self {
@@ -88,17 +84,17 @@ impl Member {
         }
     }
 
-    /// As Go writes it: in the `members` bucket, at `/members` of the peer port, and as the context
-    /// of a `ConfChange` that adds or updates.
+    /// Encodes the member as Go does. The JSON is used in the `members` bucket, at `/members` on
+    /// the peer port, and as the context of a `ConfChange` that adds or updates.
     #[must_use]
     pub fn to_json(&self) -> String {
         gojson::to_string(self)
     }
 
-    /// Reads what [`Member::to_json`] or a Go member wrote.
+    /// Decodes the JSON written by [`Member::to_json`] or a Go member.
     ///
     /// # Errors
-    /// What is wrong with the JSON.
+    /// Fails if the JSON is invalid.
     pub fn from_json(text: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(text)
     }
@@ -109,7 +105,7 @@ impl Member {
         format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.get())
     }
 
-    /// Whether it has ever run and said so.
+    /// Whether the member has ever started and published its attributes.
     #[must_use]
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
@@ -117,7 +113,7 @@ impl Member {
 }
 
 impl Attributes {
-    /// As Go writes it: the value of the v2 PUT by which a member publishes itself.
+    /// Encodes the attributes as Go does, for the v2 PUT with which a member publishes them.
     #[must_use]
     pub fn to_json(&self) -> String {
         gojson::to_string(self)
@@ -171,7 +167,7 @@ fn id_from_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<MemberId
     u64::deserialize(deserializer).map(MemberId::new)
 }
 
-/// Go writes a list that was never made as null.
+/// Go encodes a nil slice as `null`.
 fn null_if_empty<S: Serializer>(list: &[String], serializer: S) -> Result<S::Ok, S::Error> {
     if list.is_empty() { serializer.serialize_none() } else { list.serialize(serializer) }
 }

@@ -1,5 +1,5 @@
-//! The membership that a log leads to, followed change by change without a store: for those who look into a stopped
-//! member's log, committed or not. Refuses what a member would refuse.
+//! Computes the membership that a log leads to, without a store. Used to inspect a stopped member's
+//! log, including uncommitted entries. Rejects the same changes as a running member.
 
 use std::collections::BTreeSet;
 
@@ -17,25 +17,25 @@ use crate::{
     v2,
 };
 
-/// Members and removed ids at a place of the log.
+/// The members and removed IDs at one position in the log.
 #[derive(Debug, Clone, Default)]
 pub struct Projection {
     roster: Roster,
 }
 
 impl Projection {
-    /// The membership in the v2 store of a `.snap` file.
+    /// Starts from the membership in a `.snap` file's v2 store.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the store cannot be decoded.
     pub fn from_snapshot(v2_store: &[u8]) -> Result<Self, StateError> {
         Ok(Self { roster: Roster::from_v2(&v2::Store::recover(v2_store)?)? })
     }
 
-    /// The membership once a change is applied.
+    /// Applies a change.
     ///
     /// # Errors
-    /// Members refuse it when its turn comes; nothing changes.
+    /// Fails, without any effect, if a member would reject the change.
     pub fn follow(&mut self, change: &ConfChange) -> Result<(), ApiError> {
         let change = check(&self.roster, change)?;
         let Roster { members, removed, .. } = &mut self.roster;
@@ -67,7 +67,7 @@ impl Projection {
         self.roster.members.values().cloned().collect()
     }
 
-    /// The members with (`learners` false) or without a vote.
+    /// Returns the IDs of the learners if `learners` is set, or else of the voters.
     #[must_use]
     pub fn ids(&self, learners: bool) -> BTreeSet<MemberId> {
         let chosen = self.roster.members.values().filter(|member| member.is_learner == learners);
@@ -87,7 +87,7 @@ impl Projection {
     }
 }
 
-/// What a change wants, in a word, and the peer URLs it names.
+/// Returns the name of a change's kind, and the peer URLs in its context.
 #[must_use]
 pub fn describe(change: &ConfChange) -> (&'static str, Vec<String>) {
     let context = change.context.as_deref().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The membership as a value, and how it is read from the v2 store and from the backend. Facts: docs/etcd-behaviour.md,
-//! "Files", "The store's buckets".
+//! The membership as a plain value, read from the v2 store or from the backend. See
+//! docs/etcd-behaviour.md, "Files" and "The store's buckets".
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ pub(crate) struct Roster {
     pub(crate) removed: BTreeSet<MemberId>,
     /// The cluster version.
     pub(crate) version: Option<String>,
-    /// Target of the downgrade under way.
+    /// The target version of a downgrade in progress.
     pub(crate) downgrade: Option<String>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Downgrade {
 }
 
 impl Roster {
-    /// What the v2 store says. Downgrades are not kept there.
+    /// Reads the membership from the v2 store, which does not record downgrades.
     pub(crate) fn from_v2(store: &v2::Store) -> Result<Self, StateError> {
         let mut roster = Self::default();
         for name in store.list(MEMBERS) {
@@ -55,7 +55,7 @@ impl Roster {
         Ok(roster)
     }
 
-    /// What the backend's buckets say.
+    /// Reads the membership from the backend's buckets.
     pub(crate) fn from_backend(backend: &Backend) -> Result<Self, StateError> {
         let mut roster = Self::default();
         let mut rows = Vec::new();
@@ -82,7 +82,7 @@ impl Roster {
         Ok(roster)
     }
 
-    /// Takes names and client URLs over from another source where this one has none.
+    /// Fills in missing names, client URLs and the cluster version from `other`.
     pub(crate) fn complete_from(&mut self, other: &Self) {
         for (id, member) in &mut self.members {
             let Some(known) = other.members.get(id) else { continue };
@@ -110,7 +110,7 @@ fn parse_id(name: &str) -> Result<MemberId, StateError> {
     name.parse().map_err(|error| StateError::Damaged(format!("member list: {error}")))
 }
 
-/// A member's folder holds `raftAttributes`, and `attributes` once it has started.
+/// A member's directory holds `raftAttributes`, and `attributes` once it has started.
 fn member_from_v2(store: &v2::Store, name: &str) -> Result<Member, StateError> {
     let id = parse_id(name)?;
     let damaged = |what: &str| StateError::Damaged(format!("v2 store, member {id}: {what}"));

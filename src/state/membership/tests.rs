@@ -1,4 +1,4 @@
-//! Tests of membership changes: validation, and what they leave in v2 store and rows.
+//! Tests of membership changes: their validation, and their effect on the v2 store and the rows.
 
 use backend::WriteBatch;
 use wire::raftpb::{ConfChange, ConfChangeType};
@@ -65,7 +65,7 @@ impl Cluster {
     fn apply(&mut self, change: &ConfChange) -> Result<MemberEvent, ApiError> {
         let change = check(&self.roster, change)?;
         let Ok(event) = self.changer().apply(change) else { panic!("a checked change applies") };
-        // The v2 store always tells the same.
+        // The v2 store must always agree with the roster.
         assert_eq!(
             Roster::from_v2(&self.store).map(|roster| roster.removed).ok(),
             Some(self.roster.removed.clone())
@@ -114,7 +114,7 @@ fn an_update_may_keep_its_own_urls_and_not_take_others() {
 }
 
 #[test]
-fn what_a_go_member_would_panic_on_is_refused() {
+fn changes_that_would_panic_a_go_member_are_rejected() {
     let mut cluster = Cluster::of(&[member(1, "http://a")]);
     let kind = ConfChangeType::ConfChangeAddNode;
     for change in [

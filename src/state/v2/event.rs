@@ -1,4 +1,4 @@
-//! What a v2 operation did, in the form that watchers and snapshots get, and the history of the last thousand.
+//! v2 events, in the form used by watchers and snapshots, and the history of the last thousand.
 
 use std::sync::Arc;
 
@@ -6,42 +6,40 @@ use serde::{Deserialize, Serialize};
 
 use super::time;
 
-/// Slots of the history.
+/// The capacity of the history.
 pub(super) const HISTORY_EVENTS: usize = 1000;
 
-/// What happened to a node.
+/// The kind of a v2 event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {
     /// Read; never in the history.
     Get,
-    /// Made where nothing was.
+    /// Created at a new path.
     Create,
-    /// Made or replaced.
+    /// Created or replaced.
     Set,
     /// Changed in place.
     Update,
-    /// Removed.
     Delete,
     /// Changed in place after a comparison.
     CompareAndSwap,
     /// Removed after a comparison.
     CompareAndDelete,
-    /// Removed because its time was over.
+    /// Removed because its TTL expired.
     Expire,
 }
 
 /// One change, or the answer to a read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What happened.
     pub action: Action,
-    /// The node after it.
+    /// The node after the event.
     pub node: NodeView,
-    /// The node before it, if there was one.
+    /// The node before the event, if it existed.
     #[serde(rename = "prevNode", skip_serializing_if = "Option::is_none", default)]
     pub prev_node: Option<NodeView>,
-    /// Only the time to live was renewed: watchers are not told.
+    /// Whether only the TTL was renewed, in which case watchers are not notified.
     #[serde(skip_serializing_if = "is_false", default)]
     pub refresh: bool,
     /// The store's index when it happened; not part of the JSON.
@@ -49,26 +47,24 @@ pub struct Event {
     pub store_index: u64,
 }
 
-/// A node as clients see it. The time to live is left to the API, since it needs a clock.
+/// A node as clients see it. The API layer computes the remaining TTL, because that needs a clock.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeView {
     /// Full path in the store.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
-    /// None for a folder.
+    /// `None` for a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// Whether it is a folder.
     #[serde(skip_serializing_if = "is_false")]
     pub dir: bool,
-    /// When it expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<Expiration>,
-    /// Seconds left when the event happened: only in what a Go member saved.
+    /// The seconds remaining at the time of the event. Set only in snapshots written by Go members.
     #[serde(skip_serializing_if = "is_no_ttl")]
     pub ttl: i64,
-    /// What is in the folder.
+    /// The directory's children.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<Self>,
     /// Store index of its last change.
@@ -98,7 +94,7 @@ impl TryFrom<String> for Expiration {
     }
 }
 
-/// A ring of the last events. Its numbers are part of the snapshot.
+/// A ring buffer of recent events. Its fields are part of the snapshot.
 #[derive(Debug, Clone)]
 pub(super) struct History {
     pub(super) slots: Vec<Option<Arc<Event>>>,

@@ -1,15 +1,15 @@
-//! The tree of the v2 store: folders and files, each with the indices of its creation and last change.
+//! The nodes of the v2 tree: directories and files, with their creation and modification indices.
 
 use std::collections::BTreeMap;
 
 use super::event::{Expiration, NodeView};
 
-/// A file or a folder. Its path follows from its place.
+/// A file or directory. Its path is given by its position in the tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) created: u64,
     pub(super) modified: u64,
-    /// Nanoseconds since 1970; none for ever.
+    /// The expiry time in nanoseconds since 1970; `None` if the node never expires.
     pub(super) expires: Option<i64>,
     pub(super) content: Content,
 }
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// Empty for a folder, as in Go.
+    /// Returns the file's value, or an empty string for a directory, as in Go.
     pub(super) fn value(&self) -> &str {
         match &self.content {
             Content::File(value) => value,
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// The node without what is in it.
+    /// Returns a view of the node without its children.
     pub(super) fn view(&self, path: &str) -> NodeView {
         let value = match &self.content {
             Content::File(value) => Some(value.clone()),
@@ -73,7 +73,8 @@ impl Node {
         }
     }
 
-    /// The node with what is in it, hidden names (`_…`) left out; all the way down if `recursive`.
+    /// Returns a view of the node and its children, omitting hidden names (`_…`). Includes all
+    /// descendants if `recursive` is set.
     pub(super) fn view_with_children(&self, path: &str, recursive: bool) -> NodeView {
         let mut view = self.view(path);
         for (name, child) in self.children().into_iter().flatten() {
@@ -90,7 +91,7 @@ impl Node {
         view
     }
 
-    /// Calls `visit` with the path of each node from here down that expires.
+    /// Calls `visit` with the expiry time and path of each expiring node in this subtree.
     pub(super) fn each_expiring(&self, path: &str, visit: &mut dyn FnMut(i64, &str)) {
         if let Some(expires) = self.expires {
             visit(expires, path);
@@ -101,13 +102,13 @@ impl Node {
     }
 }
 
-/// `folder/name`.
+/// Appends `name` to a directory's path.
 pub(super) fn join(folder: &str, name: &str) -> String {
     let separator = if folder.ends_with('/') { "" } else { "/" };
     format!("{folder}{separator}{name}")
 }
 
-/// The shortest form of a path, beginning with a slash: `.`, `..` and double slashes are resolved.
+/// Returns the canonical absolute form of a path, resolving `.`, `..` and double slashes.
 pub(super) fn clean(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {
@@ -122,7 +123,7 @@ pub(super) fn clean(path: &str) -> String {
     format!("/{}", names.join("/"))
 }
 
-/// The names along a clean path.
+/// Returns the components of a clean path.
 pub(super) fn names(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|name| !name.is_empty())
 }

@@ -1,18 +1,18 @@
-//! A v2 request as it stands in the log, and its effect on the store. Facts: docs/etcd-behaviour.md, "The log's
-//! entries".
+//! Decodes v2 requests from the log and applies them to the store. See docs/etcd-behaviour.md, "The
+//! log's entries".
 
 use bytes::Bytes;
 use prost::encoding::decode_varint;
 
 use super::{Event, Previous, Removal, Store, Ttl, V2Error, node::names};
 
-/// The methods that logs hold.
+/// The methods that appear in logs.
 pub(crate) const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
-/// Deepest path that is applied: deeper trees could not be saved and recovered.
+/// The maximum path depth. A deeper tree could not be saved and recovered.
 pub(crate) const DEPTH_MAX: usize = 500;
 
-/// The fields that matter at apply. Go does not check that strings are UTF-8; what is not is replaced
-/// here as Go's JSON does when it saves the store.
+/// The fields of a request that affect applying it. Go does not validate UTF-8, so invalid bytes
+/// are replaced as Go's JSON encoder does when it saves the store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags of API v2")]
 pub(crate) struct Request {
@@ -32,7 +32,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// None if the bytes are no v2 request.
+    /// Returns `None` if the bytes are not a v2 request.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut request = Self::default();
         let mut rest: &[u8] = bytes;
@@ -82,7 +82,7 @@ impl Request {
         }
     }
 
-    /// Whether this is a PUT without conditions, the only kind that membership listens to.
+    /// Whether this is an unconditional PUT, the only kind that can update the membership.
     pub(crate) fn is_plain_put(&self) -> bool {
         self.method == "PUT"
             && self.prev_exist.is_none()
@@ -109,7 +109,7 @@ impl Request {
 }
 
 impl Store {
-    /// Carries a request out. SYNC answers nothing.
+    /// Applies a request. SYNC returns no event.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Option<Event>, V2Error> {
         let path = request.path.as_str();
         let expires = (request.expiration != 0).then_some(request.expiration);

@@ -1,4 +1,5 @@
-//! The v2 store as JSON, in exactly Go's shape: the content of a `.snap` file. Facts: docs/etcd-behaviour.md, "Files".
+//! Encodes and decodes the v2 store in exactly Go's JSON format, which is the content of a `.snap`
+//! file. See docs/etcd-behaviour.md, "Files".
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,14 +16,14 @@ use super::{
 };
 use crate::{error::StateError, gojson};
 
-/// What `CurrentVersion` is in every snapshot.
+/// The value of `CurrentVersion` in every snapshot.
 const STORE_VERSION: u64 = 2;
-/// Deepest nesting of JSON accepted: two levels for each folder.
+/// The maximum JSON nesting depth. Each directory takes two levels.
 const NESTING_MAX: usize = 1100;
 
 /// A node with the path that Go stores in it.
 struct SavedNode<'a>(&'a str, &'a Node);
-/// What is in a folder: null for a file.
+/// A directory's children, or `null` for a file.
 struct SavedChildren<'a>(&'a str, &'a Node);
 
 impl Serialize for SavedNode<'_> {
@@ -133,7 +134,7 @@ struct LoadedNode {
 }
 
 impl Store {
-    /// The snapshot's content.
+    /// Encodes the store as the content of a snapshot.
     pub(crate) fn save(&self) -> Result<Vec<u8>, StateError> {
         let history = &self.history;
         let queue = SavedQueue {
@@ -156,7 +157,7 @@ impl Store {
         gojson::to_vec(&saved).map_err(|error| StateError::Snapshot(error.to_string()))
     }
 
-    /// Reads what [`Store::save`] or a Go member wrote.
+    /// Decodes the JSON written by [`Store::save`] or a Go member.
     pub(crate) fn recover(json: &[u8]) -> Result<Self, StateError> {
         if nesting(json) > NESTING_MAX {
             return Err(StateError::Snapshot(format!("folders deeper than {}", NESTING_MAX / 2)));
@@ -199,7 +200,7 @@ impl LoadedNode {
 }
 
 impl LoadedHistory {
-    /// The ring as it was. One whose numbers do not fit its slots is of no use to watchers: it starts anew.
+    /// Restores the ring buffer. If its fields are inconsistent, starts an empty history instead.
     fn into_history(self) -> History {
         let Self { queue, start_index, last_index } = self;
         let capacity = queue.events.len();

@@ -176,7 +176,7 @@ fn unreadable_snapshots_are_errors() {
     assert!(Store::recover(deep.as_bytes()).is_err());
 }
 
-/// What etcd 3.4.23 (with `--enable-v2`) wrote as the content of its first `.snap` file.
+/// The content of the first `.snap` file written by etcd 3.4.23 with `--enable-v2`.
 const GOLDEN: &str = include_str!("golden-3.4.23.json");
 
 #[test]
@@ -207,7 +207,7 @@ fn the_requests_behind_a_go_member_s_snapshot_lead_to_the_same_one() {
         apply(&mut store, &request).unwrap();
     }
     let text = String::from_utf8(store.save().unwrap()).unwrap();
-    // Go counts its own look-ups and notes the seconds left by its clock.
+    // Go counts its internal reads, and records the remaining TTL by its clock.
     let expected = GOLDEN.replace(r#","ttl":5000"#, "");
     let expected =
         expected.replace(r#""getsSuccess":1,"getsFail":7"#, r#""getsSuccess":0,"getsFail":0"#);

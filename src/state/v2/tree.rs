@@ -1,4 +1,4 @@
-//! What the operations of the v2 store are made of: looking nodes up, putting them in, cutting them out.
+//! The tree primitives of the v2 store: finding, inserting, updating and removing nodes.
 
 use super::{
     COMPARE_FAILED, Creation, EXISTS, NOT_EMPTY, NOT_FILE, NOT_FOLDER, NOT_FOUND, Previous,
@@ -34,7 +34,7 @@ impl Store {
         names(path).try_fold(&mut self.root, |node, name| node.children_mut()?.get_mut(name))
     }
 
-    /// Puts a new node in place; the event still has to go to the history.
+    /// Creates a node. The caller adds the returned event to the history.
     pub(super) fn place(&mut self, path: &str, creation: &Creation<'_>) -> Result<Event, V2Error> {
         let path = clean(path);
         self.check_writable(&path)?;
@@ -65,7 +65,8 @@ impl Store {
         Ok(event)
     }
 
-    /// Inserts a node, making the folders on the way. Only folders are on the way: `find` said so.
+    /// Inserts a node, creating missing parents. `find` has already checked that no parent is a
+    /// file.
     fn insert(&mut self, path: &str, node: Node) {
         let next = self.index + 1;
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -128,7 +129,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a node with all below it, whatever it is.
+    /// Removes a node of any kind, with its whole subtree.
     pub(super) fn remove(&mut self, action: Action, path: &str) -> Result<Event, V2Error> {
         let Some(node) = self.take(path) else { return Err(self.error(NOT_FOUND, path)) };
         self.index += 1;
@@ -145,7 +146,7 @@ impl Store {
         Ok(event)
     }
 
-    /// Cuts a node out of the tree, and everything below it out of the expiries.
+    /// Detaches a subtree and removes its nodes from `expiries`.
     fn take(&mut self, path: &str) -> Option<Node> {
         let (folder, name) = path.rsplit_once('/')?;
         let node = self.find_mut(folder)?.children_mut()?.remove(name)?;
@@ -175,7 +176,7 @@ impl Store {
     }
 }
 
-/// An event without a past.
+/// Creates an event without a previous node.
 pub(super) fn event(action: Action, node: NodeView) -> Event {
     Event { action, node, prev_node: None, refresh: false, store_index: 0 }
 }

@@ -1,4 +1,5 @@
-//! Tests of the request checks, the oddities of docs/etcd-behaviour.md, "Keys and transactions", among them.
+//! Tests of request validation, including the edge cases in docs/etcd-behaviour.md, "Keys and
+//! transactions".
 
 use wire::etcdserverpb::Compare;
 
@@ -43,7 +44,7 @@ fn empty_keys_are_refused_everywhere() {
 }
 
 #[test]
-fn ignore_flags_exclude_what_they_ignore() {
+fn ignore_flags_conflict_with_a_given_value_or_lease() {
     let request = PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
     assert_eq!(put(&request), Ok(()));
     assert_eq!(

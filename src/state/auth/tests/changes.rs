@@ -1,11 +1,11 @@
-//! What changes refuse, count and store.
+//! Tests of auth changes: their errors, revisions and stored rows.
 
 use proptest::{prelude::*, sample::select};
 
 use super::*;
 
 #[test]
-fn refusals_are_etcd_s_and_count_nothing() {
+fn rejected_changes_return_etcds_errors_and_keep_the_revision() {
     let mut world = World::with_users();
     let revision = world.auth.revision();
     for (request, expected) in [
@@ -36,7 +36,7 @@ fn refusals_are_etcd_s_and_count_nothing() {
 }
 
 #[test]
-fn each_change_counts_one_and_so_does_turning_off_but_not_on() {
+fn changes_and_disabling_increment_the_revision_but_enabling_does_not() {
     let mut world = World::new();
     assert_eq!(world.auth.revision(), 1);
     assert_eq!(world.apply(&enable()), Err(ApiError::RootUserNotExist));
@@ -139,7 +139,7 @@ proptest! {
     fn what_is_stored_is_what_is_in_memory(requests in prop::collection::vec(any_request(), 1..40)) {
         let mut world = World::new();
         for request in &requests {
-            // Refusals are part of it.
+            // Some requests are expected to be rejected.
             drop(world.apply(request));
         }
         let again = Auth::default();

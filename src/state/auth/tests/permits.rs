@@ -1,9 +1,9 @@
-//! Who may do what.
+//! Tests of permission checks.
 
 use super::*;
 
 #[test]
-fn who_asks_is_judged_by_revision_and_existence() {
+fn a_caller_needs_a_current_revision_and_an_existing_user() {
     let mut world = World::enabled();
     world.apply(&grant("r", READ, "k", "")).unwrap();
     let ann = world.ann();
@@ -130,7 +130,7 @@ fn every_operation_of_a_transaction_is_checked_at_any_depth() {
 }
 
 #[test]
-fn a_lease_is_its_keys_writers_own() {
+fn using_a_lease_requires_write_access_to_its_keys() {
     let world = with_keys();
     let mut batch = WriteBatch::new();
     world.lessor.grant(5, 60, &LeaseOptions::default(), &mut batch).unwrap();

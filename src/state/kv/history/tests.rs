@@ -99,7 +99,7 @@ fn a_history_found_to_start_with_a_tombstone_is_a_deleted_key() {
 }
 
 #[test]
-fn a_key_made_anew_by_the_transaction_that_deleted_it_survives_compaction_there() {
+fn a_key_deleted_and_recreated_in_one_transaction_survives_compaction() {
     let mut history = History::new(Found { modified: Rev::new(2, 0), created: 2, version: 1 });
     assert!(history.tombstone(Rev::new(3, 0)));
     history.put(Rev::new(3, 1));

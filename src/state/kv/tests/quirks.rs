@@ -1,5 +1,5 @@
-//! What real etcds do in odd cases (docs/etcd-behaviour.md, "Keys and transactions", "Hashes and snapshots"), and what
-//! concerns readers beside the applier.
+//! Tests of etcd's edge cases (docs/etcd-behaviour.md, "Keys and transactions" and "Hashes and
+//! snapshots"), and of reads concurrent with the applier.
 
 use wire::mvccpb::KeyValue;
 
@@ -172,7 +172,7 @@ fn ignoring_the_value_of_a_key_that_the_transaction_deleted_keeps_nothing() {
 }
 
 #[test]
-fn answers_are_not_made_for_nobody_but_the_state_is_the_same() {
+fn skipping_unwanted_responses_does_not_change_the_state() {
     let (mut asked, mut unasked) = (Bench::new(), Bench::new());
     let range = Request::RequestRange(RangeRequest { key: "a".into(), ..Default::default() });
     let put = PutRequest { prev_kv: true, ..put_request("a", "1") };
@@ -215,7 +215,7 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
 }
 
 #[test]
-fn a_long_range_is_read_in_one_cut_while_the_applier_writes() {
+fn a_long_range_is_consistent_while_the_applier_writes() {
     const COUNT: usize = 5000;
     let mut bench = Bench::new();
     let put_all = |bench: &mut Bench, value: &'static str| {
@@ -255,8 +255,8 @@ fn a_long_range_is_read_in_one_cut_while_the_applier_writes() {
     });
 }
 
-/// The numbers are what `etcdctl endpoint hashkv` printed for etcd 3.4.23 and 3.5.1 (the same) after
-/// these very requests.
+/// The expected values are the output of `etcdctl endpoint hashkv` for etcd 3.4.23 and 3.5.1 after
+/// the same requests.
 #[test]
 fn hashes_equal_those_of_real_etcds() {
     let mut bench = Bench::new();
