@@ -30,17 +30,17 @@ pub enum WalError {
     #[error("no WAL file in {}", dir.display())]
     Missing { dir: PathBuf },
     /// The directory already contains a log.
-    #[error("there is a WAL in {} already", dir.display())]
+    #[error("a WAL already exists in {}", dir.display())]
     AlreadyExists { dir: PathBuf },
     /// The log has no marker for the requested snapshot. The caller must choose another `.snap`
     /// file.
-    #[error("the WAL in {} has no mark of snapshot {index} of term {term}", dir.display())]
+    #[error("the WAL in {} has no record of the snapshot at index {index}, term {term}", dir.display())]
     MarkNotFound { dir: PathBuf, index: u64, term: u64 },
     /// Another process, possibly Go etcd, has the log open.
     #[error("{} is in use by another process", path.display())]
     Locked { path: PathBuf },
     /// An earlier write or sync failed, so the state of the tail is unknown.
-    #[error("the WAL in {} takes nothing after an earlier failure", dir.display())]
+    #[error("the WAL in {} accepts no writes after an earlier failure", dir.display())]
     Dead { dir: PathBuf },
     /// The caller skipped entries: a bug.
     #[error("entry {next} cannot follow entry {last}")]

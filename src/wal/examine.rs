@@ -133,7 +133,7 @@ pub fn examine(disk: &dyn Disk, dir: &Path) -> Examination {
     let Checked { sums, states } = sums;
     if found.judgement == Judgement::Intact && sums.hard_state.commit > sums.last_index {
         let (commit, end) = (sums.hard_state.commit, sums.last_index);
-        let what = format!("entry {commit} was known to be committed, but the log ends at {end}");
+        let what = format!("entry {commit} is committed, but the log ends at entry {end}");
         found.judgement = Judgement::Corrupt { path: last, offset: None, what };
     }
     found.hard_state = (states > 0).then_some(sums.hard_state);

@@ -93,11 +93,11 @@ impl Frames {
             return Ok(Frame::End);
         }
         let Ok(length) = <[u8; LENGTH_BYTES]>::try_from(length) else {
-            return Ok(bad("its length field is cut off", true));
+            return Ok(bad("the record's length field is truncated", true));
         };
         let length = u64::from_le_bytes(length);
         let Some((record_len, padded_len)) = split_length(length) else {
-            return Ok(bad("its length field is none", false));
+            return Ok(bad("the record's length field is invalid", false));
         };
         let body_at = start + widen(LENGTH_BYTES);
         let available = self.len - body_at;
@@ -105,13 +105,13 @@ impl Frames {
             let head = self.bytes(body_at, 512.min(available))?;
             let plausible = padded_len <= TORN_RECORD_BYTES_MAX
                 && evidence::length_is_plausible(head, body_at, record_len);
-            return Ok(bad("the file ends inside it", plausible));
+            return Ok(bad("the file ends in the middle of the record", plausible));
         }
         let body = self.bytes(body_at, padded_len)?;
         let record = &body[..usize::try_from(record_len).map_err(io::Error::other)?];
         let Some(record) = decode(record) else {
             let torn = evidence::looks_torn(body, body_at, record_len);
-            return Ok(bad("it is not a record", torn));
+            return Ok(bad("the record cannot be decoded", torn));
         };
         self.previous = start;
         self.offset = body_at + padded_len;
@@ -128,7 +128,7 @@ impl Frames {
         let record_len = u64::from_le_bytes(length) & LENGTH_MASK;
         let body = self.bytes(body_at, padded_len)?;
         let torn = evidence::looks_torn(body, body_at, record_len);
-        Ok(Bad { what: "its checksum does not match", torn })
+        Ok(Bad { what: "the record's checksum does not match", torn })
     }
 
     /// Up to `count` bytes at `offset`; fewer only at the end of the file.

@@ -32,7 +32,7 @@ pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<walpb::Metadata, WalError
         match frames.next().map_err(io_error("read", &path))? {
             Frame::Record(record) if record.kind == Kind::Metadata => {
                 return walpb::Metadata::decode(record.payload).map_err(|error| {
-                    corrupt(format!("its metadata does not decode: {error}"), offset)
+                    corrupt(format!("cannot decode the metadata: {error}"), offset)
                 });
             }
             Frame::Record(_) => {}
@@ -40,7 +40,7 @@ pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<walpb::Metadata, WalError
             Frame::Bad(bad) => return Err(corrupt(bad.what.to_owned(), offset)),
         }
     }
-    Err(corrupt("it does not begin with its metadata".to_owned(), 0))
+    Err(corrupt("the segment does not start with a metadata record".to_owned(), 0))
 }
 
 #[cfg(test)]

@@ -62,7 +62,10 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalE
         match parse_pair(&item.name, SUFFIX) {
             Some((sequence, first_index)) => names.push(SegmentName { sequence, first_index }),
             None if item.name.ends_with(".tmp") || item.name.ends_with(".broken") => {}
-            None => tracing::warn!(path = %item.path.display(), "ignored a file in the WAL folder"),
+            None => {
+                let path = item.path.display();
+                tracing::warn!(%path, "ignored an unexpected file in the WAL directory");
+            }
         }
     }
     names.sort_unstable();
@@ -93,7 +96,7 @@ pub(crate) fn check_consecutive(dir: &Path, names: &[SegmentName]) -> Result<(),
             return Err(WalError::Corrupt {
                 path: dir.join(pair[1].to_string()),
                 offset: 0,
-                what: format!("it does not follow {}: a segment is missing", pair[0]),
+                what: format!("a segment is missing between {} and this one", pair[0]),
             });
         }
     }

@@ -72,7 +72,7 @@ pub(crate) fn decode_metadata(end: &LogEnd, path: &Path) -> Result<walpb::Metada
     walpb::Metadata::decode(end.metadata.clone()).map_err(|error| WalError::Corrupt {
         path: path.to_owned(),
         offset: 0,
-        what: format!("its metadata does not decode: {error}"),
+        what: format!("cannot decode the metadata: {error}"),
     })
 }
 
@@ -83,7 +83,7 @@ fn position(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Result<WriteTail, Wal
     if end.tail == Tail::Torn {
         let mut broken = path.as_os_str().to_owned();
         broken.push(".broken");
-        tracing::warn!(path = %path.display(), offset = end.offset, "cuts off a torn WAL record");
+        tracing::warn!(path = %path.display(), offset = end.offset, "truncating a torn WAL record");
         disk::copy(disk, path, Path::new(&broken)).map_err(io_error("copy", path))?;
     }
     let file = disk.open(path, Open::Write).map_err(io_error("open", path))?;

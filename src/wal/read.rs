@@ -110,11 +110,13 @@ pub(crate) fn read_noting(
     let offset = segment.frames.offset();
     let len = segment.frames.len();
     let (Some(crc), Some(metadata)) = (reader.crc, reader.metadata) else {
-        return Err(segment.corrupt(offset, "it has no checksum record or no metadata"));
+        return Err(
+            segment.corrupt(offset, "the segment lacks a checksum record or a metadata record")
+        );
     };
     // A segment is named only once its first records are durable, so a crash cannot have torn them.
     if reader.records == 0 {
-        return Err(segment.corrupt(0, "its first record is damaged"));
+        return Err(segment.corrupt(0, "the first record is damaged"));
     }
     Ok(LogEnd { metadata, crc, offset, len, tail })
 }
@@ -152,7 +154,7 @@ impl Reader<'_> {
                 }
             };
             if !headed && record.kind != Kind::Crc {
-                return Err(segment.corrupt(0, "it does not begin with a checksum record"));
+                return Err(segment.corrupt(0, "the segment does not start with a checksum record"));
             }
             headed = true;
             if !self.chain(&record, segment)? {
@@ -165,7 +167,7 @@ impl Reader<'_> {
             self.dispatch(record, visit).map_err(|what| segment.corrupt(at, what))?;
         }
         if !headed && segment.bad.is_none() {
-            return Err(segment.corrupt(0, "it is empty"));
+            return Err(segment.corrupt(0, "the segment is empty"));
         }
         Ok(())
     }
@@ -174,7 +176,7 @@ impl Reader<'_> {
     fn chain(&mut self, record: &RawRecord, segment: &Segment) -> Result<bool, WalError> {
         if record.kind == Kind::Crc {
             if self.crc.is_some_and(|crc| crc != record.crc) {
-                let what = "its checksum does not continue that of the segment before";
+                let what = "the checksum does not continue from the previous segment";
                 return Err(segment.corrupt(segment.frames.previous(), what));
             }
             self.crc = Some(record.crc);
@@ -192,13 +194,14 @@ impl Reader<'_> {
         record: RawRecord,
         visit: &mut dyn FnMut(Record) -> Result<(), String>,
     ) -> Result<(), String> {
-        let what = |error: prost::DecodeError| format!("its payload does not decode: {error}");
+        let what =
+            |error: prost::DecodeError| format!("cannot decode the record's payload: {error}");
         let payload = record.payload;
         let mut visit = |record| match record {
             // Readers and the writer add 1 to an index, which would overflow.
             Record::Entry(raftpb::Entry { index: u64::MAX, .. })
             | Record::Mark(walpb::Snapshot { index: u64::MAX, .. }) => {
-                Err("no index can follow its own".to_owned())
+                Err("the record's index is out of range".to_owned())
             }
             record => visit(record),
         };
@@ -206,7 +209,7 @@ impl Reader<'_> {
             Kind::Crc => Ok(()),
             Kind::Metadata => match &self.metadata {
                 Some(before) if *before != payload => {
-                    Err(format!("its metadata differs from that of {}", self.source.segments[0]))
+                    Err(format!("the metadata differs from that of {}", self.source.segments[0]))
                 }
                 Some(_) => Ok(()),
                 None => {
@@ -256,7 +259,8 @@ impl Segment {
             self.frames.seek(offset);
             if let Some(later) = later {
                 let what = format!(
-                    "records are lost here: the one at {later} was written after they were synced"
+                    "synced records are missing: the record at offset {later} was written after \
+                     them"
                 );
                 return Err(self.corrupt(offset, what));
             }

@@ -99,7 +99,7 @@ impl<'a> Collector<'a> {
         if mark.index == self.from.index {
             if mark.term != self.from.term {
                 return Err(format!(
-                    "snapshot {} is of term {} here, but of term {} in its file",
+                    "the snapshot at index {} has term {} in the WAL, but term {} in its file",
                     mark.index, mark.term, self.from.term
                 ));
             }

@@ -57,7 +57,7 @@ impl Segments {
             let Some(name) = self.released.front() else { break };
             let path = self.dir.join(name.to_string());
             let recycled = self.dir.join(spare::RECYCLED);
-            if disk.exists(&recycled).map_err(io_error("look for", &recycled))? {
+            if disk.exists(&recycled).map_err(io_error("check for", &recycled))? {
                 disk.remove_file(&path).map_err(io_error("remove", &path))?;
             } else {
                 disk.rename(&path, &recycled).map_err(io_error("recycle", &path))?;

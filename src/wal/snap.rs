@@ -74,7 +74,7 @@ impl SnapDir {
     pub fn newest(&self, marks: &[walpb::Snapshot]) -> Result<Option<raftpb::Snapshot>, WalError> {
         for (term, index) in self.list()?.into_iter().rev() {
             if !marks.iter().any(|mark| (mark.term, mark.index) == (term, index)) {
-                tracing::info!(term, index, "passed over a .snap file without a mark in the WAL");
+                tracing::info!(term, index, "skipped a .snap file that is not recorded in the WAL");
                 continue;
             }
             let path = self.path(term, index);
@@ -140,14 +140,14 @@ impl SnapDir {
     fn set_aside(&self, path: &Path, what: &str) -> Result<(), WalError> {
         let mut broken = path.as_os_str().to_owned();
         broken.push(".broken");
-        tracing::error!(path = %path.display(), what, "a damaged .snap file is renamed to .broken");
+        tracing::error!(path = %path.display(), what, "renaming a damaged .snap file to .broken");
         self.disk.rename(path, Path::new(&broken)).map_err(io_error("rename", path))
     }
 }
 
 /// Decodes a file, checking its CRC and that it matches `term` and `index`.
 fn decode(content: Vec<u8>, term: u64, index: u64) -> Result<raftpb::Snapshot, String> {
-    let not_decoded = |error: prost::DecodeError| format!("it does not decode: {error}");
+    let not_decoded = |error: prost::DecodeError| format!("it cannot be decoded: {error}");
     let file = snappb::Snapshot::decode(Bytes::from(content)).map_err(not_decoded)?;
     let content = file.data.unwrap_or_default();
     if content.is_empty() || file.crc == 0 {
@@ -159,7 +159,10 @@ fn decode(content: Vec<u8>, term: u64, index: u64) -> Result<raftpb::Snapshot, S
     let snapshot = raftpb::Snapshot::decode(content).map_err(not_decoded)?;
     let found = (snapshot.metadata.term, snapshot.metadata.index);
     if found != (term, index) {
-        return Err(format!("it holds snapshot {} of term {}", found.1, found.0));
+        return Err(format!(
+            "it holds the snapshot at index {}, term {}, which does not match its name",
+            found.1, found.0
+        ));
     }
     Ok(snapshot)
 }

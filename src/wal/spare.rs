@@ -78,7 +78,7 @@ impl Spare {
                 continue;
             }
             let recycled = dir.join(RECYCLED);
-            if disk.exists(&recycled).map_err(io_error("look for", &recycled))? {
+            if disk.exists(&recycled).map_err(io_error("check for", &recycled))? {
                 disk.remove_file(&item.path).map_err(io_error("remove", &item.path))?;
             } else {
                 disk.rename(&item.path, &recycled).map_err(io_error("recycle", &item.path))?;
@@ -104,7 +104,9 @@ impl Spare {
         match spawned {
             Ok(thread) => self.state = State::Filling { thread, stop },
             // The next cut then uses an empty segment.
-            Err(error) => tracing::warn!(%error, "no thread to fill the next WAL segment"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the thread that preallocates WAL segments");
+            }
         }
     }
 
@@ -140,7 +142,7 @@ impl Drop for Spare {
         if let State::Filling { thread, stop } = std::mem::replace(&mut self.state, State::Idle) {
             stop.store(true, Ordering::Relaxed);
             if thread.join().is_err() {
-                tracing::error!("the thread that fills WAL segments panicked");
+                tracing::error!("the thread that preallocates WAL segments panicked");
             }
         }
     }
@@ -184,7 +186,7 @@ impl Job {
     /// Creates an empty segment, whose blocks are allocated as it grows. Returns its path.
     fn make_empty(&self) -> Result<PathBuf, WalError> {
         let path = self.dir.join(EMPTY);
-        let failed = |error| io_error("empty", &path)(error);
+        let failed = |error| io_error("create", &path)(error);
         let file = self.disk.open(&path, Open::Create).map_err(failed)?;
         file.set_len(0).map_err(failed)?;
         self.sync(&*file).map_err(failed)?;

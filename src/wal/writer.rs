@@ -72,7 +72,7 @@ impl Wal {
         metadata: walpb::Metadata,
         config: WalConfig,
     ) -> Result<Self, WalError> {
-        if name::exists(&*disk, dir).map_err(io_error("look into", dir))? {
+        if name::exists(&*disk, dir).map_err(io_error("list", dir))? {
             return Err(WalError::AlreadyExists { dir: dir.to_owned() });
         }
         disk.create_dir_all(dir).map_err(io_error("create", dir))?;
@@ -232,7 +232,7 @@ impl Wal {
     /// Finishes the current segment and starts the next.
     fn cut(&mut self) -> Result<(), WalError> {
         let length_set = self.tail.file.set_len(self.tail.offset);
-        length_set.map_err(io_error("cut", &self.tail.path))?;
+        length_set.map_err(io_error("truncate", &self.tail.path))?;
         self.tail.dirty = true;
         self.sync()?;
         let next = SegmentName {

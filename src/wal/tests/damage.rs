@@ -100,7 +100,7 @@ fn other_damage_is_an_error_with_file_and_offset() {
     overwrite(&disk, FIRST, ends[2] + 300, &[2]);
     let (file, offset, what) = corrupt_at(&disk);
     assert_eq!((file.as_str(), offset), (FIRST, ends[2] as u64));
-    assert_eq!(what, "its checksum does not match");
+    assert_eq!(what, "the record's checksum does not match");
     assert_eq!(names(&disk), [FIRST], "nothing was changed");
     assert!(matches!(scan(&disk, dir()), Err(WalError::Corrupt { .. })));
 }
@@ -130,14 +130,14 @@ fn lost_records_before_synced_ones_are_not_taken_for_a_torn_tail() {
         overwrite(&disk, FIRST, hole + 512, &[0; 512]);
         let (_, offset, what) = corrupt_at(&disk);
         assert_eq!(offset, ends[0] as u64);
-        assert!(what.starts_with("records are lost here: the one at "), "{what}");
+        assert!(what.starts_with("synced records are missing: the record at offset "), "{what}");
     }
     // So does a whole sector of zeroes that holds the beginning of a record.
     let (disk, ends) = log_of_batches(&[1; 1500]);
     overwrite(&disk, FIRST, ends[0], &vec![0; 512 - ends[0] % 512]);
     let (_, offset, what) = corrupt_at(&disk);
     assert_eq!(offset, ends[0] as u64);
-    assert!(what.starts_with("records are lost here"), "{what}");
+    assert!(what.starts_with("synced records are missing"), "{what}");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn records_missing_at_the_end_of_a_segment_break_the_chain() {
     disk.open(&path, Open::Write).unwrap().set_len(frames.previous()).unwrap();
     let (file, offset, what) = corrupt_at(&disk);
     assert_eq!((file, offset), (segments[1].clone(), 0));
-    assert_eq!(what, "its checksum does not continue that of the segment before");
+    assert_eq!(what, "the checksum does not continue from the previous segment");
 }
 
 #[test]
