@@ -249,7 +249,7 @@ impl Thread {
 impl Drop for Thread {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "the backend was dropped without its last writes");
+            tracing::error!(%error, "closed the backend without flushing its last writes");
         }
     }
 }

@@ -7,16 +7,16 @@ use std::{io, path::PathBuf, sync::Arc};
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BackendError {
     /// The file could not be opened or created. An operator must intervene.
-    #[error("open backend file {}", path.display())]
+    #[error("cannot open backend file {}", path.display())]
     Open { path: PathBuf, source: Arc<redb::Error> },
     /// A row could not be read. The same call may succeed later.
-    #[error("read from the backend")]
+    #[error("cannot read from the backend")]
     Read(#[source] Arc<redb::Error>),
     /// Defragmentation failed. The backend continues with the old file.
-    #[error("defragment the backend")]
+    #[error("cannot defragment the backend")]
     Defragment(#[source] Arc<redb::Error>),
     /// A commit has failed, now or earlier. The node must stop.
-    #[error("the backend is dead: {reason}")]
+    #[error("the backend has failed: {reason}")]
     Dead {
         /// The first failure.
         reason: Arc<str>,

@@ -54,7 +54,7 @@ impl fmt::Debug for Inspection {
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// The file does not exist.
-    #[error("there is no file")]
+    #[error("the backend file does not exist")]
     Absent,
     /// An I/O error.
     #[error("cannot read the backend file")]
@@ -160,7 +160,7 @@ fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, InspectError> {
     outcome.map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text");
-        InspectError::Corrupt(format!("a page makes no sense: {text}"))
+        InspectError::Corrupt(format!("a page is malformed: {text}"))
     })
 }
 
@@ -281,7 +281,9 @@ impl redb::StorageBackend for View {
         }
         kept.len = kept.len.max(offset.saturating_add(widen(bytes.len())));
         if kept.pieces.len() > KEPT_BYTES_MAX / PIECE_BYTES {
-            return Err(io::Error::other("its repair needs too much memory to be tried here"));
+            return Err(io::Error::other(
+                "the file needs a repair that is too large to simulate in memory",
+            ));
         }
         Ok(())
     }

@@ -116,7 +116,7 @@ impl Store {
         match self.file.storage.used_bytes() {
             Ok(total_bytes) => self.sizes.total_bytes = total_bytes,
             // The commit succeeded, so keep the old size until the next one.
-            Err(error) => tracing::warn!(%error, "cannot tell the size of the backend file"),
+            Err(error) => tracing::warn!(%error, "cannot determine the size of the backend file"),
         }
         // The header page is in use even without any rows.
         let in_use = self.file.usage.in_use_bytes.max(FIRST_PAGE_BYTES);

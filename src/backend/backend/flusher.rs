@@ -82,7 +82,7 @@ fn fail(shared: &Shared, reason: &str) {
     if !shared.control.fail(reason) {
         return;
     }
-    tracing::error!(reason, "the backend is dead: the node must stop");
+    tracing::error!(reason, "the backend has failed; the node must stop");
     if let Some(on_failure) = &shared.options.on_failure {
         on_failure(reason);
     }

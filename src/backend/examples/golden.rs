@@ -9,7 +9,7 @@ use disk::{Disk, RealDisk};
 fn main() -> Result<(), Box<dyn Error>> {
     let path = std::env::args().nth(1).map(PathBuf::from).ok_or("usage: golden FILE")?;
     if RealDisk.exists(&path)? {
-        return Err("the file is there already: a golden file is never made anew".into());
+        return Err("the file exists, and a golden file must never be overwritten".into());
     }
     let backend = Backend::open(Arc::new(RealDisk), &path, Options::default())?;
     let mut batch = WriteBatch::new();

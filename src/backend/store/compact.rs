@@ -34,7 +34,7 @@ impl Store {
         if !copied.as_ref().is_ok_and(|bytes| *bytes < self.sizes.total_bytes) {
             // Best effort: the next open removes it anyway.
             if let Err(error) = remove_leftover(&*self.disk, &self.path) {
-                tracing::warn!(%error, "an unfinished copy of the backend stays on the disk");
+                tracing::warn!(%error, "cannot remove the temporary file of a defragmentation");
             }
             return copied.map(drop).map_err(CompactFailure::Kept);
         }

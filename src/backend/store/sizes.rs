@@ -46,7 +46,7 @@ pub(super) fn load(database: &Database) -> Result<Usage, redb::Error> {
     let table = match database.begin_read()?.open_table(TABLE) {
         Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => {
-            return Err(redb::Error::Corrupted("the file is not a backend's".to_owned()));
+            return Err(redb::Error::Corrupted("the file is not an etcd-node backend".to_owned()));
         }
         Err(error) => return Err(error.into()),
     };
