@@ -31,25 +31,30 @@ pub enum Packing {
 #[derive(Debug, thiserror::Error)]
 pub enum ExtractError {
     /// The format needs another program.
-    #[error("the content is in {0} format: unpack it with `{0} -d`, then name the result")]
+    #[error(
+        "the content is in {0} format, which is not supported. Unpack it with `{0} -d` and pass \
+         the result"
+    )]
     Unsupported(&'static str),
     /// The file contains no database.
-    #[error("the {0} file holds no etcd snapshot: name a file of `etcdctl snapshot save`")]
+    #[error(
+        "the {0} file contains no etcd snapshot. Pass a file created by `etcdctl snapshot save`"
+    )]
     NoDatabase(Packing),
     /// The archive contains several databases, so the operator must choose.
     #[error(
-        "the archive holds several snapshots, such as {0:?} and {1:?}: extract one and name it"
+        "the archive contains several snapshots, such as {0:?} and {1:?}. Extract one and pass \
+         that file"
     )]
     Several(String, String),
     /// The archive contains a WAL, so the database alone would lack the last writes.
     #[error(
-        "the archive holds a data directory with its log ({0:?}): extract it and name the directory"
+        "the archive contains a data directory with a WAL ({0:?}). Extract it and pass the \
+         directory"
     )]
     DataDirectory(String),
     /// The database is larger than the limit.
-    #[error(
-        "the unpacked snapshot does not fit into the {0} bytes that are free: free some disk space"
-    )]
+    #[error("the unpacked snapshot does not fit in the {0} bytes available. Free some disk space")]
     TooLarge(u64),
     /// The file is damaged, encrypted or unreadable, or the result cannot be written.
     #[error("cannot unpack the {0} file: {1}")]
@@ -319,7 +324,7 @@ mod tests {
         for (packed, reason) in [
             (packed[..packed.len() / 2].to_vec(), "cannot unpack the gzip file"),
             (wrong_checksum, "cannot unpack the gzip file"),
-            (gzip(b"text"), "holds no etcd snapshot"),
+            (gzip(b"text"), "contains no etcd snapshot"),
             (zip(&[("a", SNAPSHOT), ("b", SNAPSHOT)]), "\"a\" and \"b\""),
             (tar(&[("member/snap/db", SNAPSHOT), ("member/wal/0.wal", b"")]), "data directory"),
             (b"\xfd7zXZ\0".to_vec(), "`xz -d`"),

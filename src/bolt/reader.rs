@@ -70,11 +70,14 @@ impl Reader {
         let bytes = file.len().map_err(unreadable)?;
         let meta = newest_meta(&*file).map_err(unreadable)?.ok_or_else(|| BoltError::Damaged {
             path: path.to_owned(),
-            what: "neither of the two metas is valid".to_owned(),
+            what: "neither meta page is valid".to_owned(),
         })?;
         let pages = bytes / u64::try_from(meta.page_bytes).unwrap_or(u64::MAX);
         if meta.high_water > pages {
-            let what = format!("cut short: {} pages are used, {pages} are there", meta.high_water);
+            let what = format!(
+                "the file is truncated: it should have {} pages but has {pages}",
+                meta.high_water
+            );
             return Err(BoltError::Damaged { path: path.to_owned(), what });
         }
         Ok(Self { path: path.to_owned(), file, meta })
@@ -162,7 +165,7 @@ impl Reader {
         self.read_exact(page, &mut start)?;
         let overflow = u64::from(u32_at(&start, 12).unwrap_or_default());
         if page + overflow >= self.meta.high_water {
-            return Err(format!("page {page} reaches beyond the file").into());
+            return Err(format!("page {page} extends beyond the file").into());
         }
         let pages = usize::try_from(overflow + 1).unwrap_or(usize::MAX);
         let mut bytes = vec![0; pages.saturating_mul(self.meta.page_bytes)];
@@ -210,17 +213,18 @@ impl Tree<'_> {
         for position in 0..node.count() {
             let (key, content) = node.element(position)?;
             if key < least {
-                return Err(node.complain(position, "its key is below its place in the tree"));
+                return Err(node
+                    .complain(position, "its key is below the range of its position in the tree"));
             }
             least = key;
             if self.last.as_deref().is_some_and(|last| key <= last) {
-                return Err(node.complain(position, "its key does not ascend"));
+                return Err(node.complain(position, "its key is out of order"));
             }
             let step = match content {
                 Content::Child(page) => self.walk_page(page, key, depth + 1)?,
                 Content::Value { flags, value } => {
                     if (flags == ELEMENT_BUCKET) != self.holds_buckets || flags > ELEMENT_BUCKET {
-                        return Err(node.complain(position, "its flags are not etcd's"));
+                        return Err(node.complain(position, "it has unexpected flags"));
                     }
                     if key.is_empty() || key.len() > KEY_BYTES_MAX {
                         return Err(node.complain(position, "its key is empty or too long"));

@@ -115,7 +115,8 @@ impl Writer {
     /// # Errors
     /// `Order`, also if no bucket was started, or `Write`.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
-        let open = self.open.as_mut().ok_or_else(|| order("a row without bucket", key))?;
+        let open =
+            self.open.as_mut().ok_or_else(|| order("a row outside any bucket, with key", key))?;
         if !open.tree.takes(key) || !is_legal_key(key) || value.len() > VALUE_BYTES_MAX {
             return Err(order("key", key));
         }
@@ -145,7 +146,7 @@ impl Writer {
         };
         let layout = end().map_err(|source| failed_write(&path, source))?;
         if promised.is_some_and(|promised| promised != layout) {
-            return Err(order("the end of a stream that was measured otherwise", &[]));
+            return Err(order("a stream that differs from its measured layout", &[]));
         }
         Ok(layout)
     }

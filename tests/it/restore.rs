@@ -250,7 +250,7 @@ fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<
         (vec![dir("a"), format!("--wal-dir={}", at("wal").display()), backup.clone()], 1, "exists"),
         (vec![dir("a"), path("damaged")], 1, "expected sha256"),
         (vec![dir("a"), path("bare")], 1, "snapshot missing hash"),
-        (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "cut short"),
+        (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "truncated"),
         (vec![dir("a"), path("absent")], 1, "open"),
         (vec![dir("a"), path("full")], 1, "is not a member's data directory"),
         (

@@ -39,7 +39,7 @@ impl<'a> Node<'a> {
         };
         let count = usize::from(count);
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(damaged("it has more elements than room"));
+            return Err(damaged("it has more elements than fit in it"));
         }
         Ok(Self { bytes, page, is_leaf, count })
     }
@@ -50,7 +50,7 @@ impl<'a> Node<'a> {
 
     /// The key and content of an element.
     pub(super) fn element(&self, position: usize) -> Result<(&'a [u8], Content<'a>), Stop> {
-        let outside = || self.complain(position, "it reaches outside its page");
+        let outside = || self.complain(position, "it extends outside its page");
         let at = HEADER_BYTES + position * ELEMENT_BYTES;
         let number = |offset| u32_at(self.bytes, at + offset).ok_or_else(outside);
         let slice = |start: usize, length: u32| {

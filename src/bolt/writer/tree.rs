@@ -65,7 +65,7 @@ impl Tree {
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
         last_key.extend_from_slice(key);
-        self.append(0, (key, value, Content::Value(value.len())), pages)
+        self.append(0, key, value, Content::Value(value.len()), pages)
     }
 
     /// Encodes the tree as an inline leaf, if it is one leaf of at most `bytes_max` bytes.
@@ -102,7 +102,9 @@ impl Tree {
     fn append(
         &mut self,
         level: usize,
-        (key, value, content): (&[u8], &[u8], Content),
+        key: &[u8],
+        value: &[u8],
+        content: Content,
         pages: &mut Pages,
     ) -> io::Result<()> {
         if level == self.levels.len() {
@@ -129,7 +131,7 @@ impl Tree {
         let page = self.write_node(level, node, pages)?;
         let Some(first) = node.elements.first() else { return Ok(()) };
         let key = &node.bodies[..first.key_bytes];
-        self.append(level + 1, (key, &[], Content::Child(page)), pages)
+        self.append(level + 1, key, &[], Content::Child(page), pages)
     }
 
     fn write_node(&self, level: usize, node: &Node, pages: &mut Pages) -> io::Result<u64> {
