@@ -7,28 +7,28 @@ use wal::WalError;
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
     /// A log write failed. The last batch may or may not be durable.
-    #[error("write the raft log")]
+    #[error("cannot write the raft log")]
     Log(#[source] WalError),
     /// A leader's snapshot could not be saved.
-    #[error("save the leader's snapshot")]
+    #[error("cannot save the leader's snapshot")]
     Snapshot(#[source] WalError),
     /// The [`ExternalRecord`](crate::ExternalRecord) could not be written. Nothing that depends on
     /// it was acknowledged.
-    #[error("note what is to be acknowledged")]
+    #[error("cannot update the member record before acknowledging raft messages")]
     ExternalRecord(#[source] crate::ExternalRecordError),
     /// The stored state is inconsistent. An operator must intervene.
     #[error("the raft state on disk is inconsistent: {0}")]
     Inconsistent(String),
     /// raft-rs rejected the configuration, which is a bug in the caller.
-    #[error("start raft")]
+    #[error("cannot start raft")]
     Start(#[source] raft::Error),
-    #[error("start the raft thread")]
+    #[error("cannot start the raft thread")]
     Thread(#[source] std::io::Error),
     /// This member lacks entries that it acknowledged to the leader, so its disk was lost or rolled
     /// back (R17). It must not vote again under this ID.
     #[error(
-        "leader {leader:x} knows this member's log up to {commit}, but it ends at {last}: \
-         the disk was lost or rolled back; remove this member and add it anew"
+        "this member's raft log ends at index {last}, but it acknowledged index {commit} to \
+         leader {leader:x}: the disk was lost or rolled back. Remove this member and add it again"
     )]
     LogLost {
         leader: u64,

@@ -180,7 +180,7 @@ impl Raft {
     /// `Errands`.
     fn notify(&self, input: Input) {
         if let Err(busy) = self.offer(input) {
-            tracing::debug!(%busy, "a note to raft was not taken");
+            tracing::debug!(%busy, "dropped a notification to raft");
         }
     }
 }

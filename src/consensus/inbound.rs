@@ -92,7 +92,7 @@ fn content(message: &Message, kind: MessageType, receiver: Receiver) -> Result<(
         | MessageType::MsgBeat
         | MessageType::MsgUnreachable
         | MessageType::MsgSnapStatus
-        | MessageType::MsgCheckQuorum => Err("its type is local to a member"),
+        | MessageType::MsgCheckQuorum => Err("its type is not allowed between members"),
     }
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn conf_state(state: &ConfState) -> Result<(), &'static str> {
 
 fn read(message: &Message) -> Result<(), &'static str> {
     let [entry] = message.entries.as_slice() else {
-        return Err("a read has one entry");
+        return Err("a read must have exactly one entry");
     };
     let bytes = entry.data.as_ref().map_or(0, bytes::Bytes::len);
     if bytes == 0 || bytes > READ_CONTEXT_BYTES_MAX {

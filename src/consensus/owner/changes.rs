@@ -46,7 +46,7 @@ impl<H: Host> Owner<H> {
                     if polls == POLLS_BEFORE_WARNING {
                         tracing::warn!(
                             index,
-                            "raft waits for a configuration change to be applied"
+                            "raft is waiting for a configuration change to be applied"
                         );
                     }
                 }
@@ -99,7 +99,7 @@ impl<H: Host> Owner<H> {
         self.farewell.messages = others.map(heartbeat).collect();
         self.farewell.ticks = raft.election_timeout();
         raft.become_follower(term, INVALID_ID);
-        tracing::info!("this member leads no more: it lost its vote");
+        tracing::info!("stepped down as leader because this member is no longer a voter");
         final_messages
     }
 

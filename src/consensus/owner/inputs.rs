@@ -76,7 +76,7 @@ impl<H: Host> Owner<H> {
         if self.raw.raft.promotable()
             && let Err(error) = self.raw.campaign()
         {
-            tracing::debug!(%error, "no election");
+            tracing::debug!(%error, "cannot start an election");
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl<H: Host> Owner<H> {
                 return Ok(());
             }
             MessageType::MsgSnap if self.contradicts(&message.snapshot.metadata) => {
-                refused(&message, "its snapshot contradicts what is committed");
+                refused(&message, "its snapshot contradicts the committed log");
                 return Ok(());
             }
             MessageType::MsgTimeoutNow | MessageType::MsgVoteResp | MessageType::MsgPreVoteResp => {
@@ -157,7 +157,7 @@ impl<H: Host> Owner<H> {
         if message.msg_type == eraftpb::MessageType::MsgReadIndex
             && self.raw.raft.pending_read_count() >= READS_PENDING_MAX
         {
-            tracing::debug!("too many reads wait for a quorum; one is dropped");
+            tracing::debug!("dropped a read because too many are waiting for a quorum");
             return;
         }
         let result = if message.from == 0 || message.from == self.raw.raft.id {
@@ -166,7 +166,7 @@ impl<H: Host> Owner<H> {
             self.raw.step(message)
         };
         if let Err(error) = result {
-            tracing::debug!(%error, "raft did not take a message");
+            tracing::debug!(%error, "raft rejected a message");
         }
     }
 
@@ -194,6 +194,6 @@ fn refused(message: &raftpb::Message, reason: &str) {
         from = format_args!("{from:x}"),
         term,
         reason,
-        "a raft message is dropped"
+        "dropped an invalid raft message"
     );
 }

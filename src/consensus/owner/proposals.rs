@@ -43,7 +43,7 @@ impl Proposals {
             return;
         }
         if self.normal.len() >= WAITING_MAX || self.normal_bytes >= WAITING_BYTES_MAX {
-            tracing::debug!("too many proposals wait for a leader; one is dropped");
+            tracing::debug!("dropped a proposal because too many are waiting for a leader");
             return;
         }
         self.normal_bytes += entry.data.len();
@@ -69,7 +69,7 @@ impl Proposals {
         }
         self.changes.retain(|(at, _)| *at >= oldest);
         if expired > 0 {
-            tracing::warn!(expired, "proposals found no leader");
+            tracing::warn!(expired, "dropped proposals that timed out waiting for a leader");
         }
     }
 
@@ -125,7 +125,7 @@ impl<H: Host> Owner<H> {
             ..Message::default()
         };
         if let Err(error) = self.raw.raft.step(message) {
-            tracing::debug!(%error, "raft did not take proposals");
+            tracing::debug!(%error, "raft rejected proposals");
         }
     }
 

@@ -84,7 +84,7 @@ fn live<H: Host>(mut owner: Owner<H>, inputs: &Receiver<Input>, pace: Pace) {
     };
     owner.shared.stop();
     if let Err(error) = &reason {
-        tracing::error!(error = %base::ErrorChain(error), "raft stops");
+        tracing::error!(error = %base::ErrorChain(error), "raft stopped with an error");
     }
     owner.host.stopped(reason);
 }

@@ -31,10 +31,7 @@ impl<H: Host> Owner<H> {
     pub(super) fn mark_saved(&mut self, mark: &walpb::Snapshot) -> Step {
         self.settle()?;
         if mark.index > self.raw.raft.raft_log.committed {
-            tracing::error!(
-                index = mark.index,
-                "a snapshot of what is not committed is not marked"
-            );
+            tracing::error!(index = mark.index, "ignored a snapshot beyond the commit index");
             return Ok(());
         }
         self.save_commit()?;
@@ -49,12 +46,12 @@ impl<H: Host> Owner<H> {
         if self.keep.wals > 0
             && let Err(error) = self.wal.purge(self.keep.wals)
         {
-            tracing::warn!(error = %base::ErrorChain(&error), "old log segments stay");
+            tracing::warn!(error = %base::ErrorChain(&error), "cannot purge old WAL segments");
         }
         if self.keep.snaps > 0
             && let Err(error) = self.snaps.purge(self.keep.snaps)
         {
-            tracing::warn!(error = %base::ErrorChain(&error), "old snapshots stay");
+            tracing::warn!(error = %base::ErrorChain(&error), "cannot purge old snapshots");
         }
     }
 }

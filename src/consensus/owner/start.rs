@@ -87,7 +87,7 @@ fn check_entries(
     entries.retain(|entry| entry.index > snapshot.index);
     // A leader's snapshot replaced these entries, and nothing was appended since.
     if entries.first().is_some_and(|entry| entry.term < snapshot.term) {
-        tracing::info!(count = entries.len(), "entries that the snapshot replaced are dropped");
+        tracing::info!(count = entries.len(), "discarded entries that the snapshot replaced");
         entries.clear();
     }
     let (mut index, mut term) = (snapshot.index, snapshot.term);
@@ -124,12 +124,12 @@ fn check_state(
     if state.commit > last {
         let commit = state.commit;
         return Err(ConsensusError::Inconsistent(format!(
-            "{commit} is committed or applied, but the log ends at {last}"
+            "index {commit} is committed or applied, but the log ends at {last}"
         )));
     }
     if applied < snapshot.index {
         return Err(ConsensusError::Inconsistent(format!(
-            "the state is at {applied}, before the snapshot at {}",
+            "the applied index {applied} is before the snapshot at index {}",
             snapshot.index
         )));
     }
