@@ -126,7 +126,7 @@ api_errors! {
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The backend has failed.
-    #[error("access the backend")]
+    #[error("cannot access the backend")]
     Backend(#[from] backend::BackendError),
     /// An entry that no known etcd version would write.
     #[error("entry {index} cannot be decoded: {reason}")]

@@ -36,7 +36,8 @@ pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
     if let Some(bump) = bump.filter(|bump| *bump > 0) {
         let latest = latest(backend)?;
         let bumped = i64::try_from(bump).ok().and_then(|bump| latest.checked_add(bump));
-        let too_much = || StateError::Damaged(format!("revision {latest} cannot go up by {bump}"));
+        let too_much =
+            || StateError::Damaged(format!("revision {latest} is too high to increase by {bump}"));
         let rev = Rev::new(bumped.filter(|rev| *rev < i64::MAX).ok_or_else(too_much)?, 0);
         // Write an empty row, as etcdutl does, because the current revision is read from the last
         // row.

@@ -33,13 +33,13 @@ pub struct EventPage {
 #[derive(Debug, thiserror::Error)]
 pub enum EventsError {
     /// A compaction or a leader's snapshot may have removed the first revisions.
-    #[error("the asked revisions are compacted")]
+    #[error("the requested revisions have been compacted")]
     Removed,
     /// The store is closed because the member is shutting down.
     #[error("the store is closed")]
     Closed,
     /// The backend failed or is corrupt. The node must stop.
-    #[error("read the history")]
+    #[error("cannot read the key history")]
     State(#[source] StateError),
 }
 

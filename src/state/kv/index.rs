@@ -130,7 +130,7 @@ impl Index {
         let chunk = self.chunk_mut(key);
         match chunk.position(key) {
             Ok(position) => _ = chunk.tombstone(position, rev),
-            Err(position) => self.insert(key, position, (History::new_tombstone(rev), rev)),
+            Err(position) => self.insert(key, position, History::new_tombstone(rev), rev),
         }
     }
 
@@ -141,13 +141,13 @@ impl Index {
         match chunk.position(key) {
             Ok(position) => Some(chunk.put(position, rev)),
             Err(position) => {
-                self.insert(key, position, (begin(), rev));
+                self.insert(key, position, begin(), rev);
                 None
             }
         }
     }
 
-    fn insert(&mut self, key: &[u8], position: usize, (history, rev): (History, Rev)) {
+    fn insert(&mut self, key: &[u8], position: usize, history: History, rev: Rev) {
         let entry = Entry { key: Box::from(key), history };
         if let Some(behind) = self.chunk_mut(key).insert(position, entry, rev)
             && let Some(first) = behind.entries().first()

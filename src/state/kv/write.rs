@@ -53,9 +53,9 @@ fn refusal<T>(result: Result<T, ReadError>) -> Result<Result<T, ApiError>, State
         Err(ReadError::State(error)) => Err(error),
         // This cannot happen: the applier schedules compactions itself, and rows are deleted only
         // afterwards.
-        Err(ReadError::Overtaken) => {
-            Err(StateError::Damaged("a row was compacted under the applier".to_owned()))
-        }
+        Err(ReadError::Overtaken) => Err(StateError::Damaged(
+            "a row was compacted while the applier was reading it".to_owned(),
+        )),
     }
 }
 

@@ -140,7 +140,7 @@ impl Machine {
     ) -> Result<Response, StateError> {
         let version = check_version(version).ok_or_else(|| StateError::Entry {
             index: Index::new(entry.index),
-            reason: format!("{version:?} is no cluster version"),
+            reason: format!("{version:?} is not a valid cluster version"),
         })?;
         self.changer(unseen).set_version(version.clone())?;
         Ok(Response::Version(version))

@@ -160,7 +160,10 @@ impl Store {
     /// Decodes the JSON written by [`Store::save`] or a Go member.
     pub(crate) fn recover(json: &[u8]) -> Result<Self, StateError> {
         if nesting(json) > NESTING_MAX {
-            return Err(StateError::Snapshot(format!("folders deeper than {}", NESTING_MAX / 2)));
+            return Err(StateError::Snapshot(format!(
+                "directories are nested more than {} levels deep",
+                NESTING_MAX / 2
+            )));
         }
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         deserializer.disable_recursion_limit();
@@ -169,7 +172,7 @@ impl Store {
             .map_err(|error| StateError::Snapshot(error.to_string()))?;
         let root = loaded.root.into_node()?;
         if !root.is_folder() {
-            return Err(StateError::Snapshot("the root is no folder".to_owned()));
+            return Err(StateError::Snapshot("the root is not a directory".to_owned()));
         }
         let mut store = Self { root, index: loaded.current_index, ..Self::default() };
         store.stats = loaded.stats;
