@@ -14,6 +14,7 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
+    backups::places::keyring,
     cluster::Cluster,
     group::{
         clocks::Reading,
@@ -93,6 +94,9 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
+    if let Some(wanted) = spec.backup.as_ref().filter(|_| facts.members.known().is_none()) {
+        facts.backup_key_error = keyring(cluster, wanted).await.err().map(|it| it.to_string());
+    }
     facts.comparison.clone_from(&cluster.comparison.report.lock());
     facts.trouble.extend(cluster.comparison.examination_failure.lock().clone());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
@@ -382,6 +386,7 @@ mod tests {
             takes_backup: false,
             lacks_cluster: false,
             recorder_warnings: Vec::new(),
+            backup_key_error: None,
             trouble: Vec::new(),
             certificate: None,
             comparison: None,

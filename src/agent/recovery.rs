@@ -69,7 +69,8 @@ pub(crate) async fn evidence(
     if let Some(unknown) = unknown_host(&spec, &preview.question, confirmed) {
         return Err(Status::not_found(unknown.to_string()));
     }
-    let observation = hosts::observe(cluster, &spec).await;
+    let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let under_way = cluster.control.state().recovery.as_ref().map_or(0, |recovery| recovery.id);
     // `--confirm-lost` is ignored if the cluster has a quorum or a recovery is in progress.
     let is_needed = under_way == 0 && observation.members.known().is_none();
@@ -93,7 +94,8 @@ pub(crate) async fn evidence(
         preview.with_snapshot(snapshot).map_err(|error| Status::not_found(error.to_string()))?;
     let mut view = View::of_look(&preview, &observation);
     if !request.restores && view.verdict != Conclusion::Serves {
-        let seed = view.seed.as_deref().zip(view.seed_end).map(|(node, end)| Seed { node, end });
+        let seed = view.seed.as_deref().zip(view.seed_end);
+        let seed = seed.map(|(node, end)| Seed::new(node, end, &answers));
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
     }
     if request.restores {

@@ -158,7 +158,7 @@ fn spawn_background_tasks(tasks: &mut JoinSet<Result<(), AgentError>>, router: &
     tasks.spawn(never_finish(comparison::run(cluster.clone())));
     tasks.spawn(never_finish(comparison::examine::run(cluster.clone())));
     tasks.spawn(never_finish(slow_leader::run(cluster.clone())));
-    tasks.spawn(state_dir::await_late_mount(cluster.clone()));
+    tasks.spawn(state_dir::watch_identity(cluster.clone()));
     tasks.spawn(never_finish(space::run(cluster.clone())));
     tasks.spawn(never_finish(space::ballast::run(cluster.clone())));
 }

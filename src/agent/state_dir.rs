@@ -96,23 +96,32 @@ pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
     }
 }
 
-/// Restarts an agent without a cluster when its real state directory appears. If the directory is on a disk that is mounted late, the
-/// agent has created an empty one below the mount point.
+/// Ends the agent when its state directory is removed or replaced. The lock no longer keeps a
+/// second agent out then, and both would supervise the same nodes.
+///
+/// An agent without a cluster restarts instead when another directory appears. If the directory is
+/// on a disk that is mounted late, the agent has created an empty one below the mount point.
 ///
 /// # Errors
-/// [`AgentError::BeginsAnew`]; it does not return otherwise.
-pub(crate) async fn await_late_mount(cluster: Arc<Cluster>) -> Result<(), AgentError> {
-    let control = cluster.host.settings.state_dir.join("control");
-    let inode = || std::fs::metadata(&control).ok().map(|found| (found.dev(), found.ino()));
-    let opened = inode();
-    while cluster.control.state().spec.is_none() {
-        if inode().is_some_and(|now| Some(now) != opened) {
-            tracing::warn!("{} was mounted or replaced; restarting to use it", control.display());
+/// [`AgentError::BeginsAnew`] or [`AgentError::StateDirLost`]; it does not return otherwise.
+pub(crate) async fn watch_identity(cluster: Arc<Cluster>) -> Result<(), AgentError> {
+    let state_dir = &cluster.host.settings.state_dir;
+    let identity = |name| {
+        let found = std::fs::metadata(state_dir.join(name));
+        found.map(|found| (found.dev(), found.ino())).map_err(|error| error.kind())
+    };
+    let (control, lock) = (identity("control"), identity(LOCK));
+    let is_replaced = |name, before| identity(name).is_ok_and(|now| Ok(now) != before);
+    loop {
+        tokio::time::sleep(MOUNT_POLL).await;
+        if cluster.control.state().spec.is_none() && is_replaced("control", control) {
+            tracing::warn!("{} was mounted or replaced; restarting to use it", state_dir.display());
             return Err(AgentError::BeginsAnew);
         }
-        tokio::time::sleep(MOUNT_POLL).await;
+        if is_replaced(LOCK, lock) || identity(LOCK) == Err(io::ErrorKind::NotFound) {
+            return Err(AgentError::StateDirLost(state_dir.clone()));
+        }
     }
-    std::future::pending().await
 }
 
 /// The process that listens on the socket, or `None` while an agent is still starting.

@@ -316,8 +316,9 @@ fn consent(
     }
     announce(arguments, cluster, screen);
     screen.confirm_name(cluster, None, "recover it")?;
-    // The operator agreed to the loss that was shown, and no more.
-    Ok(loss)
+    // The operator agreed to the loss that was shown, and no more. A gap is within the bound, but
+    // the other objections would stop the recovery again.
+    Ok(loss.filter(|_| shown.objections.iter().all(|it| it.kind == "gap")))
 }
 
 fn announce(arguments: &Recover, cluster: &str, screen: &mut Screen) {

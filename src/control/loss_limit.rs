@@ -15,9 +15,9 @@ impl Recovery {
     pub fn refusal(&self, salvage: &Salvage) -> Option<String> {
         let question = &self.question;
         question.loss_max?;
-        // A number of log entries does not express consent to weaker access control.
-        let stops =
-            |it: &&Objection| !question.by_hand || matches!(it, Objection::AccessControl { .. });
+        // A dry run shows a gap in advance. A number of log entries does not express consent to
+        // weaker access control, or to a loss that only reading the files has revealed.
+        let stops = |it: &&Objection| !question.by_hand || !matches!(it, Objection::Gap { .. });
         let reasons: Vec<String> =
             salvage.objections.iter().filter(stops).map(ToString::to_string).collect();
         if reasons.is_empty() {

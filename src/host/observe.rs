@@ -288,6 +288,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         lacks_cluster: sources.state.lineage().is_none(),
         uploads: Vec::new(),
         recorder_warnings: Vec::new(),
+        backup_key_error: None,
         trouble: Vec::new(),
         certificate: None,
         comparison: None,

@@ -207,7 +207,7 @@ pub(super) async fn is_usable(
 }
 
 /// Loads the key file. The keyring is empty if backups are not encrypted.
-pub(super) async fn keyring(
+pub(crate) async fn keyring(
     cluster: &Cluster,
     wanted: &BackupSpec,
 ) -> Result<Keyring, BackupError> {

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::{
     cluster::Cluster,
+    hosts::HostAnswer,
     recovery::{preview::Preview, sources::Sources},
 };
 
@@ -19,6 +20,16 @@ pub(crate) struct Seed<'a> {
     pub(crate) node: &'a str,
     /// The index at which its log ends.
     pub(crate) end: u64,
+    /// Why its host cannot decrypt backups and deltas.
+    pub(crate) key_error: Option<&'a str>,
+}
+
+impl<'a> Seed<'a> {
+    pub(crate) fn new(node: &'a str, end: u64, answers: &'a [HostAnswer]) -> Self {
+        let answer = answers.iter().find(|it| it.reports().any(|report| report.name == node));
+        let key_error = answer.and_then(|it| it.facts.as_ref().ok()?.backup_key_error.as_deref());
+        Self { node, end, key_error }
+    }
 }
 
 /// Backups and deltas as evidence.
@@ -51,8 +62,15 @@ impl Outlook {
         let seed = seed.filter(|_| sources_unused.is_none() && !sources.reaches.is_empty());
         let estimate =
             seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
-        let expected_revision = estimate.as_ref().map(|it| it.revision);
+        let mut expected_revision = estimate.as_ref().map(|it| it.revision);
         let mut objections = estimate.map(|it| it.objections).unwrap_or_default();
+        if let Some(seed @ Seed { node, key_error: Some(error), .. }) = seed
+            && marked_revision(preview, seed) < expected_revision
+        {
+            expected_revision = marked_revision(preview, seed);
+            let reason = format!("the host of {node} cannot decrypt them: {error}");
+            objections.push(Objection::Unusable { reason });
+        }
         // An earlier attempt with the same log has read the files, and knows more.
         let is_same_log = |recovery: &&Recovery| {
             let end = recovery.choice().map(|choice| choice.image_end.index.get());

@@ -109,6 +109,7 @@ impl Work {
         log: &SeedLog,
         whole: ImageFacts,
     ) -> io::Result<(Salvage, Result<ImageFacts, String>)> {
+        let listed = self.sources.estimate(self.seed.committed.revision).revision;
         let tail = Arc::new(self.blocking(Self::read_tail).await?);
         let (mut draft, mut failure, mut tries) = (whole, None::<String>, 0);
         loop {
@@ -119,7 +120,8 @@ impl Work {
                     (self.seed.committed.revision, None);
             }
             let (base, mut salvage) = self.decide(&found);
-            salvage.objections.extend(failure.clone().map(|reason| Objection::Unusable { reason }));
+            let unusable = failure.clone().or_else(|| self.shortfall(&salvage, listed));
+            salvage.objections.extend(unusable.map(|reason| Objection::Unusable { reason }));
             if let Some(reason) = recovery.refusal(&salvage) {
                 return Ok((salvage, Err(reason)));
             }
@@ -141,6 +143,16 @@ impl Work {
                 Err(error) => failure = Some(error.to_string()),
             }
         }
+    }
+
+    /// Why the result ends before the revision that the listings, and so a dry run, promised.
+    fn shortfall(&self, salvage: &Salvage, listed: i64) -> Option<String> {
+        let faults = self.sources.catalog.faults();
+        let fault = faults.first().filter(|_| salvage.revision < listed)?;
+        Some(format!(
+            "they were expected to reach revision {listed}, but are usable only up to {}: {fault}",
+            salvage.revision
+        ))
     }
 
     async fn blocking<T: Send + 'static>(

@@ -241,6 +241,8 @@ fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_t
     assert!(!refuses(false, Some(70), salvaged(80, vec![])));
     let gap = || salvaged(50, vec![Objection::Gap { after: 50, highest: 90 }]);
     assert!(refuses(false, Some(100), gap()) && !refuses(true, Some(100), gap()));
+    let unusable = || salvaged(50, vec![Objection::Unusable { reason: String::new() }]);
+    assert!(refuses(true, Some(100), unusable()) && !refuses(true, None, unusable()));
     let (recovered, observed) = (Access::default(), Access { revision: None, enabled: true });
     let access = || salvaged(50, vec![Objection::AccessControl { recovered, observed }]);
     assert!(refuses(true, Some(100), access()) && !refuses(true, None, access()));

@@ -67,7 +67,7 @@ impl Situation {
         } else {
             Recovery::ByCommand
         };
-        let grounds = total_loss(&voters, answers, observation)
+        let grounds = total_loss(state, &voters, answers, observation)
             .or_else(|| suspicion::grounds(&voters, observation));
         let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
         let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
@@ -93,16 +93,18 @@ impl Situation {
     }
 }
 
-/// The grounds if no reachable voter has intact data. A node without a key space counts only here, because any intact member would
-/// repair it.
+/// The grounds if no reachable voter has intact data. A node that is outvoted or has no key space counts only here, because intact
+/// members would repair it.
 fn total_loss(
+    state: &ControlState,
     voters: &[String],
     answers: &[HostAnswer],
     observation: &Observation,
 ) -> Option<Grounds> {
     let mut observation = observation.clone();
     for node in &mut observation.nodes {
-        if answers.iter().any(|answer| answer.lacks_key_space(&node.name)) {
+        let is_outvoted = state.divergence(&node.name).is_some() && node.process.known().is_some();
+        if is_outvoted || answers.iter().any(|answer| answer.lacks_key_space(&node.name)) {
             node.process = Fact::Known(Process::Stopped { ended: None });
             node.data_dir = Fact::Known(DataDir::Damaged);
         }

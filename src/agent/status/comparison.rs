@@ -17,10 +17,14 @@ pub(super) fn add_comparison(
     report.divergent = state.divergences().map(|(node, _)| node.clone()).collect();
     let is_auto = spec.recovery.mode == RecoveryMode::Auto && state.paused.is_none();
     let now = if spec.running.windows.is_empty() { "" } else { " --now" };
+    let has_quorum = report.quorum.tolerance >= 0;
     let warning = |(node, divergence): (&String, &Divergence)| {
         let finding = divergence.finding.map(|it| format!("; {it}")).unwrap_or_default();
         let command = format!("`etcd-manager member replace {node}{now}`");
-        let next = if is_auto && divergence.finding.is_none_or(Finding::confirms) {
+        let next = if !has_quorum {
+            "It cannot be replaced without a quorum, and a recovery does not use its data"
+                .to_owned()
+        } else if is_auto && divergence.finding.is_none_or(Finding::confirms) {
             let when = if divergence.finding.is_none() {
                 "once its host confirms this".to_owned()
             } else {

@@ -25,7 +25,7 @@ pub(super) async fn describe(
     if state.lineage().is_some() || state.destroyed.is_some() {
         return false;
     }
-    let Orphans { names, running } = host::find_orphans(&cluster.host).await;
+    let Orphans { names, running, without_record } = host::find_orphans(&cluster.host).await;
     if names.is_empty() {
         return false;
     }
@@ -35,6 +35,11 @@ pub(super) async fn describe(
     } else {
         "is not serving on this host"
     };
+    report.warnings.extend(without_record.iter().map(|name| {
+        format!(
+            "{name}: its record is lost too, so it exits at the next write. Adopt the cluster now"
+        )
+    }));
     let all_run = running.len() == names.len();
     report.unmanaged = names.into_iter().collect();
     let situation = format!(

@@ -22,6 +22,8 @@ pub struct Orphans {
     /// All their names, running or not.
     pub names: BTreeSet<String>,
     pub running: Vec<FoundMember>,
+    /// Running members of `etcd-node` whose record directory is gone. They exit when they next write to it.
+    pub without_record: Vec<String>,
 }
 
 /// Finds orphans by their shims and their records. Meaningful only while the control state has no cluster.
@@ -36,7 +38,17 @@ pub async fn find_orphans(host: &Host) -> Orphans {
         supervised.contains(&node.name) || recorded.get(&node.name) == Some(&node.data_dir)
     });
     let names = running.iter().map(|member| member.node.name.clone());
-    Orphans { names: names.chain(recorded.into_keys()).collect(), running }
+    let disk = &*host.settings.disk;
+    let lacks_record = |member: &&FoundMember| {
+        let marker = Marker::read(disk, &member.node.data_dir).ok().flatten();
+        marker.is_some_and(|marker| !disk.exists(&marker.record).unwrap_or(true))
+    };
+    let without_record = running.iter().filter(lacks_record).map(|it| it.node.name.clone());
+    Orphans {
+        names: names.chain(recorded.into_keys()).collect(),
+        without_record: without_record.collect(),
+        running,
+    }
 }
 
 /// Nodes whose record and data directory still belong together, with that directory.

@@ -86,6 +86,7 @@ impl StoppedNode {
             _ => remembered.fence.promise(order).map_err(RecoveryError::Fenced)?,
         };
         let seen = match running {
+            Some(seen) if self.is_divergent => outvoted(seen),
             Some(seen) => caught_up(seen, remembered.mark.as_ref(), order.replaces),
             None => self.inspect(remembered.charter.as_ref(), order),
         };
@@ -157,10 +158,7 @@ impl StoppedNode {
             claim: charter.map(|charter| charter.claim),
         };
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
-            Ok(document) if self.is_divergent => Seen {
-                log: LogState::Corrupt("its data differs from that of the majority".to_owned()),
-                ..evidence::evaluate(&document, own)
-            },
+            Ok(document) if self.is_divergent => outvoted(evidence::evaluate(&document, own)),
             Ok(document) => evidence::evaluate(&document, own),
             Err(error) => Seen::unread(format!("cannot inspect the data directory: {error}")),
         }
@@ -212,6 +210,11 @@ pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epo
         configurations: Vec::new(),
         epoch: Some(epoch),
     }
+}
+
+/// R7: the data of an outvoted member never seeds a recovery.
+fn outvoted(seen: Seen) -> Seen {
+    Seen { log: LogState::Corrupt("its data differs from that of the majority".to_owned()), ..seen }
 }
 
 #[cfg(test)]

@@ -234,6 +234,36 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
 }
 
 #[test]
+fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, "")?;
+    let key = hosts.spec().with_file_name("backup.key");
+    run(&hosts, &["backup".to_owned(), "keygen".to_owned(), key.display().to_string()])?;
+    hosts.write_spec(&format!("{BACKUP}key-file = \"{}\"\n", key.display()))?;
+    hosts.apply()?;
+    put_recorded(&hosts, &[15, 16, 17], 0..10)?;
+    hosts.power_off(17)?;
+    let last = put_recorded(&hosts, &[15, 16], 10..20)?;
+    lose_data(&hosts, &[15, 16])?;
+    hosts.start_agent(17)?;
+    let secret = fs::read(&key)?;
+    fs::remove_file(&key)?;
+    wait::until_blocking(SOON, "the dry run objects", || {
+        let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
+        let plan: Value = serde_json::from_str(&plan)?;
+        let is_short = plan["expected_revision"].as_i64() < Some(last);
+        ensure!(is_short && plan["objections"][0]["kind"] == "unusable", "{plan:#}");
+        Ok(())
+    })?;
+    let recover = ["recover", "--yes", "--accept-loss", "100000"];
+    let stopped = hosts.run(&recover)?;
+    ensure!(stopped.code != 0 && stopped.err.contains("--accept-loss any"), "{stopped:?}");
+    fs::File::options().create_new(true).write(true).mode(0o600).open(&key)?.write_all(&secret)?;
+    wait::until_blocking(SOON, "it recovers", || run(&hosts, &recover.map(str::to_owned)))?;
+    assert_eq!(read(&hosts, 15)?.0.len(), 20);
+    Ok(())
+}
+
+#[test]
 fn deltas_that_only_an_object_store_has_are_used() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 0, AUTO)?;
     let address = hosts.host(15);

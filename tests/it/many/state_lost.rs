@@ -135,3 +135,20 @@ fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Res
     assert_eq!(pids(&followed.healthy.context("the data is not gone")?), pids(&before));
     Ok(())
 }
+
+/// Otherwise it would supervise the same node as the agent that the operator starts next.
+#[test]
+fn an_agent_whose_state_directory_disappears_exits_and_leaves_its_node_running() -> Result<()> {
+    let mut hosts = Hosts::new(3, &flags(5000))?;
+    hosts.apply()?;
+    let before = hosts.await_converged(15)?;
+    hosts.lose_state(17)?;
+    wait::until_blocking(SOON, "the agent exits", || {
+        ensure!(hosts.is_dead(17));
+        Ok(())
+    })?;
+    ensure!(hosts.log_of(17).contains("was removed or replaced"), "{}", hosts.log_of(17));
+    hosts.start_agent(17)?;
+    assert_eq!(pids(&hosts.await_converged(15)?), pids(&before));
+    Ok(())
+}

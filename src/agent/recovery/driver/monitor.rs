@@ -197,6 +197,10 @@ impl RecoveryDriver {
                 .complain(format!("{grounds}; cannot recover from {seed}: {reasons}"))
                 .await;
         }
+        if view.seed.is_none() && self.cluster.control.state().divergences().next().is_some() {
+            let cause = "the surviving data was outvoted as corrupt";
+            return self.complain(format!("{grounds}; {cause}. Run `etcd-manager status`")).await;
+        }
         let question = RecoveryRequest {
             why: grounds.to_string(),
             by_hand: false,
