@@ -1,4 +1,5 @@
-//! What backups cost: puts with and without deltas, how far behind these are, and a backup and a restore of many keys.
+//! Measures the cost of backups: put throughput with and without deltas, delta lag, and the time to
+//! back up and restore many keys.
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ const WITHOUT: &str =
     "[backup]\nto = \"backups\"\nevery = \"9h\"\ndeltas = false\nverify = false\n";
 const WITH: &str = "[backup]\nto = \"backups\"\nevery = \"9h\"\nverify = false\n";
 
-/// Measures and prints.
+/// Runs the measurements and prints the results.
 pub(crate) async fn measure((rounds, length): (usize, Duration), keys: u64) -> Result<()> {
     let (mut plain, mut recorded, mut behind) = (Vec::new(), Vec::new(), 0);
     let mut agent_peak_bytes = 0;
@@ -78,7 +79,7 @@ struct Puts {
 async fn puts(backup: &str, length: Duration) -> Result<Puts> {
     let cluster = Managed::with(backup)?;
     cluster.apply()?;
-    // The first backup is over.
+    // Wait for the first backup to finish.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let measured = drive_at(&urls(&status(&cluster)?), Load::named("put-100")?, length).await?;
     let after = status(&cluster)?;
@@ -94,7 +95,7 @@ async fn puts(backup: &str, length: Duration) -> Result<Puts> {
     })
 }
 
-/// A backup of many keys, its test, and a restore of it.
+/// Times a backup of `keys` keys, its verification and its restore.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn large(keys: u64) -> Result<()> {
     report::progress(&format!("a backup of {keys} keys"));
@@ -129,7 +130,7 @@ async fn large(keys: u64) -> Result<()> {
     Ok(())
 }
 
-/// The processes of this build's programs.
+/// The pids of all processes that run this build's programs.
 fn processes() -> Vec<u32> {
     let folder = Path::new(env!("CARGO_BIN_EXE_etcd-manager")).parent();
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -138,7 +139,7 @@ fn processes() -> Vec<u32> {
     own.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// With the largest RSS of the agent, or of any process that starts meanwhile.
+/// Runs `work`, and also returns the peak RSS of the agent or of any process started meanwhile.
 fn with_peak<T>(agent: u32, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
     let (before, (working, ended), mut peak) = (processes(), mpsc::channel::<()>(), 0);
     let done = thread::scope(|scope| {

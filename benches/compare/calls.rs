@@ -1,4 +1,4 @@
-//! One client's calls: what each sends, and that the answer is the right one.
+//! The requests that a benchmark client sends, and the checks of their responses.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -14,31 +14,31 @@ use wire::etcdserverpb::{
     request_op::Request,
 };
 
-/// Keys that reads choose from.
+/// Number of keys that reads choose from.
 pub(crate) const KEYS: u64 = 1000;
-/// Long enough that no lease ends while it is measured, in seconds.
+/// Long enough that no lease expires during a measurement.
 const LEASE_SECONDS: i64 = 3600;
 
-/// What a client asks again and again.
+/// The request that a client repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
-    /// A new key.
+    /// Puts a new key.
     Put,
-    /// A new key, if it is not there: a lock or a counter, as programs write it.
+    /// Puts a key if it does not exist, as locks and counters do.
     Txn,
-    /// One key, linearizably.
+    /// A linearizable read of one key.
     Get,
-    /// One key of this member.
+    /// A serializable read of one key.
     SerializableGet,
-    /// A thousand keys with their values.
+    /// Reads a thousand keys with their values.
     RangeThousand,
-    /// A new lease.
+    /// Grants a new lease.
     Grant,
-    /// A lease kept alive, on one stream a client.
+    /// Renews a lease, on one stream per client.
     KeepAlive,
 }
 
-/// A client.
+/// A benchmark client.
 #[derive(Debug)]
 pub(crate) struct Caller {
     call: Call,
@@ -48,7 +48,7 @@ pub(crate) struct Caller {
     kept: Option<Kept>,
 }
 
-/// A lease and the stream that keeps it.
+/// A lease and its keep-alive stream.
 #[derive(Debug)]
 struct Kept {
     id: i64,
@@ -56,20 +56,19 @@ struct Kept {
     answers: Streaming<LeaseKeepAliveResponse>,
 }
 
-/// A key by its number.
 pub(crate) fn key(number: u64) -> Vec<u8> {
     format!("/compare/{number:016}").into_bytes()
 }
 
 impl Caller {
-    /// A client that is ready to ask.
+    /// Creates a client. For keep-alives it also grants a lease and opens the stream.
     pub(crate) async fn new(channel: Channel, call: Call, value: Bytes) -> Result<Self> {
         let (kv, mut lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
         let kept = if call == Call::KeepAlive {
             let (asks, queue) = mpsc::channel(1);
             let request = LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
             let id = lease.lease_grant(request).await?.into_inner().id;
-            // A server may answer with its headers only when it has been asked something.
+            // A server may withhold its response headers until it has received a request.
             asks.send(LeaseKeepAliveRequest { id }).await?;
             let mut answers =
                 lease.lease_keep_alive(ReceiverStream::new(queue)).await?.into_inner();
@@ -82,7 +81,7 @@ impl Caller {
         Ok(Self { call, value, kv, lease, kept })
     }
 
-    /// One call.
+    /// Sends one request and checks the response.
     pub(crate) async fn call(&mut self, number: u64) -> Result<()> {
         match self.call {
             Call::Put => {

@@ -1,4 +1,4 @@
-//! The loads: who asks what, how many at a time, over how many connections.
+//! Workload definitions: the request type, the number of clients and the number of connections.
 
 use std::{
     sync::{
@@ -19,30 +19,29 @@ use crate::{
     watch,
 };
 
-/// Bytes of a value.
 pub(crate) const VALUE_BYTES: usize = 256;
 
-/// One load.
+/// One workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     what: What,
     clients: usize,
     connections: usize,
-    /// All connections go to the leader, else to the members in turn.
+    /// Whether all connections go to the leader. Otherwise they are spread over the members.
     leader_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum What {
-    /// Each client asks again when it was answered.
+    /// Each client sends its next request when it gets a response.
     Calls(Call),
-    /// One client puts; the clients watch the key, and what is timed is the event.
+    /// One client puts a key that the others watch. Event delivery is timed.
     Watchers,
-    /// One client puts, and is what is timed; the clients watch other keys.
+    /// One client puts while the others watch unrelated keys. The puts are timed.
     Bystanders,
 }
 
-/// What was seen.
+/// The results of one run.
 #[derive(Debug)]
 pub(crate) struct Measured {
     /// Calls that succeeded.
@@ -54,7 +53,8 @@ pub(crate) struct Measured {
 }
 
 impl Load {
-    /// `CALL-N`: N clients; `-leader` at the end sends all to the leader. See docs/performance.md.
+    /// Parses `CALL-N`, where N is the number of clients. The suffix `-leader` sends all requests
+    /// to the leader. See docs/performance.md.
     pub(crate) fn named(name: &str) -> Result<Self> {
         let (base, leader_only) = match name.strip_suffix("-leader") {
             Some(base) => (base, true),
@@ -76,7 +76,7 @@ impl Load {
             ),
         };
         let clients = clients.parse().context("number of clients")?;
-        // One client is upstream's "1 client, leader"; more are spread over the members.
+        // A single client matches upstream's "1 client, leader" benchmark.
         let leader_only = leader_only || clients == 1;
         Ok(Self { what, clients, connections: clients.min(100), leader_only })
     }
@@ -96,13 +96,13 @@ impl Load {
     }
 }
 
-/// Runs the load for a while.
+/// Runs the workload for `length`.
 pub(crate) async fn drive(servers: &Servers, load: Load, length: Duration) -> Result<Measured> {
     let urls = if load.leader_only { vec![servers.leader().await?] } else { servers.urls.clone() };
     drive_at(&urls, load, length).await
 }
 
-/// The same on members that somebody else has started.
+/// Runs the workload against members that are already running.
 pub(crate) async fn drive_at(urls: &[String], load: Load, length: Duration) -> Result<Measured> {
     let mut channels = Vec::new();
     for at in 0..load.connections {

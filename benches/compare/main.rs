@@ -1,6 +1,8 @@
-//! The same load against three nodes of ours and three of a real etcd, in turn, in one run; prints the ratios.
+//! Runs the same workloads against three etcd-node members and three stock etcd members,
+//! alternately, and prints the ratios.
 //!
-//! `cargo bench --bench compare` runs everything; `-- --help` shows how to choose less. Needs scripts/oracle.
+//! `cargo bench --bench compare` runs everything, and `-- --help` lists the options. Run
+//! scripts/oracle first.
 
 mod backups;
 mod calls;
@@ -22,7 +24,7 @@ use load::Load;
 use report::{Outcome, Table};
 use servers::Servers;
 
-/// Compares our node with a real etcd under the same load.
+/// Compares etcd-node with stock etcd under the same load.
 #[derive(Debug, Parser)]
 #[expect(clippy::struct_excessive_bools, reason = "they are command line switches")]
 struct Options {
@@ -34,7 +36,7 @@ struct Options {
             keepalive-100,watch-1,watch-100,watch-1000,bystanders-1,bystanders-1000"
     )]
     loads: Vec<String>,
-    /// Seconds a load runs in a round.
+    /// Seconds that each load runs per round.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
     /// Rounds; medians are reported.
@@ -43,25 +45,26 @@ struct Options {
     /// The reference version to compare with: 3.5, 3.6 or 3.7; 3.4 with `--recoveries 0`.
     #[arg(long, default_value = "3.7", value_parser = reference_version)]
     against: Version,
-    /// Measure only our node (for profiling).
+    /// Measure only etcd-node (for profiling).
     #[arg(long)]
     only_ours: bool,
-    /// Keys of the node whose memory, restart and snapshot are measured; 0 leaves that out.
+    /// Number of keys for the memory, restart and snapshot measurements; 0 skips them.
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// Leases that as many keys are spread over in a second run.
+    /// Number of leases that the keys are spread over in a second run.
     #[arg(long, default_value_t = 1000)]
     leases: u64,
-    /// Recoveries of a small cluster that lost two of three data dirs; one with `keys` keys follows. 0 leaves both out.
+    /// Number of recoveries of a small cluster that lost two of three data directories, followed by
+    /// one with `keys` keys; 0 skips both.
     #[arg(long, default_value_t = 10)]
     recoveries: usize,
-    /// Measure these only.
+    /// Measure only recoveries.
     #[arg(long)]
     only_recoveries: bool,
-    /// Measure only what backups cost, and how long they take with `keys` keys.
+    /// Measure only the cost of backups, and their duration with `keys` keys.
     #[arg(long)]
     only_backups: bool,
-    /// Leave out the start-up time of `apply` and the idle cost of the agent.
+    /// Skip the startup time of `apply` and the idle cost of the agent.
     #[arg(long)]
     no_manager: bool,
     /// Passed by cargo; ignored.
@@ -133,7 +136,7 @@ async fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Fresh servers, one load, and what it cost them.
+/// Runs one workload on fresh servers, and measures their CPU and memory use.
 async fn one(program: &std::path::Path, load: Load, options: &Options) -> Result<Outcome> {
     let servers = Servers::start(program, 3).await?;
     servers.prepare(load).await?;

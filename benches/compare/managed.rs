@@ -1,4 +1,5 @@
-//! What the manager costs: `apply` on empty dirs against three bare nodes, and the idle agent.
+//! Measures the manager's overhead: the first `apply` compared with starting three unmanaged nodes,
+//! and the idle agent.
 
 use std::{
     fs,
@@ -15,10 +16,10 @@ use crate::{
     servers::{self, Servers},
 };
 
-/// How long the idle agent is watched.
+/// How long the idle agent is measured.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Measures and prints.
+/// Runs the measurements and prints the results.
 pub(crate) async fn measure(node: &Path, rounds: usize) -> Result<()> {
     let mut bare = Vec::new();
     let mut managed = Vec::new();
@@ -61,7 +62,7 @@ async fn bare_start(node: &Path) -> Result<Duration> {
     Ok(elapsed)
 }
 
-/// Three nodes of one machine and their agent.
+/// Three nodes on one machine, and their agent.
 pub(crate) struct Managed {
     root: TempDir,
 }
@@ -71,7 +72,7 @@ impl Managed {
         Self::with("")
     }
 
-    /// One with more in its spec.
+    /// Creates a cluster with `more` added to its spec.
     #[expect(clippy::disallowed_methods, reason = "a benchmark's scratch file")]
     pub(crate) fn with(more: &str) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("em-bench-").tempdir()?;
@@ -87,7 +88,7 @@ impl Managed {
         Ok(Self { root })
     }
 
-    /// The folder of its spec.
+    /// The directory of the spec.
     pub(crate) fn root(&self) -> &Path {
         self.root.path()
     }
@@ -111,7 +112,7 @@ impl Managed {
         Ok(start.elapsed())
     }
 
-    /// Resident bytes of the agent, and its share of a core in per cent.
+    /// The idle agent's RSS in bytes, and its CPU use as a percentage of one core.
     async fn idle_agent(&self) -> Result<(u64, f64)> {
         let status: serde_json::Value =
             serde_json::from_str(&self.run(&["status", "--output", "json"])?)?;

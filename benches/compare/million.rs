@@ -1,5 +1,5 @@
-//! One node with many keys, on leases or not: what it holds in memory, how long it takes to start again, to count, to hand
-//! out a snapshot, and to end leases; and what large reads cost others.
+//! Measures one node with many keys, with or without leases: memory, restart, counting, snapshots,
+//! lease revocation, and the effect of large reads on writes.
 
 use std::{
     path::Path,
@@ -20,43 +20,44 @@ use crate::{
     servers::{self, Servers},
 };
 
-/// Keys of one transaction; etcd allows 128 operations.
+/// Keys per transaction. etcd allows 128 operations.
 const BATCH: u64 = 100;
-/// Transactions under way.
+/// Concurrent transactions.
 const WRITERS: u64 = 16;
-/// Clients that read much, again and again, and how many keys each time.
+/// Number of clients that repeat a large read, and the keys per read.
 const READERS: usize = 4;
 const KEYS_READ: i64 = 200_000;
-/// One client puts beside them for so long, in which each of them gets several answers.
+/// How long one client puts alongside the readers. Each reader gets several responses in this time.
 const PUTTING: Duration = Duration::from_secs(10);
-/// Between two puts: a server that answers in bursts must not have most puts fall into those.
+/// Pause between puts. Without it, most puts would fall into a bursty server's fast periods.
 const PUT_INTERVAL: Duration = Duration::from_millis(20);
-/// A count or a limit is asked so often.
+/// Repetitions of each count or limit request.
 const ASKED: u32 = 20;
 
-/// One of them, as printed.
+/// Extracts one printed figure from the results.
 type Figure = fn(&Seen) -> f64;
 
-/// What one node showed.
+/// The results for one node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
     fill: Duration,
     rss_bytes: u64,
     restart: Duration,
     restarted_rss_bytes: u64,
-    /// Of all keys.
+    /// Time to count all keys.
     count: Duration,
-    /// The first ten of all keys.
+    /// Time to read the first ten keys.
     limit: Duration,
-    /// 95th percentile, beside clients that read much.
+    /// 95th percentile of put latency during large reads.
     put: Duration,
     snapshot: Duration,
     snapshot_bytes: u64,
-    /// All leases, one after another, with their keys; none without leases.
+    /// Time to revoke all leases sequentially. `None` without leases.
     revoke: Option<Duration>,
 }
 
-/// Fills a node with `keys` keys on so many leases (0 is on none), kills it, starts it again and saves a snapshot.
+/// Fills a node with `keys` keys on `leases` leases (0 for none), kills and restarts it, and saves
+/// a snapshot.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) async fn measure(program: &Path, keys: u64, leases: u64) -> Result<Seen> {
     let mut servers = Servers::start(program, 1).await?;
@@ -69,7 +70,7 @@ pub(crate) async fn measure(program: &Path, keys: u64, leases: u64) -> Result<Se
     fill(&url, keys, leases).await?;
     let fill = start.elapsed();
     let rss_bytes = servers.rss_bytes()?;
-    // Killed right after a write, etcd 3.5.0 to 3.5.2 may come back without it.
+    // etcd 3.5.0 to 3.5.2 may lose the last write if they are killed right after it.
     KvClient::new(servers::connect(&url).await?).put(rewrite()).await?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     let start = Instant::now();
@@ -116,7 +117,7 @@ fn all() -> RangeRequest {
     RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() }
 }
 
-/// How long an answer takes that says how many keys there are.
+/// The mean latency of a request whose response counts all keys.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn ask(url: &str, keys: u64, request: RangeRequest) -> Result<Duration> {
     let mut kv = KvClient::new(servers::connect(url).await?);
@@ -142,7 +143,7 @@ async fn put_beside_readers(url: &str) -> Result<Duration> {
             }
         });
     }
-    // On a runtime of its own: the workers of this one are busy with decoding the readers' answers.
+    // Use a separate runtime, because this one's workers are busy decoding the readers' responses.
     let url = url.to_owned();
     let writer = tokio::task::spawn_blocking(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(puts(&url))
@@ -155,7 +156,7 @@ async fn put_beside_readers(url: &str) -> Result<Duration> {
     Ok(took[took.len() * 95 / 100])
 }
 
-/// How long each put took.
+/// The latency of each put.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn puts(url: &str) -> Result<Vec<Duration>> {
     let mut kv = KvClient::new(servers::connect(url).await?);
@@ -169,7 +170,7 @@ async fn puts(url: &str) -> Result<Vec<Duration>> {
     Ok(took)
 }
 
-/// Puts so many keys, spread over as many leases.
+/// Puts `keys` keys, spread over `leases` leases.
 pub(crate) async fn fill(url: &str, keys: u64, leases: u64) -> Result<()> {
     let write = |writer| tokio::spawn(write(url.to_owned(), (writer, keys), leases));
     let writers: Vec<_> = (0..WRITERS).map(write).collect();
@@ -196,7 +197,7 @@ async fn write(url: String, (writer, keys): (u64, u64), leases: u64) -> Result<(
     Ok(())
 }
 
-/// Prints both and their ratios.
+/// Prints the results of both servers and their ratios.
 pub(crate) fn print((keys, leases): (u64, u64), ours: Seen, real: Option<(&str, Seen)>) {
     let mut rows: Vec<(&str, Figure)> = vec![
         ("filled with transactions of 100 puts, s", |seen| seen.fill.as_secs_f64()),

@@ -1,6 +1,6 @@
-//! What it takes to be back after two of three data dirs are gone: `etcd-manager recover` with the third against
-//! `etcdutl snapshot restore` of a backup for each member and their start, as people do it by hand. Also how long
-//! an automatic recovery takes beyond `[recovery] after`.
+//! Measures recovery from the loss of two of three data directories. It compares `etcd-manager
+//! recover` with the manual procedure: `etcdutl snapshot restore` for each member, then a start. It
+//! also measures how long an automatic recovery takes beyond `[recovery] after`.
 
 use std::{
     fs,
@@ -26,7 +26,7 @@ use crate::{
     servers::{self, Servers},
 };
 
-/// Keys of a small cluster.
+/// Number of keys in the small cluster.
 const FEW: u64 = 1000;
 /// `[recovery] after` of the automatic recoveries.
 const AFTER: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// An automatic recovery that takes longer has failed.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 
-/// Measures and prints: so many recoveries of a small cluster, and one with `keys` keys.
+/// Measures and prints `rounds` recoveries of a small cluster, and one with `keys` keys.
 pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -> Result<()> {
     report::row_of(&[
         "two of three data dirs lost, to all members serving, s",
@@ -125,7 +125,7 @@ fn print(name: &str, ours: Duration, real: Duration) {
     report::row_of(&[name, &format!("{ours:.2}"), &format!("{real:.2}"), &ratio]);
 }
 
-/// The same data both ways.
+/// Times both methods on the same data.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     let folder = tempfile::tempdir()?;
@@ -134,7 +134,7 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     let (url, members) = filled(&cluster, keys).await?;
     save(&url, &backup).await?;
     lose_majority(&cluster, &members)?;
-    // Its agent has to notice.
+    // Wait for the agent to notice the loss.
     let shown = || cluster.run(&["recover", "--dry-run"]);
     let is_seen = || shown().is_ok_and(|shown| shown.matches("  lost  ").count() == 2);
     ensure!((0..1000).any(|_| is_seen()), "the agent sees no loss");
@@ -143,7 +143,7 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     tokio::task::block_in_place(|| cluster.run(&word))?;
     let own = start.elapsed();
     if keys > FEW {
-        // Its timeline shows where the time goes.
+        // The report's timeline shows where the time goes.
         report::progress(&cluster.run(&["report"])?);
     }
     drop(cluster);
@@ -154,7 +154,7 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     Ok((own, by_hand))
 }
 
-/// As `etcdctl snapshot save`.
+/// Saves a snapshot, like `etcdctl snapshot save`.
 async fn save(url: &str, file: &Path) -> Result<()> {
     let mut maintenance = MaintenanceClient::new(servers::connect(url).await?);
     let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
@@ -165,7 +165,7 @@ async fn save(url: &str, file: &Path) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// The node may be starting again meanwhile.
+/// Deletes a data directory. Retries, because the node may be restarting.
 #[expect(clippy::disallowed_methods, reason = "the benchmark loses disks")]
 fn lose(dir: &Path) -> Result<()> {
     for _ in 0..100 {

@@ -16,7 +16,7 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// From what the clients saw and the kernel counted.
+    /// Combines the clients' measurements with the servers' resource use.
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
     pub(crate) fn new(measured: &Measured, cpu_seconds: f64, rss_bytes: u64) -> Self {
         let operations = measured.operations as f64;
@@ -43,17 +43,16 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// An empty one.
     pub(crate) fn new(against: &str) -> Self {
         Self { against: against.to_owned(), rounds: BTreeMap::new(), header_printed: false }
     }
 
-    /// A round of ours.
+    /// Records a round of etcd-node.
     pub(crate) fn ours(&mut self, load: &str, outcome: Outcome) {
         self.rounds.entry(load.to_owned()).or_default().0.push(outcome);
     }
 
-    /// A round of the real one.
+    /// Records a round of stock etcd.
     pub(crate) fn real(&mut self, load: &str, outcome: Outcome) {
         self.rounds.entry(load.to_owned()).or_default().1.push(outcome);
     }
@@ -97,17 +96,17 @@ fn medians(outcomes: &[Outcome]) -> [f64; 5] {
     result
 }
 
-/// A line for whoever waits.
+/// Prints a progress line to standard error.
 pub(crate) fn progress(line: &str) {
     eprintln!("{line}");
 }
 
-/// A row of any table.
+/// Prints a table row.
 pub(crate) fn row_of(cells: &[&str]) {
     println!("| {} |", cells.join(" | "));
 }
 
-/// A figure of the manager.
+/// Prints a row with a name and a value.
 pub(crate) fn figure(name: &str, value: &str) {
     row_of(&[name, value]);
 }

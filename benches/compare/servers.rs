@@ -1,4 +1,4 @@
-//! Three bare nodes on loopback, started for one round and killed after it, and what the kernel says of them.
+//! Unmanaged nodes on loopback that run for one round, and their resource use from /proc.
 
 use std::{
     fs,
@@ -39,7 +39,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// The same on data dirs that the `etcdutl` beside the program makes of a backup, all at once.
+    /// Starts nodes from a backup, restored in parallel by the `etcdutl` next to `program`.
     #[expect(clippy::disallowed_methods, reason = "the benchmark runs the tool it measures")]
     pub(crate) async fn restored(program: &Path, backup: &Path, count: usize) -> Result<Self> {
         let mut servers = Self::prepare_places(program, count)?;
@@ -80,7 +80,7 @@ impl Servers {
         self.peers.iter().enumerate().map(member).collect::<Vec<_>>().join(",")
     }
 
-    /// Kills all nodes, and starts them again on what they have.
+    /// Kills all nodes and restarts them on their existing data.
     pub(crate) async fn restart(&mut self) -> Result<()> {
         for mut child in self.children.drain(..) {
             child.kill()?;
@@ -122,7 +122,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Writes what the load wants to read.
+    /// Writes the keys that the workload reads.
     pub(crate) async fn prepare(&self, load: Load) -> Result<()> {
         let Some(keys) = load.keys_to_read() else { return Ok(()) };
         let mut kv = KvClient::new(connect(&self.urls[0]).await?);
@@ -167,7 +167,7 @@ impl Drop for Servers {
     }
 }
 
-/// Connects, for long.
+/// Opens a connection with no request timeout.
 pub(crate) async fn connect(url: &str) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(url.to_owned())?.tcp_nodelay(true);
     endpoint.connect().await.with_context(|| format!("connect {url}"))
@@ -204,7 +204,7 @@ pub(crate) fn rss_bytes(pid: u32) -> Result<u64> {
     memory(pid, "VmRSS")
 }
 
-/// The largest that it ever was.
+/// Peak resident set of a process, in bytes.
 pub(crate) fn peak_bytes(pid: u32) -> Result<u64> {
     memory(pid, "VmHWM")
 }
@@ -216,7 +216,7 @@ fn memory(pid: u32, what: &'static str) -> Result<u64> {
     Ok(kib * 1024)
 }
 
-/// Loopback ports that nobody listens on just now, below the range of outgoing ports.
+/// Currently unused loopback ports, below the ephemeral range.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     let start = 15_000 + u16::try_from(std::process::id() % 3000)?;
     let free: Vec<u16> = (start..32_000)

@@ -1,4 +1,4 @@
-//! Watchers: how soon and how many events arrive, and what watchers of other keys cost a writer.
+//! Measures watch latency and throughput, and the cost of unrelated watchers to a writer.
 
 use std::{
     sync::{
@@ -22,13 +22,13 @@ use crate::load::{Measured, VALUE_BYTES};
 
 /// The key that is put.
 const KEY: &[u8] = b"/compare/watched";
-/// How long all events of one put may take.
+/// Timeout for all events of one put.
 const EVENT_MAX: Duration = Duration::from_secs(10);
 
-/// A watcher on a stream of its own.
+/// A watcher with its own stream.
 #[derive(Debug)]
 struct Watcher {
-    /// The stream ends with it.
+    /// Dropping this closes the stream.
     _asks: mpsc::Sender<WatchRequest>,
     events: Streaming<WatchResponse>,
 }
@@ -54,8 +54,8 @@ async fn put(kv: &mut KvClient<Channel>) -> Result<()> {
     Ok(())
 }
 
-/// `count` watchers of one key: an operation is an event that arrived, its latency that since before the put. The next put
-/// follows when every watcher has it.
+/// Runs `count` watchers of one key. Each received event is an operation, timed from just before
+/// the put. The next put starts when every watcher has the event.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) async fn watchers(
     channels: &[Channel],
@@ -97,7 +97,7 @@ pub(crate) async fn watchers(
     Ok(Measured { operations: latency_us.len(), elapsed, latency_us })
 }
 
-/// One client puts one after another, while `count` watchers watch other keys.
+/// One client puts sequentially while `count` watchers watch other keys.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub(crate) async fn bystanders(
     channels: &[Channel],

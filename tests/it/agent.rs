@@ -1,4 +1,5 @@
-//! The agent's own mishaps: killed, started twice, a port that is taken, a spec edited under it.
+//! Agent failures and edge cases: a killed agent, a second agent, a port in use, and spec edits
+//! while it runs.
 
 mod account;
 mod arenas;
@@ -46,7 +47,7 @@ fn pid_of(member: &Value) -> Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(pid)?))
 }
 
-/// Waits until one node is healthy and of this opinion is the agent; returns what it says of it.
+/// Waits until node `at` is healthy and its status satisfies `wanted`. Returns that status.
 fn healthy_when(managed: &Managed, at: usize, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     wait::until_blocking(SOON, "the node is healthy", || {
         let status = managed.status()?;
@@ -63,7 +64,7 @@ fn a_killed_agent_leaves_the_nodes_running_and_the_next_adopts_them() -> Result<
     let before = managed.status()?;
     kill(agent_pid(&before)?, Signal::SIGKILL)?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "while", "orphaned"])?;
-    // One node dies while nobody watches: its shim keeps what happened.
+    // Kill a node while no agent runs. Its shim records the exit.
     let victim = before["members"][1]["pid"].as_i64().context("pid")?;
     kill(Pid::from_raw(i32::try_from(victim)?), Signal::SIGKILL)?;
     apply(&managed)?;
@@ -139,7 +140,7 @@ fn an_edit_is_applied_by_itself_only_where_the_spec_says_so() -> Result<()> {
     let managed = Managed::new(1, "[agent]\nauto-apply = true\n")?;
     apply(&managed)?;
     let before = member_pids(&managed.status()?);
-    // A broken edit first: refused, and the node runs on.
+    // An invalid edit is rejected, and the node keeps running.
     managed.write_spec("[agent]\nauto-apply = true\n[defaults.flags]\nnonsense = 1\n")?;
     managed.write_spec("[agent]\nauto-apply = true\n[defaults.flags]\nsnapshot-count = 4321\n")?;
     wait::until_blocking(SOON, "the edit took effect", || {
@@ -155,7 +156,8 @@ fn an_edit_is_applied_by_itself_only_where_the_spec_says_so() -> Result<()> {
     Ok(())
 }
 
-/// An agent that is in no group yet has no node to keep: what is wrong is best told at once.
+/// An agent that has not joined a group supervises no nodes, so it can exit immediately on a
+/// configuration error.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
 fn an_agent_that_is_set_up_without_its_certificates_ends_and_its_file_can_be_checked() -> Result<()>

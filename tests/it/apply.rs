@@ -1,4 +1,5 @@
-//! `etcd-manager apply` end to end: from empty folders to a healthy cluster, again, after an edit, after a bad edit.
+//! `etcd-manager apply` end to end: creating a cluster, applying again, and applying valid and
+//! invalid edits.
 
 use anyhow::{Context, Result, ensure};
 use nix::{
@@ -212,7 +213,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
     Ok(())
 }
 
-/// As behind a translation of addresses: others dial what the machine itself has not.
+/// As behind NAT, where peers dial an address that the machine does not have.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
 fn an_address_that_no_interface_has_is_named_before_anything_is_begun() -> Result<()> {

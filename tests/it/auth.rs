@@ -1,5 +1,5 @@
-//! Auth beside the real etcd: the same calls in the same users' names, the same answers; tokens and users across members
-//! of both kinds, snapshots, restarts and leaders.
+//! Compares authentication with stock etcd, by sending the same calls as the same users. Also tests
+//! users and tokens across mixed members, snapshots, restarts and leader changes.
 
 mod calls;
 pub(crate) mod checks;
@@ -18,10 +18,10 @@ use crate::harness::{cluster::Cluster, oracle::Kind};
 use calls::{Call, Step};
 use session::Session;
 
-/// Hashing is not what these tests are about.
+/// The lowest bcrypt cost, to keep the tests fast.
 pub(crate) const CHEAP: &str = "--bcrypt-cost=4";
 
-/// Two servers that have seen the same calls.
+/// Two servers that receive the same calls.
 struct Pair {
     runtime: Runtime,
     ours: Cluster,
@@ -39,7 +39,7 @@ impl Pair {
         Ok(Self { runtime, ours, real })
     }
 
-    /// Runs the steps on both; the first difference is the error.
+    /// Runs the steps on both servers, and returns the first difference as an error.
     fn compare(&self, steps: &[Step]) -> Result<(), String> {
         self.runtime.block_on(async {
             let open = |cluster: &Cluster| {
@@ -56,7 +56,7 @@ impl Pair {
                     break;
                 }
             }
-            // Also after a difference: the shorter sequences are tried from the same beginning.
+            // Reset after a difference too, so that shrinking starts from the same state.
             ours.wipe().await?;
             real.wipe().await?;
             verdict
@@ -64,7 +64,7 @@ impl Pair {
     }
 }
 
-/// Users `root` and `ann`, the latter with a role that has some keys; auth on, both logged in.
+/// Creates `root`, and `ann` with a role for some keys. Then enables auth and logs both in.
 fn beginning() -> Vec<Step> {
     [
         Call::AddUser("root", "root"),
@@ -82,7 +82,7 @@ fn beginning() -> Vec<Step> {
     .collect()
 }
 
-/// What is random is tried to the same depth against both versions.
+/// Compares random call sequences with the given stock version.
 fn random_calls_equal(real: Kind) -> Result<()> {
     let pair = Pair::start(real)?;
     let config = Config { cases: 24, max_shrink_iters: 100, ..Config::default() };

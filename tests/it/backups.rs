@@ -1,5 +1,5 @@
-//! Backups of a cluster on one machine: they come by themselves, are verified, and bring all of it back; what is damaged, full or in the
-//! way is named.
+//! Backups of a single-host cluster: scheduling, verification, restore, and the errors for damaged
+//! files and unusable directories.
 
 mod encrypted;
 mod load;
@@ -35,7 +35,7 @@ fn list(managed: &Managed) -> Result<Vec<Value>> {
     serde_json::from_str(&said.out).context("a list")
 }
 
-/// The newest backup, once it is verified and has this many keys.
+/// Waits until the newest backup is verified and has `keys` keys.
 fn verified_with(managed: &Managed, keys: u64) -> Result<Value> {
     wait::until_blocking(SOON, "a verified backup", || {
         let newest = list(managed)?.into_iter().next().context("a backup")?;
@@ -56,7 +56,7 @@ fn packed(backup: &Value) -> PathBuf {
     PathBuf::from(part("folder")).join(format!("{}.db.zst", part("id")))
 }
 
-/// Flips a bit in its middle.
+/// Flips a bit in the middle of the backup's file.
 fn damage(backup: &Value) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(packed(backup))?;
     let (at, mut byte) = (file.metadata()?.len() / 2, [0]);
@@ -65,7 +65,7 @@ fn damage(backup: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Each is taken, verified and thinned out without a command, whatever program the nodes run.
+/// Checks that backups are taken, verified and pruned automatically.
 fn come_by_themselves(kind: Kind) -> Result<()> {
     let keep = "keep-last = 2\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\nkeep-deltas = \"1s\"";
     let binary = oracle::server(kind)?;
@@ -129,7 +129,7 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
         #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
         fs::remove_dir_all(data)?;
     }
-    // No agent is needed, nor a spec.
+    // Export needs neither an agent nor a spec.
     let from = managed.root().join("backups").display().to_string();
     managed.ended(&["backup", "export", "out.db", "--from", &from], 0)?;
     let said = managed.ended(&["backup", "export", "out.db"], 1)?;
@@ -140,14 +140,14 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
     managed.ended(&begin, 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
     assert_eq!(found.matches("kept").count(), 20, "{found}");
-    // The new lineage has a backup of its own at once.
+    // The new epoch gets its own backup immediately.
     let next = wait::until_blocking(SOON, "the next backup", || {
         let next = list(&managed)?.into_iter().next().context("a backup")?;
         ensure!(next["epoch"] == 2, "{next:#}");
         Ok::<_, anyhow::Error>(next)
     })?;
     assert_eq!((&next["keys"], &next["uuid"]), (&20.into(), &newest["uuid"]), "{next:#}");
-    // A plain snapshot takes the place of what serves as a backup does.
+    // A plain snapshot can replace a running cluster, just like a backup.
     put(&managed, 20..25)?;
     managed.ended(&["restore", "--from-snapshot", "out.db", "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
@@ -156,7 +156,7 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
     Ok(())
 }
 
-/// While it serves, and once more after all data is gone.
+/// Restores a running cluster, and restores again after all data is lost.
 #[test]
 fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
     let managed = Managed::new(3, "[backup]\nto = \"backups\"\n")?;
@@ -237,7 +237,7 @@ fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     ensure!(said.contains("would restore this backup"), "{said}");
     let json = managed.run(&["recover", "--dry-run", "--output", "json"])?;
     ensure!(json.code == 5 && json.err.contains("no member's log remains"), "{json:?}");
-    // An agent that is named need not be the one whose backups are here.
+    // An agent given by `--agent` may not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
     let said =
         managed.ended(&["recover", "--yes", "--accept-loss", "any", "--agent", &socket], 5)?;
@@ -259,7 +259,7 @@ fn refuses_states_that_never_were(managed: &Managed) -> Result<()> {
     Ok(())
 }
 
-/// Another cluster begins with it, from the folder alone.
+/// Restores the backup into a new cluster, using only the backup directory.
 fn restored_elsewhere(managed: &Managed, id: &str) -> Result<()> {
     let other = Managed::new(1, "")?;
     let from = managed.root().join("backups").display().to_string();
@@ -344,7 +344,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
     drop(small);
     managed.ended(&["backup", "create"], 0)?;
     ensure!(managed.status()?["warnings"] == serde_json::json!([]), "it went well since");
-    // Without its folder a backup that is due is missed, and no restore begins.
+    // Without the directory, a scheduled backup fails and a restore does not start.
     managed.write_spec("[backup]\nto = \"backups\"\nevery = \"1s\"\n")?;
     managed.ended(&["apply"], 0)?;
     #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
@@ -359,7 +359,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
     })?;
     let said = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
     ensure!(said.contains("Use `--no-backup` to restore"), "{said}");
-    // Nothing is begun that could not be done.
+    // A spec with an unusable directory is rejected before any change.
     managed.write_spec("[backup]\nto = \"cluster.toml/backups\"\n")?;
     for command in ["plan", "apply"] {
         let said = managed.ended(&[command], 5)?;
@@ -373,7 +373,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
 
 #[test]
 fn whoever_sends_or_takes_a_backup_may_be_killed() -> Result<()> {
-    // Two seconds and more for each.
+    // Each backup takes at least two seconds.
     let slow = "[backup]\nto = \"backups\"\nevery = \"1s\"\nmax-bytes-per-second = 65536\n";
     let managed = Managed::new(3, &format!("[supervise]\nbackoff-min = \"100ms\"\n{slow}"))?;
     managed.ended(&["apply"], 0)?;
@@ -426,7 +426,7 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     managed.ended(&["apply"], 0)?;
     assert_eq!(list(&managed)?.len(), 1, "only a new program is an upgrade");
     managed.write_spec(&spec(&program(Kind::Real35)?))?;
-    // Without a place for one it is not begun.
+    // The upgrade does not start if the backup cannot be stored.
     let (there, away) = (managed.root().join("backups"), managed.root().join("away"));
     #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
     fs::rename(&there, &away)?;

@@ -1,5 +1,5 @@
-//! Programs that use the client libraries of Python, Node.js and Rust, written against the real etcd: what they see of ours
-//! is what they see of a real 3.5.
+//! Checks that programs using the Python, Node.js and Rust client libraries get the same results
+//! from etcd-node and stock etcd 3.5.
 
 use std::{path::PathBuf, process::Command};
 
@@ -10,10 +10,10 @@ use crate::harness::{
     oracle::{self, Kind},
 };
 
-/// How long a program may take, in seconds.
+/// Timeout of one program, in seconds.
 const WALK_MAX: &str = "100";
 
-/// A program of `tests/it/clients`, and what runs it.
+/// A program in `tests/it/clients`, by language.
 #[derive(Debug, Clone, Copy)]
 enum Program {
     Python(&'static str),
@@ -45,7 +45,7 @@ impl Program {
         Ok(command)
     }
 
-    /// What it says of this server.
+    /// Runs the program against a server, and returns its output lines.
     fn says(self, url: &str, further: &[&str]) -> Result<Vec<String>> {
         let mut command = self.command()?;
         command.arg(url.trim_start_matches("http://")).args(further);
@@ -57,7 +57,8 @@ impl Program {
     }
 }
 
-/// The same program sees the same of both, and says that many things at least. One member each, so that the numbers are the same.
+/// Checks that the program prints the same lines for both servers, and at least `count` of them.
+/// Each cluster has one member, so that the numbers match.
 async fn sees_no_difference(program: Program, further: &[&str], count: usize) -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &[]).await?;

@@ -1,4 +1,5 @@
-//! A member whose data differs from the others' is found, named and replaced, and never supplies a verified backup.
+//! A member whose data differs from the others' is detected, reported and replaced, and never
+//! supplies a verified backup.
 
 use std::{
     fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::PathBuf, time::Duration,

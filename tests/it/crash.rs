@@ -1,5 +1,6 @@
-//! SIGKILL at random moments under writers: no acknowledged write is lost, revisions never go back, and all
-//! members agree afterwards. What SIGKILL cannot show, a missing sync, is shown by power cuts (`power`, `steps`, `machine`).
+//! Sends SIGKILL at random moments during writes. No acknowledged write may be lost, revisions
+//! never decrease, and all members agree afterwards. SIGKILL cannot reveal a missing sync, so
+//! `power`, `steps` and `machine` simulate power loss.
 
 mod machine;
 mod managed;
@@ -21,7 +22,7 @@ use crate::harness::{
 };
 use writers::Writers;
 
-/// Who is killed in a round.
+/// The members killed in a round.
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     One(usize),
@@ -32,7 +33,7 @@ enum Victim {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_when_nodes_are_killed() -> Result<()> {
     let (seed, mut random) = soak::random();
-    // Snapshots and log purges every few hundred entries, so that restarts meet them too.
+    // Snapshot and purge the log every few hundred entries, so that restarts exercise both.
     let flags = ["--snapshot-count=500", "--heartbeat-interval=50", "--election-timeout=500"];
     let mut cluster = Cluster::start(Kind::Ours, 3, &flags).await?;
     let urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
@@ -40,7 +41,7 @@ async fn no_acknowledged_write_is_lost_when_nodes_are_killed() -> Result<()> {
     let rounds = soak::rounds(8, 50);
     for round in 0..rounds {
         writers.acknowledged_more(random.random_range(1..120)).await?;
-        // Each kind once, then any.
+        // Each kind once, then at random.
         let victim = match if round < 3 { round } else { random.random_range(0..5) } {
             0 | 3 => Victim::One(random.random_range(0..3)),
             1 | 4 => Victim::Leader,
@@ -73,7 +74,7 @@ async fn kill_and_restart(cluster: &mut Cluster, victim: Victim) -> Result<()> {
     cluster.ready().await
 }
 
-/// HashKV of all running members at one revision, once all have it.
+/// Checks that all running members have the same `HashKV` at one revision.
 pub(crate) async fn same_hash_everywhere(cluster: &Cluster) -> Result<()> {
     let running = || cluster.nodes.iter().filter(|node| node.process.is_some());
     let mut first = running().next().context("a running member")?.api()?;

@@ -1,4 +1,5 @@
-//! What is written between two backups: any revision and any second can be had again, and a disaster costs next to nothing.
+//! Deltas record the writes between backups, so that any revision or second can be restored and a
+//! disaster loses almost nothing.
 
 mod auth;
 mod continuity;
@@ -36,7 +37,7 @@ use crate::harness::{
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// One that records every second, and takes no backup by itself after the first.
+/// A cluster that records a delta every second, and takes no scheduled backup after the first.
 fn managed(kind: Kind, count: usize) -> Result<Managed> {
     managed_with(kind, count, "delta-every = \"1s\"")
 }
@@ -83,7 +84,7 @@ fn now_ms() -> u64 {
     base::unix_ms(SystemClock.wall())
 }
 
-/// All that was written before now is in the folders.
+/// Waits until all earlier writes are in the backup directories.
 pub(crate) fn await_recorded(managed: &Managed) -> Result<()> {
     let now = now_ms();
     wait::until_blocking(SOON, "it is recorded", || {
@@ -94,7 +95,7 @@ pub(crate) fn await_recorded(managed: &Managed) -> Result<()> {
     })
 }
 
-/// Transactions of puts, some with a lease, and of deletions; returns the revision after each.
+/// Runs random transactions of puts, leased puts and deletes. Returns the revision after each.
 async fn write(api: &mut Api, random: &mut SmallRng, count: usize) -> Result<Vec<i64>> {
     let grant = LeaseGrantRequest { ttl: 5000, ..LeaseGrantRequest::default() };
     let lease = api.lease.lease_grant(grant).await?.into_inner().id;
@@ -121,14 +122,14 @@ async fn write(api: &mut Api, random: &mut SmallRng, count: usize) -> Result<Vec
     Ok(revisions)
 }
 
-/// What the cluster says it had at a revision.
+/// All keys at `revision`, as the cluster serves them.
 async fn had(api: &mut Api, revision: i64) -> Result<Vec<KeyValue>> {
     let all = || vec![0].into();
     let request = RangeRequest { key: all(), range_end: all(), revision, ..Default::default() };
     Ok(api.kv.range(request).await?.into_inner().kvs)
 }
 
-/// What is in a snapshot file: its revision, and its keys in order.
+/// The revision and the sorted keys of a snapshot file.
 fn has(snapshot: &Path) -> Result<(i64, Vec<KeyValue>)> {
     let reader = bolt::Reader::open(&RealDisk, snapshot)?;
     let (mut revision, mut keys) = (1, BTreeMap::new());
@@ -145,14 +146,15 @@ fn has(snapshot: &Path) -> Result<(i64, Vec<KeyValue>)> {
     Ok((revision, keys.into_values().collect()))
 }
 
-/// The state of each is that which the cluster itself tells, whoever its nodes are; and what was compacted since is still there.
+/// Checks that each exported revision equals the cluster's own state at that revision, even after
+/// compaction.
 async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     let managed = managed(kind, 3)?;
     let mut api = Api::lazy(&managed.urls()[0])?;
     let mut random = SmallRng::seed_from_u64(7);
     await_recorded(&managed)?;
     let first = write(&mut api, &mut random, 150).await?;
-    // Each second is known by itself.
+    // Times are recorded with a resolution of one second.
     tokio::time::sleep(Duration::from_millis(2100)).await;
     let between = now_ms();
     let last = *first.last().context("a revision")?;
@@ -180,7 +182,7 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     assert_eq!(export(&["--at", &at.to_string()])?, (last, known[&last].clone()));
     let latest = export(&[])?;
     assert_eq!(latest.1, had(&mut api, 0).await?);
-    // The next backup shows that they lead to it.
+    // The next backup verifies that the deltas lead up to it.
     let said = managed.ended(&["backup", "create"], 0)?;
     ensure!(said.contains("verifying the deltas from backup "), "{said}");
     let status = managed.status()?;
@@ -199,7 +201,8 @@ async fn any_revision_of_real_etcds_can_be_had_again() -> Result<()> {
     any_revision_can_be_had_again(Kind::Real35).await
 }
 
-/// One folder is away for a while, and the nodes are restarted: nothing is missing in either afterwards.
+/// The nodes are restarted and one directory is temporarily missing. Both directories end up
+/// complete.
 #[tokio::test]
 async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
     let managed = managed(Kind::Ours, 3)?;
@@ -247,7 +250,7 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
     Ok(())
 }
 
-/// The agent was away, and the cluster has forgotten what came meanwhile.
+/// The cluster compacts writes that it made while the agent was down.
 #[tokio::test]
 async fn a_gap_is_ended_by_another_backup() -> Result<()> {
     let managed = managed(Kind::Real35, 1)?;

@@ -1,4 +1,5 @@
-//! `destroy`: asks for the name, keeps all data in the archives, and leaves room for another cluster of that name.
+//! `destroy` asks for the cluster's name, archives all data, and allows a new cluster with the same
+//! name.
 
 use anyhow::{Context, Result, ensure};
 
@@ -16,7 +17,7 @@ fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> 
     managed.ended(&["apply"], 0)?;
     let before = managed.status()?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "old"])?;
-    // No terminal, no name, another name: nothing is touched.
+    // Nothing changes without the correct name.
     let said = managed.ended(&["destroy"], 5)?;
     ensure!(said.contains("3 of 3 members healthy") && said.contains("--confirm NAME"), "{said}");
     managed.ended(&["destroy", "--confirm", "other"], 5)?;

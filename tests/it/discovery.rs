@@ -1,5 +1,5 @@
-//! Members that find each other by a discovery service (a real etcd with API v2) or by SRV records, ours and real ones
-//! together.
+//! Bootstraps mixed clusters through a discovery service (a stock etcd with the v2 API) or SRV
+//! records.
 
 mod dns;
 mod service;

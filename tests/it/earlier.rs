@@ -1,4 +1,4 @@
-//! A released `etcd-node` in a cluster with today's, as during a rolling upgrade.
+//! A released `etcd-node` in a cluster with the current build, as during a rolling upgrade.
 
 use anyhow::{Result, ensure};
 
@@ -24,7 +24,7 @@ async fn cluster_with(release: Release) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// It would end at the first change of users, and at each start after it.
+/// The old build would exit on the first auth entry, and again at every restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> {
     let mut cluster = cluster_with(Release::Oldest).await?;
@@ -44,7 +44,7 @@ async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> 
     Ok(())
 }
 
-/// It cannot tell of a lease, which does not mean that there is none.
+/// The old build cannot serve lease requests, which must not be reported as a missing lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lease_is_called_lost_while_an_earlier_build_leads() -> Result<()> {
     let cluster = cluster_with(Release::Oldest).await?;

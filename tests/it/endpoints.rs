@@ -1,4 +1,4 @@
-//! `etcd-manager endpoints`, read by a shell and by etcdctl of both versions.
+//! The output of `etcd-manager endpoints` works in a shell, with both etcdctl versions.
 
 use std::process::Command;
 

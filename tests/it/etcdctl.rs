@@ -1,5 +1,5 @@
-//! The real etcdctl 3.4 and 3.5 against ours and a real etcd 3.5: the same commands, the same output,
-//! in simple, json, fields and table formats; only ids, terms, ports, sizes and times may differ.
+//! Runs etcdctl 3.4 and 3.5 against etcd-node and stock etcd 3.5, and compares the simple, json,
+//! fields and table output. Only IDs, terms, ports, sizes and times may differ.
 
 mod formats;
 pub(crate) mod masks;
@@ -15,7 +15,7 @@ use crate::harness::{
     oracle::{Kind, Version},
 };
 
-/// Commands that are answered the same by both; `TXN:` lines go to standard input.
+/// Commands that must print the same output for both servers.
 const COMMANDS: &[&[&str]] = &[
     &["put", "a", "1"],
     &["put", "a", "2", "--prev-kv"],
@@ -63,7 +63,7 @@ const COMMANDS: &[&[&str]] = &[
     &["get", "back\\slash", "-w", "json"],
 ];
 
-/// Transactions for `etcdctl txn`, one a run.
+/// Standard input for `etcdctl txn`, one transaction per run.
 const TRANSACTIONS: &[&str] = &[
     "value(\"a\") = \"2\"\n\nput t 1\nget a\n\nput t 2\n\n",
     "value(\"a\") = \"nope\"\nmod(\"a\") > \"0\"\n\nput t 1\n\nget a\ndel t\n\n",

@@ -1,5 +1,5 @@
-//! Flags, beside those of the real etcds: that all are known, that bad values end a start in the same way, and what
-//! some of them do.
+//! Compares flags with stock etcd: all are recognised, and invalid values fail in the same way.
+//! Also tests the effect of some flags.
 
 use std::{fs, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::harness::{
     wait,
 };
 
-/// Runs a server to its end: status and all that it wrote.
+/// Runs a server until it exits. Returns its exit status and output.
 fn run_to_end(kind: Kind, arguments: &[String]) -> Result<(Option<i32>, String)> {
     let folder = tempfile::tempdir()?;
     let log = folder.path().join("log");
@@ -41,7 +41,7 @@ fn every_flag_of_the_real_ones_is_in_our_help() -> Result<()> {
         let (_, help) = run_to_end(kind, &["--help".to_owned()])?;
         let theirs = flags_in(&help);
         ensure!(theirs.len() > 60, "{kind:?}: {help}");
-        // 3.4's log, which 3.5 has no more, and its name of a flag that 3.5 settled.
+        // 3.4's logging flags, which 3.5 removed, and an experimental flag that 3.5 renamed.
         let gone = [
             "debug",
             "log-package-levels",
@@ -135,7 +135,7 @@ async fn the_health_service_says_so_while_the_store_is_defragmented() -> Result<
     let mut watch = watch.into_inner();
     let first = watch.message().await?.context("a status")?;
     assert_eq!(first.status(), ServingStatus::Serving);
-    // A change that is over before it is told is not told.
+    // A status change that is reverted before it is sent is not reported.
     let told = async {
         let paused = watch.message().await?.context("a status")?;
         assert_eq!(paused.status(), ServingStatus::NotServing);
@@ -193,7 +193,7 @@ async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
         "--log-level=debug".to_owned(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    // A file of an earlier run, nearly full.
+    // A nearly full file from an earlier run.
     fs::File::create(&path)?.set_len(1024 * 1024 - 300)?;
     let _cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
     wait::until(READY, "one file is put aside and compressed", async || {
@@ -217,7 +217,7 @@ async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
     Ok(())
 }
 
-/// Beside TCP, as a member always has it for the others.
+/// The socket is in addition to TCP, which a member always needs for its peers.
 #[tokio::test]
 async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -> Result<()> {
     let mut said = Vec::new();
@@ -238,7 +238,7 @@ async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -
         let both = format!("{},{url}", node.url());
         node.set_flag("--listen-client-urls", &both);
         node.set_flag("--advertise-client-urls", &both);
-        // What an earlier process left there is in nobody's way.
+        // A stale socket file must not prevent startup.
         drop(std::os::unix::net::UnixListener::bind(&socket)?);
         node.start()?;
         let tcp = node.url();
@@ -262,7 +262,8 @@ async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -
     Ok(())
 }
 
-/// A byte order mark, `no`, a doubled key, an empty item, and a name beside its address.
+/// The file has a byte order mark, `no` as a boolean, a duplicate key, an empty list item, and a
+/// host name that resolves to the peer address.
 #[tokio::test]
 async fn an_untidy_configuration_file_starts_a_member_that_logs_what_tools_wait_for() -> Result<()>
 {
@@ -275,7 +276,7 @@ async fn an_untidy_configuration_file_starts_a_member_that_logs_what_tools_wait_
              data-dir: {}\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
              initial-advertise-peer-urls: {peer}\ninitial-cluster: last={},\n",
             node.data_dir().display(),
-            // The real ones resolve every name but this.
+            // Stock etcd resolves every host name except `localhost`.
             if kind == Kind::Ours { peer.replace("127.0.0.1", "localhost") } else { peer.clone() },
         );
         disk::replace(&disk::RealDisk, &file, text.as_bytes())?;
@@ -288,7 +289,7 @@ async fn an_untidy_configuration_file_starts_a_member_that_logs_what_tools_wait_
         ] {
             wait::until_blocking(READY, words, || {
                 let log = fs::read_to_string(node.root().join("m0.log"))?;
-                // 3.4 says the last only with its older logger.
+                // 3.4 prints the last message only with its older logger.
                 ensure!(
                     log.contains(words) || kind == Kind::Real34 && words.starts_with("ready"),
                     "{kind:?}: {log}"

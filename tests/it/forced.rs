@@ -1,4 +1,5 @@
-//! `--force-new-cluster` on dirs that no manager owns: the same comes of ours and of the real ones.
+//! `--force-new-cluster` on unmanaged data directories gives the same result with etcd-node and
+//! stock etcd.
 
 use std::time::Duration;
 
@@ -11,16 +12,16 @@ use crate::harness::{
     oracle::Kind,
 };
 
-/// What a test compares of a cluster that was forced.
+/// The properties compared after forcing a new cluster.
 #[derive(Debug, PartialEq, Eq)]
 struct Facts {
     members: usize,
-    /// Whether it is the same member, of the same cluster, under the same peer URL.
+    /// Whether the member ID, cluster ID and peer URL are unchanged.
     is_same: [bool; 3],
-    /// Revisions that were added or lost.
+    /// The change in revision.
     moved: i64,
     terms: u64,
-    /// Whether the entry is there that no quorum had.
+    /// Whether the uncommitted entry survived.
     has_tail: bool,
     kept: usize,
 }
@@ -42,7 +43,7 @@ async fn forced(kind: Kind) -> Result<Facts> {
     for at in (0..3).filter(|at| *at != leads) {
         cluster.nodes[at].kill();
     }
-    // It gets into this log, and no further.
+    // This entry reaches only the leader's log.
     let mut hasty = Api::with_timeout(&cluster.nodes[leads].url(), Duration::from_secs(1))?;
     ensure!(hasty.put("tail", "1").await.is_err(), "{kind:?}: no quorum has it");
     let node = &mut cluster.nodes[leads];
@@ -59,7 +60,7 @@ async fn forced(kind: Kind) -> Result<Facts> {
     for number in 0..20 {
         kept += api.get(&format!("k{number}")).await?.kvs.len();
     }
-    // Without the flag it stays alone.
+    // After a restart without the flag, it is still the only member.
     api.put("alone", "1").await?;
     let node = &mut cluster.nodes[leads];
     node.stop()?;

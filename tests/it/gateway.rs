@@ -1,7 +1,8 @@
-//! The JSON gateway beside those of the real etcd: the same HTTP requests, the same status, headers and bodies.
+//! Compares the JSON gateway with stock etcd's: the same HTTP requests must get the same status,
+//! headers and body.
 //!
-//! The table of wrong bodies is made of the API's descriptors: every route with every kind of broken JSON, and with a
-//! value of a wrong kind in each of its fields.
+//! Invalid bodies are generated from the API descriptors. Every route gets each kind of malformed
+//! JSON, and a value of the wrong type in each field.
 
 mod access;
 mod routes;
@@ -17,7 +18,7 @@ use crate::harness::{
     oracle::Kind,
 };
 
-/// Bodies that are understood, in an order that makes sense.
+/// Valid requests. Later ones depend on earlier ones.
 const UNDERSTOOD: &[(&str, &str)] = &[
     ("/v3/kv/put", r#"{"key":"YQ==","value":"PD4m"}"#),
     ("/v3/kv/put", r#"{"key":"YWI=","value":"Yg==","prev_kv":true,"unknown":{"x":[1,{}]}}"#),
@@ -63,7 +64,8 @@ const UNDERSTOOD: &[(&str, &str)] = &[
     ("/v3/kv/range", r#"{"key":"YQ==","revision":"2"}"#),
     ("/v3/cluster/member/list", "{}"),
     ("/v3/cluster/member/add", r#"{"peerURLs":["x"]}"#),
-    // One change only: the real one drops a second that comes soon after, and never answers.
+    // Only one membership change: stock etcd drops a second one that follows closely, and never
+    // responds.
     ("/v3/cluster/member/remove", r#"{"ID":"5"}"#),
     ("/v3/maintenance/status", "{}"),
     ("/v3/maintenance/hash", "{}"),
@@ -114,7 +116,7 @@ const UNDERSTOOD: &[(&str, &str)] = &[
 /// 3.4 drops the connection, or never answers.
 const NEVER_ANSWERED_BY_34: &str = r#"{"compare":[null]}"#;
 
-/// Fields that came with 3.5.
+/// Fields added in 3.5.
 const UNKNOWN_TO_34: [&str; 2] = ["linearizable", "hashedPassword"];
 
 #[tokio::test]
@@ -199,7 +201,8 @@ async fn paths_methods_and_headers_are_handled_as_by_the_real_one() -> Result<()
     Ok(())
 }
 
-/// Sends a body to both; false if this node does not serve the method, or the real one has no such route.
+/// Sends a body to both servers and compares the responses. Returns false if either does not serve
+/// the route.
 fn compare(ours: &Cluster, real: &Cluster, kind: Kind, path: &str, body: &str) -> Result<bool> {
     let rest = format!("Content-Type: application/json\r\n\r\n{body}");
     let ask = |cluster: &Cluster| http::request_with("POST", &cluster.nodes[0].url(), path, &rest);
@@ -214,7 +217,7 @@ fn compare(ours: &Cluster, real: &Cluster, kind: Kind, path: &str, body: &str) -
         return Ok(false);
     }
     if kind == Kind::Real34 && path == "/v3/maintenance/alarm" {
-        // Its answer has no header.
+        // 3.4's response has no header.
         ensure!(mine.code == theirs.code, "{path} {body}: {mine:?} {theirs:?}");
         return Ok(true);
     }
@@ -249,7 +252,7 @@ fn same(mine: &Answer, theirs: &Answer, kind: Kind, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// The text with the values of fields that are each member's own taken out.
+/// Masks the values of fields that differ between members.
 fn masked(text: &str) -> String {
     let mut text = text.to_owned();
     for name in [
@@ -277,7 +280,7 @@ fn masked(text: &str) -> String {
         }
         text = rest;
     }
-    // A member's own number in a list of members.
+    // The member's ID in a member list.
     let member = "\"members\":[{\"ID\":\"";
     if let (Some(from), Some(to)) = (text.find(member), text.find("\",\"name\"")) {
         text.replace_range(from..to, member);
@@ -285,7 +288,7 @@ fn masked(text: &str) -> String {
     text
 }
 
-/// How long the value is with which a text begins.
+/// The length of the JSON value at the start of `text`.
 fn value_length(text: &str) -> usize {
     match text.as_bytes().first() {
         Some(b'"') => text.match_indices('"').nth(1).map_or(text.len(), |(end, _)| end + 1),
@@ -295,7 +298,7 @@ fn value_length(text: &str) -> usize {
     }
 }
 
-/// The parts of a JSON text in an order of their own.
+/// Splits a JSON text into parts and sorts them, to ignore field order.
 fn sorted(text: &str) -> Vec<&str> {
     let mut parts: Vec<&str> = text.split([',', '{', '}']).collect();
     parts.sort_unstable();

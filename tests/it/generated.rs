@@ -1,4 +1,4 @@
-//! The generated environment: the same one starts ours, a real etcd 3.4 and a real etcd 3.5.
+//! The generated environment starts etcd-node, stock etcd 3.4 and stock etcd 3.5.
 
 use std::time::Duration;
 

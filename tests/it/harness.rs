@@ -1,4 +1,5 @@
-//! What the system tests stand on: real processes on free loopback ports, temporary folders, bounded waits.
+//! The harness of the system tests: real processes on free loopback ports, temporary directories
+//! and bounded waits.
 
 pub(crate) mod api;
 pub(crate) mod child;
@@ -23,7 +24,7 @@ pub(crate) mod soak;
 pub(crate) mod store_servers;
 pub(crate) mod wait;
 
-/// A line in the test's output.
+/// Prints a line to the test's output.
 #[expect(clippy::print_stderr, reason = "seeds and results are printed")]
 pub(crate) fn note(line: &str) {
     eprintln!("{line}");

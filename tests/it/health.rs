@@ -1,4 +1,4 @@
-//! The health service of gRPC, beside those of the real etcd.
+//! Compares the gRPC health service with stock etcd's.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use wire::healthpb::{HealthCheckRequest, health_client::HealthClient};
 
 use crate::harness::{cluster::Cluster, oracle::Kind};
 
-/// What Check and Watch say of one service: code and status, and the first status.
+/// The result of Check for a service, and the first status from Watch.
 async fn asked(cluster: &Cluster, service: &str) -> Result<String> {
     let channel = Endpoint::from_shared(cluster.nodes[0].url())?.connect().await?;
     let mut health = HealthClient::new(channel);

@@ -1,4 +1,5 @@
-//! Hooks before and after each step: what they are told, and what they can forbid.
+//! Hooks run before and after each step. Tests their environment, and that a `before` hook can veto
+//! the step.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -39,7 +40,7 @@ fn hooks_surround_each_step_and_one_before_can_forbid_it() -> Result<()> {
     let told = std::fs::read_to_string(managed.root().join("told"))?;
     let lines: Vec<&str> = told.lines().map(str::trim).collect();
     assert_eq!(lines, ["before bootstrap  it", "after bootstrap  it done"]);
-    // One that forbids: nothing is restarted, and its last lines say why.
+    // A failing `before` hook prevents the restart, and its last lines are reported.
     let before = pids(&managed.status()?)?;
     write_hook(&managed, "before", "echo 'the balancer still sends traffic' >&2; exit 7")?;
     managed.write_spec(&spec(6000, "20s"))?;
@@ -49,13 +50,13 @@ fn hooks_surround_each_step_and_one_before_can_forbid_it() -> Result<()> {
         "{said}"
     );
     assert_eq!(pids(&managed.status()?)?, before);
-    // One that hangs is ended, and forbids as well.
+    // A hook that hangs is killed, which also vetoes the step.
     write_hook(&managed, "before", "exec sleep 1000")?;
     managed.write_spec(&spec(6000, "300ms"))?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(said.contains("timed out after 300ms"), "{said}");
     assert_eq!(pids(&managed.status()?)?, before);
-    // One after a step fails: that is told, and changes nothing.
+    // A failing `after` hook is reported, but does not stop the change.
     write_hook(&managed, "before", TELL)?;
     write_hook(&managed, "after", "echo 'no mail'; exit 1")?;
     managed.write_spec(&spec(6000, "20s"))?;
@@ -76,7 +77,7 @@ fn listed(managed: &Managed) -> Result<String> {
     ctl::ok(Version::V35, &managed.ports[0].0.url(), &["member", "list"])
 }
 
-/// A hook that forbids one kind of step.
+/// A hook script that vetoes one kind of step.
 fn forbids(step: &str) -> String {
     format!("[ $ETCD_MANAGER_STEP = {step} ] && echo 'not this week' >&2 && exit 3\n{TELL}")
 }
@@ -89,12 +90,12 @@ fn hooks_surround_changes_of_membership_and_can_forbid_each() -> Result<()> {
     managed.ended(&["apply"], 0)?;
     managed.ports.push((Port::take()?, Port::take()?));
     managed.write_spec(&spec(5000, "20s"))?;
-    // Nobody joins before the hook lets it.
+    // No member is added until the hook allows it.
     write_hook(&managed, "before", &forbids("add-learner"))?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(said.contains("`before` hook failed") && said.contains("not this week"), "{said}");
     ensure!(listed(&managed)?.lines().count() == 1, "it was added all the same");
-    // Nor does it get its vote.
+    // The same applies to promotion.
     write_hook(&managed, "before", &forbids("promote"))?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(said.contains("not this week"), "{said}");
@@ -103,7 +104,7 @@ fn hooks_surround_changes_of_membership_and_can_forbid_each() -> Result<()> {
     write_hook(&managed, "before", TELL)?;
     managed.ended(&["apply"], 0)?;
     ensure!(!listed(&managed)?.contains("true"));
-    // It stays until the hook lets it go, and nothing of it is touched before.
+    // The member is left untouched until the hook allows its removal.
     managed.write_spec_of(&[0], &spec(5000, "20s"))?;
     write_hook(&managed, "before", &forbids("remove-member"))?;
     managed.ended(&["apply"], 1)?;

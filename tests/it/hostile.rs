@@ -1,5 +1,5 @@
-//! Slow and hostile clients, byte by byte: whatever they do, the node's memory stays bounded, and others are served
-//! meanwhile.
+//! Slow and misbehaving clients. The node's memory must stay bounded, and other clients must still
+//! be served.
 
 mod descriptors;
 mod http1;
@@ -18,12 +18,12 @@ use crate::harness::{
     oracle::Kind,
 };
 
-/// Another client's call takes no longer than this while the node is attacked, on two busy cores.
+/// Timeout for a normal client's call during an attack, on two busy cores.
 const SERVED_WITHIN: Duration = Duration::from_secs(5);
-/// How much memory an attack may cost, in bytes.
+/// The most memory that an attack may consume, in bytes.
 const MEMORY_MAX: u64 = 96 * 1024 * 1024;
 
-/// Runs an attack against a node of its own, with another client's writes and reads beside it.
+/// Runs an attack against a fresh node, while a normal client writes and reads.
 async fn others_are_served<F>(flags: &[&str], attack: impl FnOnce(String) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>> + Send + 'static,

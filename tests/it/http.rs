@@ -1,4 +1,4 @@
-//! The HTTP endpoints of the client port, against a real etcd 3.5 with API v2 switched on.
+//! Compares the client port's HTTP endpoints with stock etcd 3.5 with the v2 API enabled.
 
 use anyhow::{Result, ensure};
 
@@ -38,7 +38,7 @@ async fn endpoints_answer_as_the_real_one() -> Result<()> {
     Ok(())
 }
 
-/// A JSON text with every digit run, id and port made equal.
+/// Masks every run of hex digits, and so all IDs and ports.
 fn shape(text: &str) -> String {
     let mut shape = String::new();
     for letter in text.chars() {

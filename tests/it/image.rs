@@ -1,4 +1,5 @@
-//! `etcd-node image`: what the last leader alone has is in it; the real tools read it; members made of it come up.
+//! `etcd-node image` includes entries that only the last leader has. The stock tools can read the
+//! image, and members restored from it start.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,7 @@ use crate::{
     restore::{flags, inspect, ours, run},
 };
 
-/// Content of all files of a folder.
+/// Collects the contents of all files under `folder`.
 fn files(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
     for item in fs::read_dir(folder)? {
         let path = item?.path();
@@ -126,7 +127,7 @@ async fn what_only_the_last_leader_has_comes_back_with_members_made_of_its_image
     come_up(&file, made["revision"].as_i64().context("a revision")?).await
 }
 
-/// Three members of another cluster, made of the image.
+/// Restores the image into a new three-member cluster and checks its keys.
 async fn come_up(file: &Path, revision: i64) -> Result<()> {
     const BUMP: i64 = 1_000_000_000;
     let mut new = Cluster::prepare(&[Kind::Ours, Kind::Ours, Kind::Ours], &[])?;

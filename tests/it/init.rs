@@ -1,5 +1,5 @@
-//! Init systems: the sysvinit script in a throw-away root, under several shells and with each
-//! family of functions files; and what the agent tells systemd, at a socket of the test's own.
+//! Init systems: the sysvinit script in a temporary root, with each shell and functions file, and
+//! the agent's notifications to a mock systemd socket.
 
 use std::{
     os::unix::net::UnixDatagram,
@@ -54,7 +54,8 @@ fn the_script_keeps_its_word_under_bash_with_red_hats_functions() -> Result<()> 
     walk("bash", "redhat")
 }
 
-/// shellcheck and checkbashisms only where they are installed; both shells always.
+/// Always checks the syntax with both shells. Runs shellcheck and checkbashisms if they are
+/// installed.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn the_scripts_are_plain_sh_and_clean_to_the_checkers() -> Result<()> {
@@ -82,7 +83,7 @@ fn the_scripts_are_plain_sh_and_clean_to_the_checkers() -> Result<()> {
     Ok(())
 }
 
-/// An agent that systemd would have started; it ends with the test.
+/// An agent started as systemd would start it. Dropping this kills it.
 struct Notified {
     child: Child,
     socket: UnixDatagram,
@@ -94,7 +95,7 @@ impl Notified {
         Self::begin(managed, &[])
     }
 
-    /// With further options.
+    /// Starts the agent with extra options.
     #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
     fn begin(managed: &Managed, options: &[&str]) -> Result<Self> {
         let path = managed.root().join("notify");
@@ -116,7 +117,7 @@ impl Notified {
         Ok(Self { child, socket, heard: Vec::new() })
     }
 
-    /// Waits for the next message that holds a text.
+    /// Waits for the next notification that contains `wanted`.
     fn hear(&mut self, wanted: &str) -> Result<String> {
         let (socket, heard) = (&self.socket, &mut self.heard);
         wait::until_blocking(SOON, wanted, || {
@@ -161,7 +162,7 @@ fn systemd_is_told_of_readiness_nodes_life_and_the_end() -> Result<()> {
         "the node runs on: {nodes:?}"
     );
 
-    // The next one adopts it, and stops it when its host's service is stopped.
+    // The next agent adopts the node, and stops it when the host's service stops.
     let mut agent = Notified::start(&managed)?;
     agent.hear("READY=1")?;
     agent.hear("n1 runs (pid ")?;
@@ -173,7 +174,7 @@ fn systemd_is_told_of_readiness_nodes_life_and_the_end() -> Result<()> {
     Ok(())
 }
 
-/// Whatever of a program runs in a cluster's folder.
+/// The pids of the cluster's processes that run `program`.
 fn running(managed: &Managed, program: &str) -> Result<Vec<i32>> {
     let processes = managed.processes()?;
     Ok(processes.iter().filter(|(_, line)| line.contains(program)).map(|(pid, _)| *pid).collect())
@@ -190,12 +191,12 @@ fn the_nodes_of_a_host_are_stopped_with_an_agent_and_without() -> Result<()> {
     managed.ended(&stop, 0)?;
     ensure!(managed.processes()?.is_empty(), "left: {:?}", managed.processes()?);
 
-    // It was not stopped for good: the next agent starts it.
+    // The stop was not permanent, so the next agent starts the node.
     let mut agent = Notified::start(&managed)?;
     agent.hear("n1 runs (pid ")?;
     agent.signal(Signal::SIGKILL)?;
     agent.child.wait()?;
-    // An agent that could not read this would end at once.
+    // An agent exits immediately on unreadable control state.
     for item in std::fs::read_dir(managed.root().join("data/agent/control"))? {
         let path = item?.path();
         if path.is_file() {
@@ -220,7 +221,7 @@ fn an_agent_takes_the_place_of_another_and_its_node_runs_on() -> Result<()> {
     agent.hear("READY=1")?;
     agent.hear("n1 runs (pid ")?;
     ensure!(running(&managed, "etcd-node")? == node, "the node was touched");
-    // Its own command line does not name the folder.
+    // The new agent is not listed, because its command line does not name the directory.
     let agents = running(&managed, "etcd-manager agent")?;
     ensure!(agents.is_empty(), "the other agent is still there: {agents:?}");
     Ok(())

@@ -1,4 +1,5 @@
-//! `etcd-node inspect` on dirs that real processes wrote: ours and both real ones, running, stopped and killed.
+//! `etcd-node inspect` on the data directories of running, stopped and killed members, both
+//! etcd-node and stock etcd.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,7 @@ fn inspect(dir: &Path, json: bool) -> Result<Said> {
     Ok(command.arg("inspect").args(form).arg(dir).output().context("run inspect")?.into())
 }
 
-/// Path and content of all files below.
+/// The paths and contents of all files under `folder`.
 fn content(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut found = BTreeMap::new();
     for item in fs::read_dir(folder)? {
@@ -69,7 +70,7 @@ async fn a_dir_of_each_kind_is_read_once_its_node_has_ended_and_stays_as_it_was(
             assert_eq!(report["membership"]["members"][0]["name"], "m0", "{said:?}");
             assert_eq!(report["configurations"].as_array().map(Vec::len), Some(1), "{said:?}");
             let found = report["backend"]["revision"].as_i64().context("a revision")?;
-            // After a kill the log has what the backend had not committed yet.
+            // After a kill, the latest writes may be only in the WAL.
             ensure!(found == revision || (end == "kill" && found < revision), "{end}: {said:?}");
             let people = inspect(&dir, false)?;
             ensure!(people.code == 0 && people.out.contains("verdict        intact"), "{people:?}");

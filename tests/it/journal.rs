@@ -1,4 +1,4 @@
-//! `--log-outputs=systemd/journal`, with a journald of the test's own in a mount namespace.
+//! `--log-outputs=systemd/journal`, with a mock journald in a mount namespace.
 
 use std::{fs, os::unix::net::UnixDatagram, path::Path, time::Duration};
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::harness::{cluster::Cluster, oracle::Kind, skip, wait};
 
-/// From here on this thread, and what it starts, has a `/run` of its own.
+/// Gives this thread and its child processes a private `/run`.
 fn with_own_run() -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none: Option<&Path> = None;
@@ -19,7 +19,8 @@ fn with_own_run() -> Result<()> {
     mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).context("mount /run")
 }
 
-/// Waits until each of these words came, in any order; returns the message with the first ones, and the line in it.
+/// Waits until every phrase in `words` was received. Returns the message with the first phrase, and
+/// its JSON log line.
 fn received(journald: &UnixDatagram, words: &[&str]) -> Result<(String, Value)> {
     let mut bytes = [0; 64 * 1024];
     let mut came: Vec<String> = Vec::new();
@@ -47,7 +48,7 @@ fn lines_go_there() -> Result<()> {
         let journald = UnixDatagram::bind("/run/systemd/journal/socket")?;
         journald.set_read_timeout(Some(Duration::from_secs(20)))?;
         node.start()?;
-        // A Go member handles SIGTERM only shortly before it tells systemd that it is ready.
+        // Stock etcd installs its SIGTERM handler only just before it notifies systemd.
         let ready = ["ready to serve client requests", "successfully notified init daemon"];
         let ready = if kind == Kind::Ours { &ready[..1] } else { &ready };
         let (text, line) = received(&journald, ready)?;

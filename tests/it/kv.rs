@@ -1,5 +1,5 @@
-//! KV against the oracle: one random sequence of calls goes to a real etcd 3.5 and to ours, and every
-//! response must be equal, field by field, except ids and terms; HashKV at every compared revision.
+//! Sends random KV call sequences to stock etcd 3.5 and etcd-node. All responses must match except
+//! for IDs and terms, and so must `HashKV` at every compared revision.
 
 mod calls;
 mod concurrency;
@@ -33,7 +33,7 @@ fn pair(other: Kind) -> Result<Pair> {
 }
 
 impl Pair {
-    /// Runs the calls on both; the first difference is the error.
+    /// Runs the calls on both servers, and returns the first difference as an error.
     fn compare(&self, sequence: &[Call]) -> Result<(), String> {
         self.runtime.block_on(async {
             let mut ours = self.ours.nodes[0].api().map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! A new member that joined, and then stands still: it is said, it is taken out again at its limit, and nobody waits for it.
+//! A learner that stalls is reported and is removed at its time limit, without blocking writes.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn listed(managed: &Managed) -> Result<usize> {
     Ok(ctl::ok(Version::V35, &first, &["member", "list"])?.lines().count())
 }
 
-/// Stops the process of a learner as soon as it follows; it neither answers nor ends.
+/// Sends SIGSTOP to a learner as soon as it is healthy.
 fn freeze(managed: &Managed, name: &str) -> Result<Pid> {
     let pid = wait::until_blocking(SOON, "it follows as a learner", || {
         let seen = member(managed, name)?;
@@ -72,7 +72,7 @@ async fn a_learner_that_is_frozen_is_taken_out_at_its_limit_and_nobody_waits_for
         let frozen = frozen.join().map_err(|_panic| anyhow::anyhow!("it panicked"))?;
         Ok::<_, anyhow::Error>((frozen?, said?))
     })?;
-    // Time was up before its limit: it is still there, and that is said.
+    // `apply` timed out before the learner's limit, so the learner remains and is reported.
     ensure!(said.code == 1 && said.err.contains("not promoted"), "{said:?}");
     wait::until_blocking(SOON, "it is seen to stand still", || {
         let seen = member(&managed, "n3")?;
@@ -81,7 +81,7 @@ async fn a_learner_that_is_frozen_is_taken_out_at_its_limit_and_nobody_waits_for
     })?;
     ensure!(listed(&managed)? == 3);
     writers.acknowledged_more(50).await?;
-    // Its time goes on, whoever asks again.
+    // Another `apply` does not reset the learner's limit.
     let begun = Instant::now();
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 1 && said.err.contains("It was removed"), "{said:?}");
@@ -93,7 +93,7 @@ async fn a_learner_that_is_frozen_is_taken_out_at_its_limit_and_nobody_waits_for
     writers.acknowledged_more(50).await?;
     let acknowledged = writers.stop().await?;
     writers::all_there(&urls, &acknowledged).await?;
-    // The next one that runs gets its vote.
+    // The next learner runs normally and is promoted.
     managed.write_spec(&spec("1s")?)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0 && listed(&managed)? == 3, "{said:?}");

@@ -1,5 +1,5 @@
-//! Leases: the same calls and the same answers as from the real etcd, whatever etcdctl prints, and their time kept by
-//! whoever leads: ours or Go's, before and after a change of leaders.
+//! Leases: responses and etcdctl output match stock etcd, and TTLs are tracked correctly by any
+//! leader and across leader changes.
 
 mod calls;
 mod members;
@@ -19,7 +19,7 @@ pub(crate) async fn grant(api: &Api, id: i64, ttl: i64) -> Result<i64, Status> {
     Ok(granted.into_inner().id)
 }
 
-/// Renews a lease once: the time it has then, 0 if there is none.
+/// Renews a lease once. Returns its TTL, or 0 if it does not exist.
 pub(crate) async fn renew(api: &Api, id: i64) -> Result<i64, Status> {
     let request = tokio_stream::once(LeaseKeepAliveRequest { id });
     let mut answers = api.clone().lease.lease_keep_alive(request).await?.into_inner();
@@ -27,13 +27,13 @@ pub(crate) async fn renew(api: &Api, id: i64) -> Result<i64, Status> {
     Ok(answer.ok_or_else(|| Status::unknown("no answer"))?.ttl)
 }
 
-/// What is known of a lease's time, with its keys.
+/// A lease's remaining TTL and its keys.
 pub(crate) async fn time_to_live(api: &Api, id: i64) -> Result<LeaseTimeToLiveResponse, Status> {
     let request = LeaseTimeToLiveRequest { id, keys: true };
     Ok(api.clone().lease.lease_time_to_live(request).await?.into_inner())
 }
 
-/// Writes a key that hangs on a lease.
+/// Writes a key attached to a lease.
 pub(crate) async fn put(api: &Api, key: &str, lease: i64) -> Result<()> {
     let key = key.as_bytes().to_vec().into();
     let request = PutRequest { key, lease, ..Default::default() };

@@ -1,4 +1,5 @@
-//! A cluster's life by editing its spec: it grows, shrinks, loses a disk and moves, while clients write.
+//! Spec edits under write load: the cluster grows, shrinks, replaces a lost disk and changes peer
+//! URLs.
 
 mod rollback;
 
@@ -62,7 +63,8 @@ fn urls(managed: &Managed, nodes: &[usize]) -> Vec<String> {
     nodes.iter().map(|at| managed.ports[*at].0.url()).collect()
 }
 
-/// R4, R5, R6: 1 -> 3 -> 5 -> 3 -> 1 under load: nothing acknowledged is lost, and every data dir is still somewhere.
+/// R4, R5, R6: the cluster goes through 1, 3, 5, 3 and 1 members under load. No acknowledged write
+/// is lost, and no data directory is deleted.
 async fn grows_and_shrinks(kind: Kind) -> Result<()> {
     let extra = binary(kind)?;
     let managed = Managed::new(5, "")?;
@@ -113,7 +115,7 @@ fn pid_of(managed: &Managed, node: &str) -> Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(member["pid"].as_i64().context("a pid")?)?))
 }
 
-/// R4, R17: the member leaves, what is left of its data goes to the archive, and it joins anew under another id.
+/// R4, R17: the member is removed, its remaining data is archived, and it rejoins with a new ID.
 #[expect(clippy::disallowed_methods, reason = "somebody took the disk away")]
 async fn replaces_a_lost_disk(kind: Kind) -> Result<()> {
     let extra = binary(kind)?;
@@ -144,7 +146,8 @@ async fn a_lost_disk_of_ours_is_replaced() -> Result<()> {
     replaces_a_lost_disk(Kind::Ours).await
 }
 
-/// Damage in the middle of a log, which only a start finds: the node is held, and the next apply replaces it.
+/// Only a restart detects damage in the middle of a WAL. The node then stays down, and the next
+/// `apply` replaces it.
 #[expect(clippy::disallowed_methods, reason = "a failing disk damages files so")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_damaged_in_its_middle_is_replaced() -> Result<()> {
@@ -183,7 +186,7 @@ async fn a_log_damaged_in_its_middle_is_replaced() -> Result<()> {
     writers::all_there(&urls(&managed, &[0, 1, 2]), &acknowledged).await
 }
 
-/// The cluster is told of new peer URLs before the node serves them.
+/// The membership is updated before the node listens on its new peer URLs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_urls_move_by_the_spec() -> Result<()> {
     let extra = binary(Kind::Real35)?;
@@ -202,7 +205,7 @@ async fn peer_urls_move_by_the_spec() -> Result<()> {
     writers::all_there(&urls(&managed, &[0, 1, 2]), &acknowledged).await
 }
 
-/// R5: killed at any moment of a change, the next agent finishes it.
+/// R5: if the agent is killed at any point of a change, the next agent finishes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_cut_short_is_finished_by_the_next_agent() -> Result<()> {
     let extra = binary(Kind::Real35)?;
@@ -211,7 +214,7 @@ async fn a_change_cut_short_is_finished_by_the_next_agent() -> Result<()> {
     applied(&managed)?;
     managed.write_spec_of(&[0, 1, 2], &extra)?;
     for wait in [5_u64, 120, 400, 900, 1600] {
-        // It may say that a node waits for an apply: what counts is that an agent runs.
+        // Ignore the exit status. This only ensures that an agent runs.
         managed.run(&["start"])?;
         let agent = managed.status()?["agent"]["pid"].as_i64().context("the agent's pid")?;
         let agent = Pid::from_raw(i32::try_from(agent)?);
@@ -220,7 +223,7 @@ async fn a_change_cut_short_is_finished_by_the_next_agent() -> Result<()> {
             std::thread::sleep(std::time::Duration::from_millis(wait));
             kill(agent, Signal::SIGKILL)
         });
-        // Cut short, or quicker than the killer.
+        // This may or may not finish before the kill.
         managed.run(&["apply", "cluster.toml"])?;
         killer.join().expect("the killer ends")?;
     }

@@ -1,4 +1,5 @@
-//! What a busy cluster keeps: its leader under large reads, the order of a client's writes, a follower that comes back.
+//! A busy cluster keeps its leader under large reads, preserves the order of a client's writes, and
+//! lets a follower catch up.
 
 use std::{
     sync::{
@@ -44,7 +45,7 @@ async fn fill(node: &Node, keys: usize, value_bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Does something again and again until told to stop; how often it was done.
+/// A task that repeats some work until it is stopped, and counts the repetitions.
 struct Repeated {
     over: Arc<AtomicBool>,
     task: JoinHandle<Result<usize>>,
@@ -136,14 +137,15 @@ async fn a_write_given_up_without_a_leader_is_never_done() -> Result<()> {
         async move { api.put("other", "1").await }
     })
     .await?;
-    // Whatever waited in the member for the leader was proposed before this.
+    // Any request that waited for a leader was proposed before this read.
     let found = cluster.nodes[0].api()?.get("key").await?;
     assert_eq!(found.kvs[0].value, "first");
     Ok(())
 }
 
-/// The log in memory is short, and written on all the while: the entries behind the snapshot must still be there when that
-/// has arrived. Where one was begun before the follower stood still, it may do without: the log was kept for it.
+/// The in-memory log is short and writes continue, so the entries after the snapshot must be
+/// retained until it arrives. The follower may need no new snapshot if an earlier transfer retained
+/// the log for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_catches_up_under_load_and_answers_reads_all_the_while() -> Result<()> {
     let flags = ["--snapshot-count=200", "--experimental-snapshot-catchup-entries=20"];
@@ -163,7 +165,7 @@ async fn a_follower_catches_up_under_load_and_answers_reads_all_the_while() -> R
         }))
     });
     let writers = writers.collect::<Result<Vec<_>>>()?;
-    // Far more than waits in sockets, queues and the short log.
+    // Write far more than the sockets, queues and short log can hold.
     let writing = cluster.nodes[leader].api()?;
     let before = writing.clone().put("before", "1").await?;
     wait::until(Duration::from_secs(60), "a thousand writes are done", async || {
@@ -191,7 +193,7 @@ async fn a_follower_catches_up_under_load_and_answers_reads_all_the_while() -> R
         let missing = status.raft_index.saturating_sub(status.raft_applied_index);
         ensure!(missing < 100, "{received} snapshots, {status:?}");
         ensure!(status.header.is_some_and(|header| header.revision > before + 1000), "{status:?}");
-        // Another snapshot would begin now if entries were missing.
+        // Missing entries would trigger another snapshot now.
         behind.get("k/00000001").await?;
         Ok::<_, anyhow::Error>(())
     })
@@ -205,7 +207,7 @@ async fn a_follower_catches_up_under_load_and_answers_reads_all_the_while() -> R
     same_hash_everywhere(&cluster).await
 }
 
-/// It is as large as the key space, and the leader's next try has another index.
+/// The file is as large as the key space, and the leader's next attempt uses another index.
 #[tokio::test]
 async fn a_received_snapshot_that_the_log_has_overtaken_is_removed() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &["--snapshot-count=10"]).await?;

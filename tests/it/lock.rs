@@ -1,4 +1,5 @@
-//! The Lock and Election services beside the real ones, and `etcdctl lock` and `etcdctl elect`.
+//! Compares the Lock and Election services with stock etcd, and tests `etcdctl lock` and `etcdctl
+//! elect`.
 
 mod ctl;
 
@@ -30,7 +31,7 @@ fn refusal<T>(answer: Result<Response<T>, Status>) -> String {
     }
 }
 
-/// Waits until so many hold or want what a prefix stands for: each has a key below it.
+/// Waits until `prefix` has `length` keys, one per holder or waiter.
 async fn queue(api: &Api, prefix: &str, length: usize) -> Result<()> {
     wait::until(SOON, "the queue has its length", async || {
         let range = RangeRequest {
@@ -45,7 +46,7 @@ async fn queue(api: &Api, prefix: &str, length: usize) -> Result<()> {
     .await
 }
 
-/// Waits until so many calls wait for their turn: each watches the key before its own.
+/// Waits until `count` calls are blocked, each watching its predecessor's key.
 async fn waiting(url: &str, count: usize) -> Result<()> {
     wait::until(SOON, "the calls wait for their turn", async || {
         let page = http::request("GET", url, "/metrics")?.body;
@@ -80,21 +81,22 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
     // A client that gives up leaves the queue.
     let gone = lock(&api, 0x12);
     queue(&api, "l/", 4).await?;
-    // Others see a key before its call has the answer. If the client leaves in between, the key stays, in etcd too.
+    // A key is visible before its call has the response. If the client disconnects in between, the
+    // key stays, as in etcd.
     waiting(&cluster.nodes[0].url(), 3).await?;
     gone.abort();
     queue(&api, "l/", 3).await?;
     ensure!(!second.is_finished() && !third.is_finished(), "they have to wait");
     api.clone().lock.unlock(UnlockRequest { key: first.key }).await?;
     said.push(format!("second {:?}", second.await??.into_inner().key));
-    // The lease's end is the lock's end.
+    // Revoking the lease releases the lock.
     api.clone().lease.lease_revoke(LeaseRevokeRequest { id: 0x11 }).await?;
     said.push(format!("third {:?}", third.await??.into_inner().key));
     said.push(refusal(lock(&api, 99).await?));
     let nothing = api.clone().lock.unlock(UnlockRequest { key: "nothing".into() }).await?;
     said.push(format!("{:?}", nothing.into_inner().header.map(|header| header.revision)));
     said.push(refusal(api.clone().lock.unlock(UnlockRequest::default()).await));
-    // Without a lease the server makes one.
+    // Without a lease, the server grants one.
     let other = LockRequest { name: "other".into(), lease: 0 };
     let own = api.clone().lock.lock(other).await?.into_inner();
     ensure!(own.key.starts_with(b"other/"), "{:?}", own.key);
@@ -138,7 +140,7 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
     said.push(refusal(
         client.campaign(CampaignRequest { name: "e".into(), lease: 99, value: "".into() }).await,
     ));
-    // A real one says nothing at all before there is a leader.
+    // Stock etcd does not respond until there is a leader.
     let (mut observer, observed) = (api.election.clone(), name());
     let observing = tokio::spawn(async move { observer.observe(observed).await });
     let first = campaign(&api, 1, "one").await??;
@@ -152,7 +154,7 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
     };
     client.proclaim(proclaim(&first, "uno")).await?;
     said.push(next(&mut told).await?);
-    // Again by the same lease: another value is proclaimed.
+    // Campaigning again with the same lease proclaims the new value.
     campaign(&api, 1, "eins").await??;
     said.push(next(&mut told).await?);
     let leader = client.leader(name()).await?.into_inner();
@@ -174,7 +176,7 @@ async fn elections_go_as_with_the_real_ones() -> Result<()> {
     Ok(())
 }
 
-/// All is done in the caller's name.
+/// Every operation runs as the calling user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_locks_or_leads_what_it_may_not_write() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;

@@ -1,5 +1,5 @@
-//! A member whose key space is lost or damaged while its log is whole: another member gives it the state, and it stays the
-//! member that it was.
+//! A member whose key space is lost or damaged, but whose WAL is intact, copies the state from
+//! another member and keeps its identity.
 
 use std::{fs, path::Path};
 
@@ -15,17 +15,17 @@ use crate::{
     },
 };
 
-/// Log entries go soon, so that no store can be made of the log alone.
+/// Compact the log early, so that the store cannot be rebuilt from the log alone.
 const FLAGS: [&str; 2] = ["--snapshot-count=50", "--experimental-snapshot-catchup-entries=5"];
 const PAGE_BYTES: usize = 4096;
 
-/// What happens to a store's file.
+/// Ways to damage the store file.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Removed,
-    /// Its first page, which says what it is.
+    /// The header page.
     Head,
-    /// All pages behind it, which only who reads the rows finds out.
+    /// All pages after the header. Only reading the rows detects this.
     Pages,
     Cut,
 }
@@ -43,7 +43,7 @@ fn damage(node: &Node, damage: Damage) -> Result<()> {
     Ok(fs::write(path, content)?)
 }
 
-/// Starts it as its supervisor would: again, if it ends so often.
+/// Starts a node like a supervisor, restarting it up to `ends` times.
 async fn start(node: &mut Node, ends: u32) -> Result<()> {
     node.start()?;
     let url = node.url();
@@ -73,7 +73,7 @@ async fn put(cluster: &Cluster, through: usize, keys: std::ops::Range<usize>) ->
     let api = cluster.nodes[through].api()?;
     for number in keys {
         let (key, value) = (format!("k{number}"), number.to_string());
-        // The member that led may be the one that was killed.
+        // The killed member may have been the leader.
         wait::until(READY, "a write", || {
             let (mut api, key, value) = (api.clone(), key.clone(), value.clone());
             async move { api.put(&key, &value).await }
@@ -99,9 +99,9 @@ async fn a_lost_or_damaged_key_space_comes_from_another_member() -> Result<()> {
     for (round, how) in ways.into_iter().enumerate() {
         cluster.nodes[1].kill();
         damage(&cluster.nodes[1], how)?;
-        // The others go on: what comes may be far beyond the end of its log.
+        // The others continue, so the copied state may be far beyond this member's log.
         put(&cluster, 0, round * 100..round * 100 + [0, 150, 3, 60][round]).await?;
-        // Only who reads the pages finds them damaged, and that ends the process.
+        // Damaged pages are detected only when they are read, which makes the process exit.
         let ends = u32::from(matches!(how, Damage::Pages));
         start(&mut cluster.nodes[1], ends).await.with_context(|| format!("{how:?}"))?;
         cluster.ready().await?;
@@ -111,7 +111,7 @@ async fn a_lost_or_damaged_key_space_comes_from_another_member() -> Result<()> {
     now.sort_by_key(|member| member.id);
     ensure!(now == members, "{now:?}, and it was {members:?}");
     ensure!(kept(&cluster.nodes[1].data_dir())? == 3, "damaged files are kept");
-    // The disk has had its chances.
+    // After repeated damage, the member refuses to start.
     cluster.nodes[1].stop()?;
     damage(&cluster.nodes[1], Damage::Head)?;
     cluster.nodes[1].start()?;
@@ -121,7 +121,8 @@ async fn a_lost_or_damaged_key_space_comes_from_another_member() -> Result<()> {
     Ok(())
 }
 
-/// Two of three have lost their key spaces: no quorum, until the third, which leads nobody, gives them its own.
+/// Two of three members lose their key spaces. There is no quorum until they copy it from the
+/// third, which is not a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_key_space_of_three_is_enough_while_the_logs_are_whole() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &FLAGS).await?;
@@ -132,7 +133,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_whole() -> Result<(
     for node in &cluster.nodes[..2] {
         damage(node, Damage::Removed)?;
     }
-    // They ask, and wait for whoever has it.
+    // Both wait for a member that has the key space.
     cluster.nodes[0].start()?;
     cluster.nodes[1].start()?;
     wait::until(READY, "both have asked", || {
@@ -153,7 +154,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_whole() -> Result<(
     same_hash_everywhere(&cluster).await
 }
 
-/// A real etcd has no such answer: the member says so, and why it cannot go on.
+/// Stock etcd cannot provide a key space, so the member exits and logs the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn beside_real_etcds_it_says_what_is_lost() -> Result<()> {
     let kinds = [Kind::Ours, Kind::Real34, Kind::Real35];

@@ -1,4 +1,5 @@
-//! Maintenance calls beside the real etcd: backups that the real tools restore, alarms, defragmenting, downgrades, hashes.
+//! Compares maintenance calls with stock etcd: snapshots, alarms, defragmentation, downgrades,
+//! hashes and metrics.
 
 mod alerts;
 mod backup;

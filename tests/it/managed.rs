@@ -1,5 +1,5 @@
-//! A data dir that a manager owns, run by a real process: its record is written before anything is acknowledged, and
-//! what it forbids is not run.
+//! A node on a managed data directory updates its member record before it acknowledges writes, and
+//! does not run if the record forbids it.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -88,7 +88,7 @@ async fn a_managed_node_whose_record_cannot_be_written_stops_acknowledging() -> 
     cluster.ready().await?;
     let mut api = cluster.nodes[0].api()?;
     api.put("k", "v").await?;
-    // Its folder goes away under it, as a disk would: the next mark or reservation finds out.
+    // Remove the record's directory, like a lost disk. The next mark or reservation detects it.
     RealDisk.rename(record.dir(), &root.join("away"))?;
     let mut process = cluster.nodes[0].process.take().context("running")?;
     for number in 0..10_000 {

@@ -1,5 +1,5 @@
-//! One cluster over several hosts: an agent in each of three network namespaces, an operator in a
-//! fourth, real processes. A writer runs throughout and loses nothing.
+//! Clusters on several hosts: an agent in each of three network namespaces, and an operator in a
+//! fourth. Writers run throughout, and no acknowledged write may be lost.
 
 mod addresses;
 mod adopted;
@@ -56,12 +56,12 @@ fn flags(count: u32) -> String {
     format!("[supervise]\nbackoff-min = \"100ms\"\n[defaults.flags]\nsnapshot-count = {count}\n")
 }
 
-/// Where a host's agent is asked.
+/// The address of a host's agent.
 fn agent(number: u8) -> String {
     format!("{}:2378", netns::address(number))
 }
 
-/// What `etcdctl` prints on the operator's machine, which must succeed.
+/// Runs `etcdctl` on the operator's machine and returns its output. It must succeed.
 fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<String> {
     let endpoints = format!("--endpoints={}", hosts.urls().join(","));
     let program = oracle::tool(Version::V35, "etcdctl")?;
@@ -116,7 +116,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
         hosts.write_spec(&flags(6000 + round))?;
         let agent = format!("10.0.34.{asked}:2378");
         let apply = hosts.run_beside(&["apply", "cluster.toml", "--agent", &agent]);
-        // As far into it as the round says: by what the agent has journaled, not by the clock.
+        // Measure the progress by the agent's logged steps, not by the clock.
         let steps = pause_ms / 500;
         wait::until_blocking(SOON, "the apply is under way", || {
             let log = hosts.log_of(leader);
@@ -183,11 +183,11 @@ fn without_a_quorum_of_agents_nodes_run_on_and_are_restarted_and_commands_say_so
     hosts.write_spec(&flags(6000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--agent", agent])?;
     ensure!(said.code == 9 && said.err.contains("no quorum"), "{said:?}");
-    // If this agent has led until now it cannot know, and says so.
+    // If this agent was the leader, the outcome is unknown, and it reports that.
     let may_come = said.err.contains("may still be committed");
     let said = hosts.run(&["restart", "n15", "--agent", agent])?;
     ensure!(said.code == 9, "{said:?}");
-    // A node that crashes is restarted all the same.
+    // A crashed node is still restarted.
     let victim = before["members"][0]["pid"].as_i64().context("pid")?;
     let victim = nix::unistd::Pid::from_raw(i32::try_from(victim)?);
     nix::sys::signal::kill(victim, nix::sys::signal::Signal::SIGKILL)?;
@@ -222,7 +222,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
     let leader = hosts.leader()?;
     let others: Vec<u8> = hosts.numbers.iter().copied().filter(|host| *host != leader).collect();
     hosts.network.cut(leader)?;
-    // The other two have a leader of their own; the node that is cut off is unknown to them.
+    // The other two elect a new leader, and report the partitioned node's state as unknown.
     let agent = format!("10.0.34.{}:2378", others[0]);
     let said = wait::until_blocking(SOON, "another agent leads", || {
         let said = hosts.run(&["plan", "cluster.toml", "--agent", &agent])?;
@@ -241,7 +241,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
     hosts.network.heal(leader)?;
     hosts.await_converged(leader)?;
     let revision = hosts.status_of(leader)?["spec_revision"].to_string();
-    // Two operators with the same view of the spec: one wins, the other is told.
+    // Two operators apply against the same spec revision. One succeeds, and the other is rejected.
     hosts.write_spec(&flags(7001))?;
     let agents = [format!("10.0.34.{leader}:2378"), agent];
     let applies: Vec<_> = agents

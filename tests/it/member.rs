@@ -1,4 +1,5 @@
-//! `etcd-manager member`: a cluster grown, moved, renewed and shrunk by commands, its spec file a person's still.
+//! `etcd-manager member` adds, moves, replaces and removes members, and preserves the spec file's
+//! comments.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -197,7 +198,8 @@ fn what_cannot_be_is_refused_with_the_way_out_and_nothing_is_written() -> Result
     Ok(())
 }
 
-/// Both of two, one after the other: the guard against replacing most members judges a spec once, not what is left of it.
+/// The members are replaced one after the other. The guard against replacing most members checks a
+/// spec once, not again for the remaining steps.
 #[test]
 fn both_members_of_two_are_given_up_in_one_apply() -> Result<()> {
     let managed = Managed::new(2, "")?;

@@ -1,4 +1,5 @@
-//! Changes of the membership: what is answered, who may come and go, and what the processes do then.
+//! Membership changes: the responses, the safety checks, and the behaviour of joining and removed
+//! members.
 
 mod answers;
 mod crash;

@@ -1,4 +1,4 @@
-//! The agent's metrics port: read with a parser of Prometheus' text format, before and after something happens.
+//! Parses the agent's metrics as Prometheus text, before and after changes to the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::harness::{manager::Managed, ports::Port, wait};
 
-/// Samples by name with labels as they stand.
+/// Sample values by name and labels.
 type Samples = BTreeMap<String, f64>;
 
 fn get(port: u16, path: &str) -> Result<(u16, String, String)> {
@@ -28,7 +28,7 @@ fn get(port: u16, path: &str) -> Result<(u16, String, String)> {
 /// Name, labels and value.
 type Sample = (String, Vec<(String, String)>, f64);
 
-/// Reads one; fails on what the format does not allow.
+/// Parses a sample line, strictly following the format.
 fn split_sample(line: &str) -> Result<Sample> {
     let end = line.find(['{', ' ']).context("a name")?;
     let (name, mut rest) = line.split_at(end);
@@ -151,7 +151,7 @@ fn the_metrics_port_tells_what_runs_and_follows_the_spec() -> Result<()> {
     let (status, _, body) = get(port.number(), "/health")?;
     ensure!(status == 200 && body.contains("\"health\":\"true\""), "{body}");
     ensure!(get(port.number(), "/nothing")?.0 == 404);
-    // Something happens, and is told.
+    // The metrics reflect a stop and a pause.
     done(&managed, &["stop", "n3"])?;
     done(&managed, &["pause"])?;
     let samples = read(port.number())?;
@@ -162,7 +162,7 @@ fn the_metrics_port_tells_what_runs_and_follows_the_spec() -> Result<()> {
     is(&samples, "last_request goal=stop outcome=reached", 1.0)?;
     ensure!(value(&samples, "events_total")? > events);
     done(&managed, &["resume"])?;
-    // Another port in the spec is another port at once.
+    // A new port in the spec takes effect immediately.
     managed.write_spec(&on(&other))?;
     done(&managed, &["apply"])?;
     let samples = wait::until_blocking(Duration::from_secs(20), "the other port serves", || {

@@ -1,4 +1,5 @@
-//! Real Go etcd peers and ours in one cluster: every member writes, every member agrees, and HashKV is equal.
+//! Clusters that mix stock etcd and etcd-node. Every member takes writes, and all have the same
+//! `HashKV`.
 
 mod our_log;
 pub(crate) mod snapshots;
@@ -20,7 +21,7 @@ async fn agree(kinds: &[Kind]) -> Result<()> {
             }
         }
         same_hash_everywhere(&cluster).await?;
-        // Whoever leads goes away and comes back, so that both kinds lead and follow in time.
+        // Restart the leader, so that both implementations get to lead and follow.
         let leader = cluster.leader().await?;
         cluster.nodes[leader].kill();
         let other = (leader + 1) % cluster.nodes.len();

@@ -1,4 +1,5 @@
-//! One node's manners: flags it refuses, folders it will not touch, space it guards, a follower it brings up to date.
+//! Basic node behaviour: invalid flags, foreign data directories, the space quota, and catching up
+//! a follower.
 
 use std::{fs, time::Duration};
 
@@ -159,7 +160,7 @@ async fn a_follower_that_fell_behind_gets_a_snapshot() -> Result<()> {
     same_hash_everywhere(&cluster).await?;
     let received = cluster.nodes[lagging].snapshots_received()?;
     ensure!(received > 0, "the follower caught up without a snapshot");
-    // And it goes on from there after a crash.
+    // It also survives a crash after the snapshot.
     cluster.nodes[lagging].kill();
     cluster.nodes[lagging].start()?;
     cluster.ready().await?;

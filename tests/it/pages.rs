@@ -1,5 +1,5 @@
-//! Man pages and completions that packages ship: made by `etcd-pages`, compared with the `--help`
-//! that the programs really print, and asked for words as a shell would ask.
+//! The man pages and shell completions from `etcd-pages` match the programs' `--help`, and the
+//! completions work.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// Everything `etcd-pages` writes, in a folder that ends with the test.
+/// The output of `etcd-pages`, in a temporary directory.
 struct Pages {
     folder: tempfile::TempDir,
 }
@@ -38,14 +38,14 @@ impl Pages {
     }
 }
 
-/// `--words` in a text, of a help or of a man page.
+/// The `--options` in a help text or man page.
 fn options(text: &str) -> BTreeSet<String> {
     let plain = text.replace("\\-", "-").replace("\\fR", " ").replace("\\fB", " ");
     let words = plain.split(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '-'));
     words.filter(|word| word.starts_with("--") && word.len() > 2).map(str::to_owned).collect()
 }
 
-/// Names below `Commands:` in a help.
+/// The names under `Commands:` in a help text.
 fn commands(help: &str) -> Vec<String> {
     let rows = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     rows.take_while(|line| !line.is_empty())
@@ -56,7 +56,8 @@ fn commands(help: &str) -> Vec<String> {
         .collect()
 }
 
-/// Compares the help of a command, and of all below it, with its page; returns how many there were.
+/// Compares the help of a command and its subcommands with their man pages. Returns the number of
+/// pages.
 fn compare(pages: &Pages, words: &[String]) -> Result<usize> {
     let manager = Path::new(env!("CARGO_BIN_EXE_etcd-manager"));
     let mut arguments: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -99,7 +100,7 @@ fn the_nodes_man_page_names_the_flags_of_its_help_and_no_others() -> Result<()> 
     Ok(())
 }
 
-/// What bash would offer for the last word.
+/// bash's completions for the last word.
 fn offered(script: &Path, words: &[&str]) -> Result<Vec<String>> {
     let last = words.len() - 1;
     let asked = format!(
@@ -130,7 +131,7 @@ fn bash_completes_commands_options_and_values() -> Result<()> {
     Ok(())
 }
 
-/// zsh and fish only where they are installed: their scripts must at least be read without a fault.
+/// Also checks the syntax of the zsh and fish scripts, if those shells are installed.
 #[test]
 fn every_command_stands_in_every_shells_script() -> Result<()> {
     let pages = Pages::write()?;

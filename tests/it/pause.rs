@@ -1,4 +1,4 @@
-//! `pause` and `resume`: nothing is changed in between, and what was put on record goes on afterwards.
+//! `pause` and `resume`: nothing changes during a pause, and recorded changes continue afterwards.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     }
     let plan = managed.ended(&["plan"], 0)?;
     ensure!(plan.contains("snapshot-count") && plan.contains("paused since"), "{plan}");
-    // The pause outlives the agent that heard of it, and the next one does not go on either.
+    // The pause survives an agent restart.
     let agent = Pid::from_raw(i32::try_from(
         managed.status()?["agent"]["pid"].as_i64().context("the agent's pid")?,
     )?);
@@ -44,7 +44,7 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     assert_eq!(pids(&status)?, before, "nothing was restarted");
     let table = managed.ended(&["status"], 0)?;
     ensure!(table.contains("paused since") && table.contains("still moving racks"), "{table}");
-    // Supervision goes on: as it was, not as the recorded spec says.
+    // Supervision continues with the old settings, not those of the recorded spec.
     kill(Pid::from_raw(i32::try_from(before[0])?), Signal::SIGKILL)?;
     let revived = wait::until_blocking(Duration::from_secs(30), "n1 runs again", || {
         let status = managed.status().map_err(|error| error.to_string())?;

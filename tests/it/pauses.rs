@@ -1,4 +1,4 @@
-//! How long writers wait for planned changes: a leader that hands over, and a member that stops and comes back.
+//! How long writers stall during a leadership transfer and a planned restart.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ use crate::{
     },
 };
 
-/// A writer gives up after 3 s: a longest pause near that is a request that got no answer at all.
+/// Writers time out after 3 s, so a gap near that means an unanswered request.
 const UNANSWERED: Duration = Duration::from_millis(2500);
 
-/// A member that stops answers what it was asked before, or says at once that it cannot.
+/// A stopping member completes its pending requests, or fails them immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_is_left_without_an_answer_by_a_planned_stop() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
@@ -28,7 +28,7 @@ async fn no_request_is_left_without_an_answer_by_a_planned_stop() -> Result<()> 
     writers.acknowledged_more(50).await?;
     for round in 0..8_usize {
         let leader = cluster.leader().await?;
-        // Told before, or left to the member itself.
+        // Alternate between an explicit transfer and the member's own.
         if round % 2 == 0 {
             cluster.lead((leader + 1) % 3).await?;
         }
@@ -47,7 +47,7 @@ async fn no_request_is_left_without_an_answer_by_a_planned_stop() -> Result<()> 
     Ok(())
 }
 
-/// Nothing agrees with it any more, so what was asked of it cannot be answered: it says so and ends.
+/// Without a quorum its pending requests cannot complete, so it fails them and exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 async fn the_last_member_to_stop_does_not_wait_for_what_needs_a_quorum() -> Result<()> {

@@ -1,4 +1,5 @@
-//! Data dirs and WAL dirs that the spec moves: within a file system, to another one, and where they cannot go.
+//! Moving data and WAL directories through the spec: within a file system, across file systems, and
+//! to invalid destinations.
 
 mod disks;
 
@@ -22,7 +23,7 @@ fn spec(kind: Kind) -> Result<String> {
     Ok(format!("[defaults]\nbinary = \"{}\"\n{supervise}\n", binary.display()))
 }
 
-/// The spec with further lines for some of its nodes.
+/// Writes the spec with extra lines for some of its nodes.
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
 fn edit(managed: &Managed, kind: Kind, lines: &[(&str, String)]) -> Result<()> {
     managed.write_spec(&spec(kind)?)?;
@@ -38,14 +39,15 @@ fn data_dir(place: &Path) -> String {
     format!("data-dir = \"{}\"", place.display())
 }
 
-/// Another file system, if this machine has one for tests.
+/// A temporary directory on another file system, if there is one.
 fn elsewhere(managed: &Managed) -> Result<Option<TempDir>> {
     let folder = tempfile::Builder::new().prefix("em-").tempdir_in("/dev/shm")?;
     let differs = fs::metadata(folder.path())?.dev() != fs::metadata(managed.root())?.dev();
     Ok(Some(folder).filter(|_| differs))
 }
 
-/// Under load: one by a rename, one whose log goes out of it, one to another file system; and back.
+/// Under load, moves one data directory by renaming, one WAL out of its data directory, and one
+/// data directory to another file system. Then moves them back.
 async fn all_move(kind: Kind) -> Result<()> {
     let managed = Managed::new(3, &spec(kind)?)?;
     let other = elsewhere(&managed)?;
@@ -95,7 +97,7 @@ async fn data_dirs_and_logs_of_real_etcd_move_under_load() -> Result<()> {
     all_move(Kind::Real34).await
 }
 
-/// Nothing is touched for what cannot be; and a node that does not come up in its new place goes back.
+/// An impossible move changes nothing, and a node that fails to start after a move is rolled back.
 #[test]
 fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> {
     let managed = Managed::new(1, &spec(Kind::Ours)?)?;
@@ -108,7 +110,7 @@ fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> 
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
     ensure!(said.contains("exists and is not empty"), "{said}");
     ensure!(manager::pids(&managed.status()?)? == before, "it was not touched");
-    // A flag with which it cannot run, and a new place.
+    // Combine the move with a flag that prevents startup.
     let new = managed.root().join("new/n1");
     let flags = "flags = { listen-metrics-urls = \"http://203.0.113.1:9999\" }";
     edit(&managed, Kind::Ours, &[("n1", format!("{}\n{flags}", data_dir(&new)))])?;
@@ -121,7 +123,7 @@ fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> 
     Ok(())
 }
 
-/// A stopped node whose data an operator moved by hand is started where the spec says that it is.
+/// If an operator moved a stopped node's data manually, the node starts at the spec's new path.
 #[test]
 fn what_an_operator_moved_by_hand_is_found() -> Result<()> {
     let managed = Managed::new(1, &spec(Kind::Ours)?)?;

@@ -1,5 +1,5 @@
-//! Three nodes on one machine after a bad `rm`: `recover` brings them back from the data dir that is left, also if its agent
-//! is killed in the middle.
+//! `recover` restores a single-host cluster from its last data directory, even if the agent is
+//! killed midway.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ fn put(managed: &Managed, key: &str) -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["put", key, "kept"]).map(drop)
 }
 
-/// Kills these nodes and removes their data, as by a wrong `rm -rf`.
+/// Kills these nodes and deletes their data, like a mistaken `rm -rf`.
 #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
 fn strike(managed: &Managed, nodes: &[&str]) -> Result<()> {
     let running = pids_or_null(&managed.status()?);
@@ -72,7 +72,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     classes.sort_unstable();
     assert_eq!(classes, ["LIVE", "LOST", "LOST"], "{shown:#}");
     assert_eq!(shown["configurations"][0]["blocked"], true, "{shown:#}");
-    // Without a terminal and without a word nothing is touched.
+    // Without a terminal or explicit confirmation, nothing changes.
     let status = managed.status()?;
     managed.ended(&["recover"], 5)?;
     let said = managed.ended(&["recover", "--yes"], 5)?;
@@ -89,7 +89,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     Ok(())
 }
 
-/// Starts a recovery and kills its agent as soon as that has been said.
+/// Starts a recovery, and kills the agent as soon as the command prints `said`.
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
     let agents = managed.processes()?;

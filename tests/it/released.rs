@@ -1,5 +1,5 @@
-//! What a node of a released build left behind (`tests/testdata`): today's node goes on with it, and stores the same after
-//! the same calls.
+//! The current node runs on a released node's data (`tests/testdata`), and stores the same data
+//! after the same calls.
 
 mod backups;
 
@@ -21,7 +21,8 @@ use crate::harness::{cluster::Cluster, hosts::copy_folder, oracle::Kind, wait};
 const SOON: Duration = Duration::from_secs(20);
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/testdata/23db566");
 
-/// A member with the name, token and peer URL of the kept one, and so with its ids. Nobody dials that URL.
+/// A member with the name, token and peer URL of the golden data, and so with its IDs. Nothing
+/// dials that URL.
 fn like_the_kept_one() -> Result<Cluster> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &["--snapshot-count=10"])?;
     for (flag, value) in [
@@ -63,7 +64,7 @@ fn snapshots(data_dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(found)
 }
 
-/// The log's entries; the random ids of requests are left out.
+/// The WAL entries, with the random request IDs zeroed.
 fn entries(data_dir: &Path) -> Result<Vec<Entry>> {
     let copy = tempfile::tempdir()?;
     copy_folder(&data_dir.join("member/wal"), copy.path())?;
@@ -84,8 +85,8 @@ fn entries(data_dir: &Path) -> Result<Vec<Entry>> {
     Ok(replay.entries)
 }
 
-/// Which a node that starts has proposed first: its own attributes or the cluster's version. Either may be, and the log and the
-/// snapshots differ by it. Nothing before both are there.
+/// The order of a new node's first two proposals: its attributes and the cluster version. Either
+/// can come first, which changes the log and the snapshots. Returns `None` until both are logged.
 fn first_proposals(data_dir: &Path) -> Result<Option<[String; 2]>> {
     let entries = entries(data_dir)?.into_iter();
     let requests = entries.filter_map(|entry| v2pb::Request::decode(entry.data?).ok());
@@ -96,7 +97,7 @@ fn first_proposals(data_dir: &Path) -> Result<Option<[String; 2]>> {
     Ok(ends.next().zip(ends.next()).map(<[String; 2]>::from))
 }
 
-/// A new node that has begun as the kept one has.
+/// Starts new nodes until one's first proposals are in the same order as the golden data's.
 async fn begun_like_the_kept_one() -> Result<Cluster> {
     let kept = first_proposals(Path::new(RELEASED))?;
     for _ in 0..50 {
@@ -115,7 +116,7 @@ async fn begun_like_the_kept_one() -> Result<Cluster> {
 }
 
 fn without_id(payload: &[u8]) -> Result<Vec<u8>> {
-    // What is none is a request of API v2: a member's attributes, the cluster's version.
+    // Anything else is a v2 request: member attributes or the cluster version.
     let Ok(mut request) = InternalRaftRequest::decode(payload) else {
         let request = v2pb::Request::decode(payload)?;
         return Ok(v2pb::Request { id: 0, ..request }.encode_to_vec());
@@ -149,7 +150,7 @@ async fn a_node_goes_on_with_a_released_builds_data() -> Result<()> {
 async fn a_node_stores_what_a_released_build_stored() -> Result<()> {
     let mut cluster = begun_like_the_kept_one().await?;
     let mut api = cluster.nodes[0].api()?;
-    // As `etcdctl endpoint health`, which had waited for the other.
+    // The golden data has this entry from `etcdctl endpoint health`.
     api.maintenance.alarm(AlarmRequest::default()).await?;
     for number in 0..20 {
         api.put(&format!("k{number}"), &format!("value {number}")).await?;
@@ -166,7 +167,8 @@ async fn a_node_stores_what_a_released_build_stored() -> Result<()> {
     }
     assert_eq!(snapshots(&today)?, snapshots(kept)?);
     let mut rows_today = rows(&today)?;
-    // It knows of users since, and begins to count their changes at the first start, as etcd does.
+    // The release had no auth support. Like etcd, the current node writes an auth revision at its
+    // first start.
     rows_today.remove(&("auth", b"authRevision".to_vec())).context("the auth revision")?;
     assert_eq!(rows_today, rows(kept)?);
     Ok(())

@@ -1,4 +1,5 @@
-//! `etcd-node restore` beside the real tools: of one backup both make members of one cluster. A stopped member's dir will do.
+//! `etcd-node restore` and the stock tools restore one snapshot into members of the same cluster.
+//! It can also restore from a stopped member's data directory.
 
 use std::{
     fs,
@@ -30,7 +31,7 @@ pub(crate) fn ours(arguments: &[String]) -> Result<Said> {
     run(oracle::server(Kind::Ours)?, &restore)
 }
 
-/// Flags that make this node of a backup.
+/// The restore flags for this node.
 pub(crate) fn flags(node: &Node, dir: &Path) -> Vec<String> {
     vec![
         format!("--data-dir={}", dir.display()),
@@ -41,7 +42,7 @@ pub(crate) fn flags(node: &Node, dir: &Path) -> Vec<String> {
     ]
 }
 
-/// Makes this node of a backup in a dir, by the tool of its kind.
+/// Restores a snapshot into `dir` for this node, with the tool of its kind.
 pub(crate) fn restore(backup: &Path, node: &Node, dir: &Path) -> Result<()> {
     let backup = backup.display().to_string();
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
@@ -63,7 +64,8 @@ pub(crate) fn inspect(dir: &Path) -> Result<Value> {
     Ok(serde_json::from_str(&said.out)?)
 }
 
-/// A backup of some keys, a lease, a user and a role; auth is off. Returns it with the revision.
+/// Saves a snapshot with keys, a lease, a user and a role, and auth disabled. Returns its path and
+/// revision.
 async fn backup(kind: Kind, folder: &Path) -> Result<(PathBuf, i64)> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let at = cluster.endpoints();
@@ -92,7 +94,7 @@ async fn members_restored_by_ours_and_by_the_real_tools_form_one_cluster() -> Re
         for node in &cluster.nodes {
             restore(&file, node, &node.data_dir())?;
         }
-        // The same dir by the real tool: ids, log and store say the same.
+        // The stock tool must produce the same IDs, log and store.
         let reference = folder.path().join(format!("reference-{saver:?}"));
         restore(&file, &cluster.nodes[1], &reference)?;
         let (own, theirs) = (inspect(&cluster.nodes[0].data_dir())?, inspect(&reference)?);
@@ -129,7 +131,8 @@ async fn members_restored_by_ours_and_by_the_real_tools_form_one_cluster() -> Re
     Ok(())
 }
 
-/// Clients of the old cluster never see a revision go back; what they watched is told to be compacted.
+/// Clients of the old cluster never see the revision decrease, and their old revisions are reported
+/// as compacted.
 #[tokio::test]
 async fn a_bumped_revision_is_compacted_up_to_there() -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -141,7 +144,7 @@ async fn a_bumped_revision_is_compacted_up_to_there() -> Result<()> {
         &[flags(node, &node.data_dir()), bump.to_vec(), vec![file.display().to_string()]].concat(),
     )?;
     ensure!(said.code == 0, "{said:?}");
-    // A member that joins is sent the state, and not what the log lacks.
+    // A joining member is sent a snapshot, because the log lacks the restored state.
     node.start()?;
     cluster.ready().await?;
     let at = cluster.endpoints();
@@ -153,7 +156,8 @@ async fn a_bumped_revision_is_compacted_up_to_there() -> Result<()> {
     Ok(())
 }
 
-/// What only the last leader has, committed or not, is there again, whoever wrote the dir and however its process ended.
+/// Entries that only the last leader has are restored, committed or not, for either implementation
+/// and any kind of exit.
 #[tokio::test]
 async fn a_stopped_members_dir_is_restored_whole_with_its_log() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real34, Kind::Real35] {
@@ -193,7 +197,7 @@ async fn a_stopped_members_dir_is_restored_whole_with_its_log() -> Result<()> {
     Ok(())
 }
 
-/// Root restores, and the member runs as somebody else.
+/// Root restores the data, and the member runs as another user.
 #[test]
 fn files_belong_to_the_owner_of_the_dir_or_of_the_folder_it_is_in() -> Result<()> {
     const ACCOUNT: u32 = 54321;

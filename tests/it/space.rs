@@ -1,5 +1,5 @@
-//! Room that databases take, on one machine: a full quota is cured with and without a command, members are defragmented the leader last, and
-//! a full disk gets its ballast back.
+//! Space maintenance on one machine: clearing a full quota automatically and manually,
+//! defragmenting the leader last, and releasing the ballast on a full disk.
 
 use std::{fs::File, io::Write as _, os::unix::fs::MetadataExt as _, time::Duration};
 
@@ -29,7 +29,7 @@ fn spec(kind: Kind, extra: &str) -> Result<String> {
     ))
 }
 
-/// Writes so many large values, over few keys or each to its own; returns whether the quota was full before.
+/// Writes `count` large values across `keys` keys. Returns true if the quota filled first.
 async fn write(managed: &Managed, (count, keys): (usize, usize)) -> Result<bool> {
     let mut api = Api::lazy(&managed.urls()[0])?;
     for number in 0..count {
@@ -91,7 +91,7 @@ async fn a_full_quota_of_real_etcds_is_cured_by_itself() -> Result<()> {
     cured_by_itself(Kind::Real35).await
 }
 
-/// Without `[space]` it takes a command, which says what it cannot mend.
+/// Without `[space]` this needs a command, which reports if it cannot free enough space.
 #[tokio::test]
 async fn a_full_quota_is_cured_by_one_command_unless_the_keys_fill_it() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours, "")?)?;
@@ -123,7 +123,7 @@ async fn defragmented_in_order(kind: Kind) -> Result<()> {
     ensure!(!write(&managed, (16, 1)).await?, "it fits");
     ctl::ok(Version::V35, &managed.urls()[0], &["compaction", "--physical", "17"])?;
     let order = wait::until_blocking(SOON, "all are defragmented", || {
-        // A real etcd counts what is free when it writes next.
+        // Stock etcd updates its free page count at the next write.
         ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
         let texts = texts(&managed)?;
         let done = texts.iter().filter_map(|text| text.split_once(" defragmented"));
@@ -132,7 +132,7 @@ async fn defragmented_in_order(kind: Kind) -> Result<()> {
         Ok::<_, anyhow::Error>(done)
     })?;
     assert_eq!(order[2], first, "the leader is the last: {order:?}");
-    // A real etcd stands still meanwhile, and another one leads then.
+    // Stock etcd blocks during defragmentation, so leadership is moved first.
     wait::until_blocking(SOON, "who leads is seen", || {
         let now = leader(&managed)?;
         ensure!((now == first) == (kind == Kind::Ours), "{now} leads, and before {first}");

@@ -1,4 +1,4 @@
-//! When an apply's steps may begin: maintenance windows and deadlines; and two applies at once.
+//! When the steps of an `apply` may start: maintenance windows, deadlines and concurrent applies.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ fn flags(count: u32) -> String {
     format!("[defaults.flags]\nsnapshot-count = {count}\n")
 }
 
-/// A window of a minute that opens half a day from now.
+/// A one-minute window that opens in twelve hours.
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 fn far_window() -> Result<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
@@ -38,7 +38,7 @@ fn a_rolling_restart_waits_for_its_window_and_what_is_down_does_not() -> Result<
     assert_eq!(status["last"]["outcome"], "postponed", "{status}");
     ensure!(status["notes"].to_string().contains("maintenance window"), "{status}");
     assert_eq!(pids(&status)?, before);
-    // Asked for by name it is done at once, and a stopped node is started at any time.
+    // Explicit stops and starts ignore the window.
     managed.ended(&["stop", "n1"], 0)?;
     managed.ended(&["start", "n1"], 0)?;
     let after = pids(&managed.status()?)?;
@@ -51,7 +51,8 @@ fn a_rolling_restart_waits_for_its_window_and_what_is_down_does_not() -> Result<
     Ok(())
 }
 
-/// When a window of two minutes opens: the first full minute that is at least ten seconds off; and the window.
+/// A two-minute window that opens at the first full minute at least ten seconds away. Returns that
+/// time and the spec section.
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 fn near_window() -> Result<(SystemTime, String)> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
@@ -62,7 +63,7 @@ fn near_window() -> Result<(SystemTime, String)> {
     Ok((UNIX_EPOCH + Duration::from_secs(opens * 60), window))
 }
 
-/// By an apply that has the time to wait for it, and by one that has ended.
+/// One `apply` waits for the window, and the other times out before it opens.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 fn what_waits_for_a_window_is_done_when_it_opens_and_not_before() -> Result<()> {
@@ -108,7 +109,7 @@ fn after_its_deadline_an_apply_begins_no_further_step() -> Result<()> {
         "{said}"
     );
     assert_eq!(pids(&managed.status()?)?, before);
-    // The same by the spec, and an option overrides it.
+    // The spec can set the deadline too, and the option overrides it.
     managed.write_spec(&format!("[apply]\ndeadline = \"1ms\"\n{}", flags(5000)))?;
     managed.ended(&["apply"], 6)?;
     managed.ended(&["apply", "--deadline", "5m"], 0)?;

@@ -1,5 +1,5 @@
-//! TLS beside the real etcd: the same certificates let in and kept out, Go members and ours over mutual TLS, new files
-//! taken without a restart.
+//! TLS: the same certificates are accepted and rejected as by stock etcd, mixed clusters work over
+//! mutual TLS, and new files are loaded without a restart.
 
 mod admission;
 mod anchors;
@@ -53,7 +53,7 @@ fn secure_peers(cluster: &mut Cluster, flags: &[(&str, String)]) {
     }
 }
 
-/// A client that trusts `authorities` and shows `identity`.
+/// A client that trusts `authorities` and presents `identity`.
 fn connect(node: &Node, authorities: &Path, identity: Option<CertificateFiles>) -> Result<Client> {
     let tls = client::tls(authorities, identity)?;
     let options = ClientOptions { request_timeout: Duration::from_secs(5), ..Default::default() };

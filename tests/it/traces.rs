@@ -1,4 +1,4 @@
-//! Distributed tracing: the spans that a collector gets, beside those of the real 3.5.
+//! Compares the spans that a collector receives from etcd-node and stock 3.5.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ use crate::harness::{
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CALLER: &str = "b7ad6b7169203331";
 
-/// Remembers what it is sent.
+/// A mock collector that stores what it receives.
 #[derive(Debug, Clone, Default)]
 struct Collector(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
 
@@ -46,7 +46,7 @@ impl TraceService for Collector {
 }
 
 impl Collector {
-    /// A running one, and its address.
+    /// Starts a collector, and returns it with its address.
     async fn start() -> Result<(Self, String)> {
         let collector = Self::default();
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -64,7 +64,7 @@ impl Collector {
         Ok((collector, address))
     }
 
-    /// The spans so far, with the attributes of the one who sent them.
+    /// The spans so far, each with its resource attributes.
     async fn spans(&self) -> Vec<(BTreeMap<String, String>, Span)> {
         let requests = self.0.lock().await.clone();
         let mut spans = Vec::new();
@@ -99,7 +99,7 @@ fn traced<T>(message: T, flags: &str) -> Request<T> {
     request
 }
 
-/// What a member tells a collector of a few calls.
+/// Makes a few calls, and returns the spans that the member exports.
 async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
     let (collector, address) = Collector::start().await?;
     let address = format!("--experimental-distributed-tracing-address={address}");
@@ -116,7 +116,7 @@ async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
     api.kv.range(traced(range.clone(), "01")).await?;
     let compaction = CompactionRequest { revision: 99, ..Default::default() };
     ensure!(api.kv.compact(traced(compaction, "01")).await.is_err());
-    // The caller keeps no trace of this one.
+    // The caller does not sample this call.
     api.kv.range(traced(range, "00")).await?;
     wait::until(READY, "the spans come", async || {
         let spans = collector.spans().await;
@@ -175,7 +175,7 @@ async fn without_a_caller_s_word_as_many_are_traced_as_was_asked_and_none_waits_
         for number in 0..20 {
             cluster.nodes[0].api()?.put("a", &number.to_string()).await?;
         }
-        // What waits is sent at the end.
+        // Pending spans are flushed on shutdown.
         cluster.nodes[0].stop()?;
         let spans = collector.spans().await;
         let new = spans[before..].iter().filter(|(_, span)| span.name == "etcdserverpb.KV/Put");

@@ -1,4 +1,4 @@
-//! Changes of binaries: one node after the other, the first one watched, and back again where one fails.
+//! Rolling updates of binaries and flags, with a monitored canary and rollback on failure.
 
 use std::{fs, path::PathBuf};
 
@@ -23,7 +23,7 @@ fn spec(binary: &std::path::Path, update: &str) -> String {
     )
 }
 
-/// A program that ends at once, or that never answers.
+/// Writes a shell script to use as the node's program.
 #[expect(clippy::disallowed_methods, reason = "an operator puts it there")]
 fn program(managed: &Managed, name: &str, text: &str) -> Result<PathBuf> {
     use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ fn program(managed: &Managed, name: &str, text: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// It knows its version, and then does this.
+/// A script that reports `version` for `--version`, and otherwise runs `then`.
 fn says(version: &str, then: &str) -> String {
     format!("[ \"$1\" = --version ] && echo \"etcd Version: {version}\" && exit 0\n{then}")
 }
@@ -42,7 +42,7 @@ fn pids(managed: &Managed) -> Result<Vec<i64>> {
     manager::pids(&managed.status()?)
 }
 
-/// One minor version up, under load; the canary first, and watched.
+/// A minor upgrade under load. The canary goes first and is monitored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_3_4_becomes_one_of_3_5_under_load() -> Result<()> {
     let update = "canary = \"n3\"\nsoak = \"2s\"";
@@ -68,7 +68,7 @@ async fn a_cluster_of_3_4_becomes_one_of_3_5_under_load() -> Result<()> {
     Ok(())
 }
 
-/// The first node whose new binary does not start stops the change, and goes back to what it ran before.
+/// The first node whose new binary fails to start stops the update, and is rolled back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_binary_that_does_not_start_is_rolled_back() -> Result<()> {
     let managed = Managed::new(3, "")?;
@@ -89,7 +89,7 @@ async fn a_binary_that_does_not_start_is_rolled_back() -> Result<()> {
     let touched = before.iter().zip(&after).position(|(before, after)| before != after);
     let touched = touched.map(|position| format!("n{}", position + 1));
     ensure!(last["outcome"] == "failed" && last["rolled_back"].as_str() == touched.as_deref());
-    // Put right, it goes on as if nothing had been.
+    // With the spec corrected, `apply` succeeds.
     managed.write_spec(&good)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0, "{said:?}");
@@ -97,7 +97,7 @@ async fn a_binary_that_does_not_start_is_rolled_back() -> Result<()> {
     Ok(())
 }
 
-/// The same of a flag; the node's own words are told.
+/// A bad flag is rolled back too, and the node's own error is reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flag_that_no_node_can_run_with_is_rolled_back() -> Result<()> {
     let managed = Managed::new(3, "")?;
@@ -117,7 +117,8 @@ async fn a_flag_that_no_node_can_run_with_is_rolled_back() -> Result<()> {
     Ok(())
 }
 
-/// Its peers know it by the new URLs: a start with the old ones would be no way back, so it is on no trial, and the next spec mends it.
+/// The membership already has the new peer URLs, so the node cannot be rolled back and gets no
+/// trial. The next spec fixes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_go_back_is_on_no_trial_and_the_next_spec_mends_it() -> Result<()> {
     let managed = Managed::new(3, "")?;
@@ -132,7 +133,7 @@ async fn a_node_that_cannot_go_back_is_on_no_trial_and_the_next_spec_mends_it() 
     );
     put(&managed, &text.replace(&format!("peer-port = {port}"), &elsewhere))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    // The file is watched: that may have tried it before.
+    // The file is watched, so the agent may have tried the change already.
     let is_told = ["not rolled back", "crash loop"].iter().any(|words| said.err.contains(words));
     ensure!(said.code == 1 && is_told, "{said:?}");
     let status = managed.status()?;
@@ -145,7 +146,8 @@ async fn a_node_that_cannot_go_back_is_on_no_trial_and_the_next_spec_mends_it() 
     Ok(())
 }
 
-/// Time that is up says nothing against a node: it stays, and the others wait for the next apply.
+/// A timeout is not a node failure. The node keeps the change, and the others wait for the next
+/// `apply`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_well_stays_when_there_is_no_time_to_watch_it_to_the_end() -> Result<()> {
     let managed = Managed::new(3, "")?;
@@ -165,7 +167,7 @@ async fn a_node_that_is_well_stays_when_there_is_no_time_to_watch_it_to_the_end(
     Ok(())
 }
 
-/// A node that runs with its new binary and ends while it is watched is one that failed.
+/// A node that exits during the soak period has failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_binary_that_ends_while_it_is_watched_is_rolled_back() -> Result<()> {
     let managed = Managed::new(3, "")?;
@@ -183,14 +185,15 @@ async fn a_binary_that_ends_while_it_is_watched_is_rolled_back() -> Result<()> {
     let after = pids(&managed)?;
     ensure!(before[0] == after[0] && before[2] == after[2], "{before:?} {after:?}");
     ctl::ok(Version::V35, &managed.endpoints(), &["endpoint", "health"])?;
-    // The program that ran before lies where it lay: the plan still says what is wanted, and does nothing by itself.
+    // The old program is unchanged. The plan still lists the update, but nothing is retried
+    // automatically.
     let planned = managed.run(&["plan", "cluster.toml"])?;
     ensure!(planned.out.contains("restart n2"), "{planned:?}");
     ensure!(pids(&managed)? == after, "nothing is tried again");
     Ok(())
 }
 
-/// What etcd's versions do not allow is refused before anything is touched.
+/// Version changes that etcd does not support are rejected before any change.
 #[test]
 fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
     let managed = Managed::new(3, &spec(&oracle::server(Kind::Real35)?, ""))?;
@@ -215,7 +218,7 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
     Ok(())
 }
 
-/// By upstream's own notes; a cluster that was stopped first is no exception.
+/// Follows upstream's upgrade notes, even if the cluster was stopped first.
 #[test]
 fn an_upgrade_that_harms_is_refused() -> Result<()> {
     // The reference 3.5 is new enough for this upgrade; `etcd-node` reports an older patch.
@@ -238,7 +241,7 @@ fn an_upgrade_that_harms_is_refused() -> Result<()> {
     is_refused()
 }
 
-/// A learner that never keeps up is taken out at its limit; the rest is as before.
+/// A learner that never catches up is removed at its time limit, and nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_never_answers_is_taken_out_again() -> Result<()> {
     let update = "learner-limit = \"2s\"";

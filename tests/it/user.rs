@@ -1,5 +1,5 @@
-//! Clusters whose authentication is on: what the manager does and says without a user, with a wrong one, and that all
-//! changes go on with the right one.
+//! Managing clusters with authentication enabled: without a user, with an insufficient user, and
+//! with the right one.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
 
@@ -22,7 +22,8 @@ fn spec(kind: Kind, extra: &str) -> Result<String> {
     Ok(format!("[defaults]\nbinary = \"{binary}\"\n[supervise]\nbackoff-min = \"100ms\"\n{extra}"))
 }
 
-/// A file that the operator writes, of this mode. Agents read it at any time: it gets its text and its mode at once.
+/// Writes a secret file with the given mode. It is replaced atomically, because agents may read it
+/// at any time.
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
 fn write_secret(path: &Path, text: &str, mode: u32) -> Result<()> {
     let beside = path.with_extension("new");
@@ -37,7 +38,7 @@ fn done(managed: &Managed, arguments: &[&str]) -> Result<String> {
     Ok(said.out)
 }
 
-/// Waits until the status says this of the manager's rights, and that every member is healthy all the same.
+/// Waits until a status note contains `words` and every member is healthy.
 fn status_says(managed: &Managed, words: &str) -> Result<()> {
     wait::until_blocking(SOON, "all members are healthy, and it says what is missing", || {
         let status = managed.status()?;
@@ -56,12 +57,13 @@ fn all_healthy(status: &serde_json::Value) -> Result<()> {
     Ok(())
 }
 
-/// Flags that take a rolling restart.
+/// Flags that require a rolling restart.
 fn flags(snapshot_count: u32) -> String {
     format!("[defaults.flags]\nsnapshot-count = {snapshot_count}\n")
 }
 
-/// No member is changed without a user. Nodes are restarted where etcd tells everybody who leads.
+/// Without a user, membership changes fail. Restarts work only if etcd reveals the leader to
+/// anonymous clients.
 fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     let nobody = "the manager has no user";
     status_says(managed, nobody)?;
@@ -81,7 +83,8 @@ fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     all_healthy(&managed.status()?)
 }
 
-/// No file of agent, shims and nodes holds the password. etcd 3.4 puts it into its own raft log, whoever asks.
+/// Checks that no file of the agent, shims or nodes contains the password. etcd 3.4 always writes
+/// it to its own raft log.
 #[expect(clippy::disallowed_methods, reason = "grep reads hundreds of megabytes in no time")]
 fn is_nowhere(root: &Path, besides: &Path, kind: Kind) -> Result<()> {
     let said = Command::new("grep").args(["-rlaF", PASSWORD]).arg(root).output()?;
@@ -96,7 +99,8 @@ fn is_nowhere(root: &Path, besides: &Path, kind: Kind) -> Result<()> {
     Ok(())
 }
 
-/// One who may read everything is not enough. With the role, the next apply goes well at once.
+/// Read access to all keys is not enough. With the root role, the next `apply` succeeds
+/// immediately.
 fn a_user_needs_the_role_root(
     managed: &Managed,
     (kind, version): (Kind, Version),
@@ -122,7 +126,7 @@ fn a_user_needs_the_role_root(
     Ok(())
 }
 
-/// Everything that the manager does to a cluster, once somebody has turned authentication on.
+/// Runs every kind of change on a cluster with authentication enabled.
 fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     let managed = Managed::new(4, "")?;
     managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
@@ -151,7 +155,7 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     let status = managed.status()?;
     ensure!(status["converged"] == true, "{status:#}");
     ensure!(crate::harness::manager::pids(&status)? == pids, "no node was touched");
-    // A change of users makes tokens old.
+    // A change of users invalidates existing tokens.
     ctl::ok(version, &url, &["--user", USER, "user", "add", "bob:x"])?;
     managed.write_spec_of(&[0, 1, 2, 3], &same)?;
     done(&managed, &["apply", "cluster.toml", "--timeout", "60s"])?;
@@ -162,7 +166,7 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     ensure!(out.contains("snapshot-count"), "{out}");
     let listed = ctl::ok(version, &url, &["--user", USER, "member", "list"])?;
     ensure!(listed.lines().count() == 3, "{listed}");
-    // Off again: nothing is needed, and the last token does no harm.
+    // With auth disabled again, no user is needed and the last token is harmless.
     ctl::ok(version, &url, &["--user", USER, "auth", "disable"])?;
     wait::until_blocking(SOON, "all is well without authentication", || {
         let status = managed.status()?;

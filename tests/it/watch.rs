@@ -1,5 +1,5 @@
-//! Watches: the same calls and the same replies as from the real etcd, whatever etcdctl prints, and no event lost or
-//! doubled when members crash, fall behind or stop.
+//! Watches: responses and etcdctl output match stock etcd, and no event is lost or duplicated when
+//! members crash, lag or stop.
 
 mod calls;
 mod ctl;
@@ -29,7 +29,7 @@ fn metric(url: &str, name: &str) -> Result<i64> {
     Ok(value.unwrap_or("-1").parse()?)
 }
 
-/// The texts and codes with which streams end.
+/// Also compares the status codes and messages with which the streams close.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_that_want_a_leader_end_without_one_and_others_go_on() -> Result<()> {
     let mut ends = Vec::new();
@@ -46,7 +46,7 @@ async fn streams_that_want_a_leader_end_without_one_and_others_go_on() -> Result
         cluster.nodes[2].kill();
         let end = wanting.ended().await?;
         ensure!(patient.end().is_none(), "nobody asked it to end");
-        // And a new one is refused at once, before it asks for anything.
+        // A new stream is rejected immediately, before its first request.
         let refused = Watching::open(&api, true).ended().await?;
         ends.push([
             (end.code(), end.message().to_owned()),
@@ -72,7 +72,7 @@ async fn a_member_that_stops_ends_its_streams_at_once() -> Result<()> {
     });
     stopped.await??;
     let end = stream.ended().await?;
-    // Go's client resumes after this code, at another member.
+    // On this code, the Go client resumes at another member.
     assert_eq!(end.code(), Code::Unavailable, "{end}");
     Ok(())
 }
@@ -97,7 +97,7 @@ async fn progress_is_told_when_asked_and_from_time_to_time() -> Result<()> {
     stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await?;
     let replies = stream.until("the answer", |replies| notified(replies, -1, revision)).await?;
     ensure!(!replies.iter().any(|reply| reply.watch_id == 1 && !reply.created), "{replies:?}");
-    // What was put before the request is sent before its answer.
+    // Events from before the request are sent before its response.
     let revision = api.put("ax", "3").await?;
     stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await?;
     let replies = stream.until("the answer", |replies| notified(replies, -1, revision)).await?;

@@ -1,11 +1,11 @@
-//! For tests: text compared with a kept file, which `UPDATE_EXPECT=1` rewrites for review.
+//! Golden file comparison for tests. `UPDATE_EXPECT=1` rewrites the files for review.
 
 use std::path::Path;
 
-/// Demands that `found` is what the file holds, whose path is relative to the crate under test.
+/// Asserts that `found` equals the content of `file`, which is relative to the crate under test.
 ///
 /// # Panics
-/// If it is not, naming the first line that differs.
+/// If they differ. The message shows the first differing line.
 #[expect(clippy::disallowed_methods, reason = "a kept file of the source tree needs no sync")]
 pub fn same_as_kept(file: &str, found: &str) {
     if std::env::var_os("UPDATE_EXPECT").is_some() {

@@ -1,5 +1,5 @@
-//! Notes on one file's content: for each write or new length, what was there before. A note is a
-//! header (where its first record lies, up to where they are settled, where they end) and records.
+//! The undo log of one file's content, called a note. It has a header and one record per write or
+//! length change, holding the previous content.
 
 use std::{
     fs::{self, File},
@@ -14,8 +14,8 @@ const SECTOR_BYTES: u64 = 512;
 const HEADER_BYTES: u64 = 24;
 const RECORD_HEAD_BYTES: usize = 40;
 
-/// Positions count all bytes of records that were ever noted, so that they stay true when settled
-/// ones are dropped.
+/// Positions of the first stored record, the end of the synced records, and the end of all records.
+/// They count every byte ever logged, so they stay valid when synced records are dropped.
 #[derive(Debug, Clone, Copy, Default)]
 struct Header {
     first: u64,
@@ -23,12 +23,12 @@ struct Header {
     end: u64,
 }
 
-/// What was done, and what was there before.
+/// A change, and the state before it.
 #[derive(Debug)]
 struct Record {
     kind: Kind,
     len_before: u64,
-    /// The bytes it took the place of.
+    /// The overwritten bytes.
     before: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ enum Kind {
     SetLen(u64),
 }
 
-/// A change that may come back after a cut.
+/// A change that may be reapplied after a cut.
 #[derive(Debug)]
 enum Redo {
     Write { offset: u64, bytes: Vec<u8> },
@@ -73,21 +73,21 @@ impl Header {
     }
 }
 
-/// Before a write of `bytes` at `offset`.
+/// Logs a write of `bytes` at `offset`, before it happens.
 pub(crate) fn note_write(note: &Path, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let len_before = file.metadata()?.len();
     let before = read(file, offset, bytes)?;
     append(note, &Record { kind: Kind::Write { offset, bytes }, len_before, before })
 }
 
-/// Before the length is set.
+/// Logs a length change, before it happens.
 pub(crate) fn note_len(note: &Path, file: &File, bytes: u64) -> io::Result<()> {
     let len_before = file.metadata()?.len();
     let before = read(file, bytes, len_before.saturating_sub(bytes))?;
     append(note, &Record { kind: Kind::SetLen(bytes), len_before, before })
 }
 
-/// Up to `bytes` at `offset`, as far as there are any.
+/// Reads up to `bytes` at `offset`, stopping at the end of the file.
 fn read(file: &File, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     let there = file.metadata()?.len().saturating_sub(offset).min(bytes);
     let mut content = vec![0; to_usize(there)];
@@ -95,7 +95,8 @@ fn read(file: &File, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// The record counts once the header says so: a process may be killed anywhere in here.
+/// Appends a record. It counts only once the header is updated, because the process may be killed
+/// at any point.
 fn append(note: &Path, record: &Record) -> io::Result<()> {
     let note = File::options().read(true).write(true).create(true).truncate(false).open(note)?;
     let mut header = Header::read(&note)?;
@@ -105,7 +106,7 @@ fn append(note: &Path, record: &Record) -> io::Result<()> {
     header.write(&note)
 }
 
-/// Where the records end now.
+/// The position after the last record.
 pub(crate) fn end(note: &Path) -> io::Result<u64> {
     match File::open(note) {
         Ok(note) => Ok(Header::read(&note)?.end),
@@ -114,7 +115,7 @@ pub(crate) fn end(note: &Path) -> io::Result<u64> {
     }
 }
 
-/// What was noted before `position` is durable.
+/// Marks the records before `position` as durable.
 pub(crate) fn settle(note: &Path, position: u64) -> io::Result<()> {
     let note = match File::options().read(true).write(true).open(note) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -142,7 +143,7 @@ impl Record {
         encoded
     }
 
-    /// Decodes the first record, and how long it is.
+    /// Decodes the first record, and returns it with its encoded length.
     fn decode(bytes: &[u8]) -> (Self, usize) {
         let offset = number(bytes, 8);
         let kind = match number(bytes, 0) {
@@ -154,7 +155,7 @@ impl Record {
         (Self { kind, len_before: number(bytes, 24), before }, end)
     }
 
-    /// Undoes the change; what it had brought is returned.
+    /// Undoes the change, and returns the data to redo it.
     fn undo(&self, file: &File) -> io::Result<Redo> {
         let redo = match self.kind {
             Kind::Write { offset, bytes } => {
@@ -172,8 +173,8 @@ impl Record {
     }
 }
 
-/// Undoes what was not settled, and lets a random part come back: each sector with the
-/// probability `keep`; lengths up to some change. Returns sectors at stake, and sectors lost.
+/// Undoes all unsynced changes, then redoes a random part: each sector with probability `keep`, and
+/// the length changes up to a random one. Returns the numbers of unsynced and of lost sectors.
 pub(crate) fn lose(
     note: &Path,
     file: &File,
@@ -217,7 +218,7 @@ pub(crate) fn lose(
     Ok((at_stake, lost))
 }
 
-/// The records that are not settled.
+/// The unsynced records.
 fn records(note: &Path) -> io::Result<Vec<Record>> {
     let bytes = fs::read(note)?;
     let header = Header::read(&File::open(note)?)?;
@@ -235,7 +236,7 @@ fn records(note: &Path) -> io::Result<Vec<Record>> {
     Ok(records)
 }
 
-/// Cuts a write at the disk's sector borders.
+/// Splits a write at sector boundaries.
 fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let first = to_usize(SECTOR_BYTES - offset % SECTOR_BYTES).min(bytes.len());
     let (head, rest) = bytes.split_at(first);

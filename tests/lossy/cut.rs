@@ -1,4 +1,4 @@
-//! The power cut itself, after all processes of the tree were killed.
+//! Simulates the power cut, after all processes that use the tree were killed.
 
 use std::{
     collections::HashMap,
@@ -12,16 +12,16 @@ use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{UndoLog, content, names::Change};
 
-/// What a cut could have taken, and took.
+/// How much a cut could have lost, and how much it lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// Un-synced sectors written.
+    /// Unsynced sectors.
     pub sectors_at_stake: u64,
-    /// Those that are gone.
+    /// Sectors lost.
     pub sectors: u64,
-    /// Un-synced changes of names.
+    /// Unsynced directory changes.
     pub names_at_stake: u64,
-    /// Those that are gone.
+    /// Directory changes lost.
     pub names: u64,
 }
 
@@ -34,15 +34,16 @@ impl std::ops::AddAssign for Loss {
     }
 }
 
-/// Cuts the power of a tree whose processes are gone: what was not synced is lost, all of it or a
-/// random part, as the seed says. The notes are empty afterwards.
+/// Discards all or a random part of a tree's unsynced changes, depending on `seed`, and clears the
+/// undo log. The tree's processes must have exited.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub fn cut(log: &UndoLog, seed: u64) -> io::Result<Loss> {
     let _turn = log.turn();
     let mut random = StdRng::seed_from_u64(seed);
-    // All gone shows a missing sync best; some of it gone shows torn and re-ordered writes.
+    // Losing everything best reveals a missing sync. Losing a part reveals torn and reordered
+    // writes.
     let keep = [0.0, 0.5, 0.5, 0.9][random.random_range(0..4)];
     let mut loss = Loss::default();
     lose_names(log, keep, &mut random, &mut loss)?;
@@ -84,7 +85,7 @@ fn lose_content(
     for note in notes {
         let inode: Option<u64> =
             note.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
-        // A file that lost its name is gone whole.
+        // A file that lost its name is gone entirely.
         let Some(path) = inode.and_then(|inode| files.get(&inode)) else { continue };
         let file = File::options().read(true).write(true).open(path)?;
         let (at_stake, lost) = content::lose(&note, &file, keep, random)?;
@@ -96,7 +97,7 @@ fn lose_content(
 
 fn find_files(folder: &Path, files: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
     let items = match fs::read_dir(folder) {
-        // The processes did not get far, or the folder itself was lost.
+        // The directory was never created, or was itself lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         items => items?,
     };

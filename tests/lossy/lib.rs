@@ -1,16 +1,21 @@
-//! Power cuts for whole processes: while they run, what they change and did not sync yet is noted,
-//! and after they were killed [`cut`] undoes it, or a random part of it.
+//! Simulates power loss for whole processes. While they run, their unsynced changes are recorded in
+//! an undo log. After they are killed, [`cut`] undoes all or a random part of those changes.
 //!
-//! `lossy-preload` calls [`UndoLog`] from below the processes under test, at the C library's door to
-//! the kernel; so nothing in them can pass it by, and they are the programs that people run.
+//! `lossy-preload` calls [`UndoLog`] by intercepting C library functions, so the tests run the
+//! real, unmodified programs.
 //!
-//! The disk promises what `disk::sim` does, and no more: synced content and synced names stay. Of
-//! un-synced content any set of 512-byte sectors may have reached the disk, in any order; a new
-//! length may come without its bytes (they read as zero). Each un-synced change of names came whole
-//! or not at all, never without the earlier changes of the same name. A synced file may lack its name.
+//! The disk gives the same guarantees as `disk::sim`, and no more:
 //!
-//! The notes lie in a folder of their own, outside the tree that is watched and on the same file
-//! system (removed files are kept by hard links). They need no sync: processes die, the kernel lives.
+//! - Synced content and synced names survive.
+//! - Any subset of the unsynced 512-byte sectors may survive.
+//! - A new length may survive without its bytes, which then read as zero.
+//! - An unsynced directory change is atomic, and never survives without the earlier changes to the
+//!   same name.
+//! - A synced file may lose its name.
+//!
+//! The undo log is a directory outside the watched tree. It must be on the same file system,
+//! because removed files are kept as hard links. It needs no syncs, because the kernel keeps
+//! running.
 #![expect(
     clippy::unwrap_in_result,
     reason = "a note that cannot be made ends the process; an error would reach the program under test"
@@ -31,26 +36,27 @@ use std::{
 
 pub use cut::{Loss, cut};
 
-/// Variable that names the folder tree to watch.
+/// Environment variable: the directory tree to watch.
 pub const ROOT: &str = "LOSSY_ROOT";
-/// Variable that names the folder of the notes.
+/// Environment variable: the directory of the undo log.
 pub const NOTES: &str = "LOSSY_NOTES";
 
-/// Variable with a number: a process that has it is killed before it does so many changes and syncs in
-/// the tree, not counting any of before.
+/// Environment variable: a number N. The process is killed just before its Nth change or sync in
+/// the tree.
 pub const KILL_AT: &str = "LOSSY_KILL_AT";
 
-/// Variable that names a file: while it is there, with a number, a process that has the variable is killed before
-/// it does so many changes and syncs in the tree, counted from the first one that finds the file.
+/// Environment variable: the path of a file. While that file contains a number N, the process is
+/// killed just before its Nth change or sync in the tree, counting from the first one that sees the
+/// file.
 pub const KILL_ORDER: &str = "LOSSY_KILL_ORDER";
 
-/// Variable with a number of seconds, which may be negative: the wall clock of a process that has it is ahead by so much.
+/// Environment variable: an offset for the process's wall clock in seconds, which may be negative.
 pub const CLOCK_AHEAD: &str = "LOSSY_CLOCK_AHEAD";
 
-/// Variable that names a file: while that file exists, each sync of a process that has the variable takes 200 ms longer.
+/// Environment variable: the path of a file. While that file exists, each sync takes 200 ms longer.
 pub const SLOW_SYNCS: &str = "LOSSY_SLOW_SYNCS";
 
-/// The notes on one tree. Any number of processes and threads may share them.
+/// The undo log of one tree. Any number of processes and threads may share it.
 #[derive(Debug)]
 pub struct UndoLog {
     root: PathBuf,
@@ -58,16 +64,16 @@ pub struct UndoLog {
 }
 
 impl UndoLog {
-    /// Names the tree and the folder of its notes; see [`UndoLog::prepare`].
+    /// Creates a handle for the tree `root` with its undo log in `notes`. See [`UndoLog::prepare`].
     #[must_use]
     pub fn new(root: PathBuf, notes: PathBuf) -> Self {
         Self { root, notes }
     }
 
-    /// Makes the folder of the notes.
+    /// Creates the directories of the undo log.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn prepare(&self) -> io::Result<()> {
         for folder in [self.files(), self.names(), self.saved()] {
             fs::create_dir_all(folder)?;
@@ -75,7 +81,7 @@ impl UndoLog {
         Ok(())
     }
 
-    /// The same path through no link, if it lies in the tree. The tree's own name does not.
+    /// Resolves `path` without symlinks, if it is inside the tree. The root itself does not count.
     #[must_use]
     pub fn watched(&self, path: &Path) -> Option<PathBuf> {
         let parent = match path.parent()? {
@@ -92,13 +98,13 @@ impl UndoLog {
         path.starts_with(&self.root)
     }
 
-    /// Notes a write of `bytes` at `offset` (absent: at the end), then does it.
+    /// Logs a write of `bytes` at `offset` (`None` to append), then runs `act`.
     ///
     /// # Errors
     /// Those of `act`.
     ///
     /// # Panics
-    /// If a note cannot be written: then the test would show nothing.
+    /// If the undo log cannot be written, because the test would then prove nothing.
     pub fn write<T>(
         &self,
         file: &File,
@@ -116,7 +122,7 @@ impl UndoLog {
         act()
     }
 
-    /// Notes a new length, then sets it.
+    /// Logs a length change, then runs `act`.
     ///
     /// # Errors
     /// Those of `act`.
@@ -137,7 +143,7 @@ impl UndoLog {
         act()
     }
 
-    /// Syncs a file: what was done to it before the call can no longer be lost.
+    /// Syncs a file, which makes the changes before this call durable.
     ///
     /// # Errors
     /// Those of `act`.
@@ -156,7 +162,7 @@ impl UndoLog {
         Ok(done)
     }
 
-    /// Runs `act`, which may make a file at `path`.
+    /// Runs `act`, which may create a file at `path`.
     ///
     /// # Errors
     /// Those of `act`.
@@ -171,7 +177,7 @@ impl UndoLog {
         act()
     }
 
-    /// Makes a folder.
+    /// Creates a directory.
     ///
     /// # Errors
     /// Those of `act`.
@@ -190,7 +196,7 @@ impl UndoLog {
         act()
     }
 
-    /// Renames a file or folder, within the tree.
+    /// Renames a file or directory within the tree.
     ///
     /// # Errors
     /// Those of `act`.
@@ -206,7 +212,8 @@ impl UndoLog {
         let _turn = self.turn();
         if let Ok(moved) = fs::symlink_metadata(from) {
             if moved.is_dir() {
-                // The notes name paths: what changed in there is taken for kept, which it may be.
+                // The log refers to paths, so treat the changes inside as durable. That is one
+                // valid outcome.
                 self.settle_below(from);
             }
             let (from, to) = (from.to_owned(), to.to_owned());
@@ -230,7 +237,7 @@ impl UndoLog {
         act()
     }
 
-    /// Syncs a folder: what changed in it before the call can no longer be lost.
+    /// Syncs a directory, which makes its changes before this call durable.
     ///
     /// # Errors
     /// Those of `act`.
@@ -252,7 +259,7 @@ impl UndoLog {
         Ok(done)
     }
 
-    /// One at a time, among all processes; until the file is closed.
+    /// Takes the lock that all processes share. Dropping the file releases it.
     fn turn(&self) -> File {
         let lock = File::create(self.notes.join("lock")).expect("the lock of the notes");
         lock.lock().expect("a turn");

@@ -1,5 +1,5 @@
-//! Notes on names: each change that no sync of its folder has settled is a file, numbered in order.
-//! What a change takes away is kept under the same number by a hard link.
+//! The undo log of directory changes. Each unsynced change is a sequentially numbered file. A file
+//! that the change unlinks is kept as a hard link under the same number.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,7 @@ use std::{
 
 use crate::UndoLog;
 
-/// A change of names.
+/// A change to directory entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     Create(PathBuf),
@@ -37,13 +37,13 @@ impl Change {
         self.paths().filter_map(Path::parent)
     }
 
-    /// Whether it stands on a name that `other` touches, or above or below it.
+    /// Whether both changes touch the same path, or one path contains the other.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         self.paths()
             .any(|one| other.paths().any(|two| one.starts_with(two) || two.starts_with(one)))
     }
 
-    /// The name whose file is gone afterwards.
+    /// The path whose file this change unlinks.
     fn takes(&self) -> Option<&Path> {
         match self {
             Self::Create(_) | Self::Folder(_) => None,
@@ -80,8 +80,8 @@ impl Change {
         }
     }
 
-    /// Undoes it, if it was done: the process may have been killed just before. `saved` is what
-    /// it took away, and where lost folders go.
+    /// Undoes the change if it happened; the process may have been killed just before. `saved`
+    /// holds the unlinked file, or receives a lost directory.
     pub(crate) fn undo(&self, saved: &Path) -> io::Result<()> {
         match self {
             Self::Create(path) => gone_is_fine(fs::remove_file(path)),
@@ -117,7 +117,7 @@ fn gone_is_fine(done: io::Result<()>) -> io::Result<()> {
 }
 
 impl UndoLog {
-    /// Before a change.
+    /// Logs a change, before it happens.
     pub(crate) fn note_change(&self, change: &Change) {
         self.try_note_change(change).expect("note a change of names");
     }
@@ -130,7 +130,7 @@ impl UndoLog {
         {
             fs::hard_link(taken, self.saved_at(number))?;
         }
-        // Whole at once: the process may be killed in here.
+        // Write atomically, because the process may be killed here.
         let draft = self.notes.join("draft");
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(true).open(&draft)?;
@@ -157,7 +157,7 @@ impl UndoLog {
         self.saved().join(number.to_string())
     }
 
-    /// Changes that are not settled, in order.
+    /// The unsynced changes, in order.
     pub(crate) fn pending(&self) -> io::Result<Vec<(u64, Change)>> {
         let mut pending = Vec::new();
         for item in fs::read_dir(self.names())? {
@@ -169,7 +169,8 @@ impl UndoLog {
         Ok(pending)
     }
 
-    /// Settles what changed in a folder before the change `before`, and what changed with it.
+    /// Makes durable the changes in `folder` numbered below `before`, and those in directories
+    /// linked to it by renames.
     pub(crate) fn settle_folder(&self, folder: &Path, before: u64) {
         let pending = self.pending().expect("read the notes on names");
         let mut folders = BTreeSet::from([folder.to_owned()]);
@@ -194,7 +195,7 @@ impl UndoLog {
         }
     }
 
-    /// Settles all changes below a folder.
+    /// Makes all changes under `folder` durable.
     pub(crate) fn settle_below(&self, folder: &Path) {
         for (number, change) in self.pending().expect("read the notes on names") {
             if change.paths().any(|path| path != folder && path.starts_with(folder)) {
@@ -203,13 +204,13 @@ impl UndoLog {
         }
     }
 
-    /// Forgets a change, and for ever what it took away.
+    /// Makes a change durable, and permanently deletes the file that it unlinked.
     fn settle(&self, number: u64) -> io::Result<()> {
         fs::remove_file(self.names().join(format!("{number:020}")))?;
         let saved = self.saved_at(number);
         let Ok(there) = fs::symlink_metadata(&saved) else { return Ok(()) };
         if there.nlink() == 1 {
-            // Its number may soon be another file's.
+            // Its inode number may soon be reused.
             gone_is_fine(fs::remove_file(self.note_of(there.ino())))?;
         }
         fs::remove_file(saved)

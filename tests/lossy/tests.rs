@@ -1,4 +1,4 @@
-//! What a cut takes, and what it never takes.
+//! Tests which changes a cut may lose, and which it must keep.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use crate::{Loss, UndoLog, cut};
 
 const SEEDS: u64 = 40;
 
-/// A watched tree, and the operations as the preloaded library does them.
+/// A watched tree, with operations that mirror the preload library's.
 struct World {
     log: UndoLog,
     root: PathBuf,
@@ -56,7 +56,7 @@ impl World {
         self.log.sync_folder(folder, || Ok(())).unwrap();
     }
 
-    /// A file that can no longer be lost.
+    /// Creates a fully synced file.
     fn durable(&self, name: &str, bytes: &[u8]) -> File {
         let file = self.create(name);
         self.write(&file, 0, bytes);
@@ -89,7 +89,7 @@ impl World {
     }
 }
 
-/// All that may be found after a cut, over many seeds.
+/// The distinct outcomes of a cut over many seeds, and the total loss.
 fn outcomes<T: Ord>(prepare: impl Fn(&World), look: impl Fn(&World) -> T) -> (BTreeSet<T>, Loss) {
     let mut seen = BTreeSet::new();
     let mut sum = Loss::default();
@@ -260,7 +260,7 @@ fn a_removal_may_be_undone_until_its_folder_is_synced() {
     let remove = |world: &World| {
         let file = world.durable("a", b"1");
         world.remove("a");
-        // It has no name any more, but may get it back.
+        // The file is unlinked, but a cut may restore its name.
         world.write(&file, 0, b"2");
         world.sync(&file);
     };

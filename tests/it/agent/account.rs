@@ -1,4 +1,4 @@
-//! `user = "..."`: the node is that user's, the agent stays whose it was.
+//! `user = "..."`: the node runs as that user, and the agent keeps its own.
 
 use std::{os::unix::fs::MetadataExt, process::Command, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::harness::{
     skip,
 };
 
-/// Its user; a process's folder in /proc is the effective user's.
+/// The owner of a path. A process's directory in /proc belongs to its effective user.
 fn owner(path: &str) -> Result<u32> {
     Ok(std::fs::metadata(path).with_context(|| path.to_owned())?.uid())
 }
@@ -25,7 +25,8 @@ fn owner(path: &str) -> Result<u32> {
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     let managed = Managed::new(1, "")?;
-    // The build folder may be closed to this user. The in-tree node is the one beside the manager.
+    // The user may have no access to the build directory. The manager finds etcd-node next to
+    // itself.
     let (node, manager) = (managed.root().join("etcd-node"), managed.root().join("etcd-manager"));
     std::fs::copy(oracle::server(Kind::Ours)?, &node)?;
     std::fs::copy(oracle::manager(), &manager)?;
@@ -37,7 +38,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
         return Ok(());
     }
     let nobody = nix::unistd::User::from_name("nobody")?.context("the user nobody")?.uid.as_raw();
-    // Temporary folders are private; this user has to get in.
+    // Temporary directories are private, but this user needs access.
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(managed.root(), open)?;
     let mut apply = Command::new(manager);
@@ -68,7 +69,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     Ok(())
 }
 
-/// The data goes along, to another user and back.
+/// The data changes owner with the node, in both directions.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn a_changed_user_takes_the_files_along() -> Result<()> {
@@ -96,7 +97,7 @@ fn a_changed_user_takes_the_files_along() -> Result<()> {
     Ok(())
 }
 
-/// Whether it can run as that user is known before the node is stopped.
+/// The user is checked before the node is stopped.
 #[test]
 fn a_node_is_not_stopped_for_a_user_that_is_not_there() -> Result<()> {
     let managed = Managed::new(1, "")?;
@@ -119,7 +120,8 @@ fn an_unknown_user_is_named_with_the_remedy() -> Result<()> {
     Ok(())
 }
 
-/// R2, R3, R9: a bootstrap that nothing came of gives way to one of a higher epoch, in the records too.
+/// R2, R3, R9: a failed bootstrap is replaced by one with a higher epoch, also in the member
+/// records.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn a_bootstrap_that_could_not_start_gives_way_to_one_of_a_higher_epoch() -> Result<()> {

@@ -1,4 +1,5 @@
-//! Another file at a binary's path: `plan` says so, `apply` restarts the nodes with it, one at a time.
+//! When a node's binary is replaced, `plan` reports it and `apply` restarts the nodes one at a
+//! time.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -10,7 +11,7 @@ use crate::harness::{
     oracle::{self, Kind},
 };
 
-/// As a package manager does it: a new file, renamed over the old one.
+/// Installs a program like a package manager: writes a new file and renames it over the old one.
 #[expect(clippy::disallowed_methods, reason = "the operator upgrades a program")]
 fn install(program: &Path, path: &Path) -> Result<()> {
     let draft = path.with_extension("new");

@@ -1,4 +1,4 @@
-//! Exit codes that a script relies on (docs/exit-codes.md): what was asked cannot be, and nothing was touched.
+//! Exit statuses of rejected commands (docs/exit-codes.md). A rejected command changes nothing.
 
 use anyhow::{Result, ensure};
 
@@ -24,7 +24,7 @@ fn a_wrong_command_line_or_node_is_2_and_touches_nothing() -> Result<()> {
     Ok(())
 }
 
-/// R6: a spec that keeps no voter is more likely the wrong file than what is wanted.
+/// R6: a spec that keeps none of the voters is probably the wrong file.
 #[test]
 fn a_spec_that_replaces_most_voters_at_once_is_5_and_touches_nothing() -> Result<()> {
     let mut managed = Managed::new(3, "")?;

@@ -1,4 +1,5 @@
-//! Nodes that end by themselves: `apply` and `status` say why, with the cause's own word, its remedy and the last words.
+//! When a node exits unexpectedly, `apply` and `status` report the cause, the remedy and its last
+//! log message.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -16,7 +17,7 @@ fn program(managed: &Managed, script: &str) -> Result<String> {
     Ok(path.display().to_string())
 }
 
-/// What `apply` and `status` say of a node that does not come up.
+/// The output of `apply`, and the member's status, for a node that fails to start.
 fn failed_apply(managed: &Managed, cause: &str) -> Result<(Said, Value)> {
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "5s"])?;
     assert_eq!(said.code, 1, "{said:?}");

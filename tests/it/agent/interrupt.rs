@@ -1,4 +1,4 @@
-//! `apply` interrupted at random points, by Ctrl-C and by SIGKILL of the command line: the next one completes it.
+//! If `apply` is interrupted by SIGINT or SIGKILL, the next `apply` completes the change.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use super::{SOON, member_pids};
 use crate::harness::{child::Process, ctl, manager::Managed, oracle, oracle::Version, wait};
 
-/// Starts an apply, and sends the signal as soon as its output says so (or it has ended).
+/// Starts `apply`, and sends `signal` once its output contains `when`.
 fn interrupted(managed: &Managed, signal: Signal, when: &str) -> Result<(Option<i32>, String)> {
     let log = managed.root().join(format!("apply-{signal}.out"));
     let spec = managed.spec().display().to_string();
@@ -24,7 +24,7 @@ fn interrupted(managed: &Managed, signal: Signal, when: &str) -> Result<(Option<
     Ok((status.code(), process.log()))
 }
 
-/// Node processes of this cluster, by data dir: each at most once.
+/// Checks that each data directory has exactly one node process.
 fn one_process_each(managed: &Managed) -> Result<()> {
     let mut dirs = BTreeSet::new();
     for (pid, _) in managed.processes()? {

@@ -1,4 +1,4 @@
-//! `logs NODE -f`: across a restart and across rotations of the file, each line once and in order.
+//! `logs NODE -f` prints each line once and in order, across restarts and log rotations.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -13,7 +13,8 @@ use crate::harness::{
     wait,
 };
 
-/// Says 900 long numbered lines (more than one file of the least size) at each start, then is the node.
+/// A wrapper that prints 900 long numbered lines, enough to rotate the smallest log, and then runs
+/// the node.
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
 fn talker(managed: &Managed) -> Result<String> {
     let path = managed.root().join("talker");
@@ -38,7 +39,7 @@ fn follow_goes_on_across_rotation_and_restart() -> Result<()> {
     let arguments = ["logs", "n1", "-f", "--file"].map(str::to_owned).to_vec();
     let arguments = [arguments, vec![managed.spec().display().to_string()]].concat();
     let output = managed.root().join("followed");
-    // Begun before there is a log at all.
+    // Start following before the log exists.
     let mut follower = Process::start(&oracle::manager(), &arguments, &[], &output)?;
     apply(&managed)?;
     let said = managed.run(&["restart", "n1"])?;

@@ -1,4 +1,4 @@
-//! A node that the kernel kills for memory: told apart from a signal of somebody's, and no strike.
+//! An OOM kill is distinguished from other signals, and does not count towards a crash loop.
 
 use std::{
     fs,
@@ -12,14 +12,14 @@ use nix::unistd::Pid;
 use super::{SOON, agent_pid};
 use crate::harness::{manager::Managed, skip, wait};
 
-/// More than agent and shim need, and soon reached by what eats memory.
+/// Enough for the agent and the shim, but quickly exhausted by a memory hog.
 const LIMIT: &str = "134217728";
 
-/// A control group with a limit of memory; what is in it in the end is moved out.
+/// A cgroup with a memory limit. Dropping it moves the remaining processes out.
 struct Cage(PathBuf);
 
 impl Cage {
-    /// None where this machine lets nobody make one (no root, or no memory controller).
+    /// Returns `None` without root or without a memory controller.
     #[expect(clippy::disallowed_methods, reason = "a control group is a folder")]
     fn new() -> Option<Self> {
         let name = format!("em-it-{}", std::process::id());
@@ -44,7 +44,7 @@ impl Cage {
 
 impl Drop for Cage {
     fn drop(&mut self) {
-        // The test's processes end just after this: it stays while one is left, and is empty then.
+        // A cgroup with processes cannot be removed, and the test's processes exit only after this.
         let inside = fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default();
         let outside = self.0.with_file_name("cgroup.procs");
         for process in inside.lines() {

@@ -1,4 +1,5 @@
-//! Control state that is damaged under a dead agent: nothing is done, nothing is deleted, nodes run on (R13, R14).
+//! An agent that finds its control state damaged changes and deletes nothing, and the nodes keep
+//! running (R13, R14).
 
 use std::{
     fs,
@@ -11,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use super::{agent_pid, apply, pid_of};
 use crate::harness::{ctl, manager::Managed, oracle::Version, wait};
 
-/// Every file below, with its content.
+/// All files under `root`, with their contents.
 fn files(root: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut found = Vec::new();
     for item in fs::read_dir(root)? {
@@ -33,7 +34,7 @@ fn damage(control: &Path) -> Result<()> {
         if path.extension().is_none_or(|extension| extension != "wal") {
             continue;
         }
-        // Inside the first record, of which the rest hangs: no torn tail.
+        // Damage the first record, so that it cannot be mistaken for a torn tail.
         let middle = content.get_mut(16).context("a log with records")?;
         *middle ^= 0xff;
         fs::write(&path, content)?;
@@ -76,7 +77,7 @@ fn damaged_control_state_ends_the_agent_with_8_and_touches_nothing() -> Result<(
     assert_eq!(files(&control)?, before, "not a byte is changed");
     kill(node, None).context("the node runs on")?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "still", "here"])?;
-    // Put back, it goes on as if nothing had been.
+    // Once the files are restored, the agent starts normally.
     for (path, content) in whole {
         #[expect(clippy::disallowed_methods, reason = "the operator brings a backup back")]
         fs::write(path, content)?;

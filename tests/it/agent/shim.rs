@@ -1,4 +1,4 @@
-//! Shims that are killed, alone and with their node, and a node that does not stop when asked.
+//! Shims that are killed with or without their node, and a node that ignores SIGTERM.
 
 use std::{fs, path::PathBuf};
 
@@ -20,7 +20,7 @@ fn parent_of(pid: Pid) -> Result<Pid> {
     Ok(Pid::from_raw(parent.parse()?))
 }
 
-/// The processes that run on this data dir, whatever the agent says.
+/// The processes that use this node's data directory, according to /proc.
 fn running_on(managed: &Managed, node: &str) -> Result<Vec<Pid>> {
     let dir: PathBuf = managed.root().join("data").join(node);
     let mut found = Vec::new();
@@ -54,7 +54,7 @@ fn a_killed_shim_is_replaced_under_its_running_node() -> Result<()> {
     assert_eq!(pid_of(&member)?, node, "the node was not touched");
     assert_eq!(member["restarts"], 0);
     assert_eq!(running_on(&managed, "n1")?, [node]);
-    // The new shim does a shim's work: it notices the node's end, and stops it.
+    // The new shim notices the node's exit, and can stop the node.
     kill(node, Signal::SIGKILL)?;
     let back = healthy_when(&managed, 0, |member| pid_of(member).is_ok_and(|pid| pid != node))?;
     assert_eq!(back["restarts"], 1);
@@ -70,7 +70,7 @@ fn a_node_killed_with_its_shim_comes_back_once() -> Result<()> {
     apply(&managed)?;
     let node = pid_of(&managed.status()?["members"][0])?;
     let shim = parent_of(node)?;
-    // The shim is frozen first: it shall not see the end.
+    // Freeze the shim first, so that it does not see the exit.
     kill(shim, Signal::SIGSTOP)?;
     kill(node, Signal::SIGKILL)?;
     kill(shim, Signal::SIGKILL)?;
@@ -81,10 +81,10 @@ fn a_node_killed_with_its_shim_comes_back_once() -> Result<()> {
     Ok(())
 }
 
-/// The agent may see the shim's end while the node is still dying: it must not wait for it for ever.
+/// The agent may see the shim exit while the node is still exiting. It must not wait forever.
 #[test]
 fn a_node_killed_just_after_its_shim_comes_back_each_time() -> Result<()> {
-    // Pauses that do not grow into a crash loop's.
+    // Keep the backoff from growing.
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"50ms\"\nbackoff-max = \"50ms\"\n")?;
     apply(&managed)?;
     let mut member = managed.status()?["members"][0].clone();
@@ -103,7 +103,7 @@ fn a_node_that_ignores_sigterm_is_killed_after_the_stop_timeout() -> Result<()> 
     let managed = Managed::new(1, "[supervise]\nstop-timeout = \"1s\"\n")?;
     apply(&managed)?;
     let node = pid_of(&managed.status()?["members"][0])?;
-    // A stopped process does not even see the signal.
+    // A stopped process does not handle SIGTERM.
     kill(node, Signal::SIGSTOP)?;
     let said = managed.run(&["stop", "n1"])?;
     assert_eq!(said.code, 0, "{said:?}");

@@ -1,6 +1,8 @@
-//! Random calls about users and of users, and how their answers are compared. Left out is what a later 3.5 checks and the
-//! real ones here do not: nested transactions, leases within transactions, compactions, permissions of no key. And ranges
-//! that end before they begin: what etcd says to them depends on the shape of its tree.
+//! Random auth and key calls, and the normalization of their responses.
+//!
+//! Cases that only later 3.5 releases check are omitted: nested transactions, leases in
+//! transactions, compactions and permissions without a key. Inverted ranges are omitted too,
+//! because etcd's response depends on the shape of its tree.
 
 use proptest::{prelude::*, sample::select};
 use tonic::{Response, Status};
@@ -22,7 +24,7 @@ use crate::harness::oracle::Kind;
 
 type Name = &'static str;
 
-/// A call in somebody's name; `""` is nobody.
+/// A call made as user `who`. An empty name means no user.
 #[derive(Debug, Clone)]
 pub(super) struct Step {
     pub(super) who: Name,
@@ -95,7 +97,7 @@ fn end() -> impl Strategy<Value = Name> {
     prop_oneof![3 => Just(""), 1 => Just("\0"), 4 => key()]
 }
 
-/// A range that holds a key.
+/// A non-empty range.
 fn granted() -> impl Strategy<Value = (Name, Name)> {
     (key(), end()).prop_filter("some key", |(key, end)| matches!(*end, "" | "\0") || key < end)
 }
@@ -148,7 +150,8 @@ fn about_keys() -> impl Strategy<Value = Call> {
     ]
 }
 
-/// Any call of anybody. A 3.4 has no AuthStatus, and takes a permission of nothing ill.
+/// Any call by any user. For 3.4 it omits AuthStatus, which 3.4 lacks, and an empty permission,
+/// which it mishandles.
 pub(super) fn step(real: Kind) -> impl Strategy<Value = Step> {
     let who = select(vec!["", "root", "root", "root", "ann", "ann", "bob"]);
     let call = prop_oneof![2 => about_users(), 3 => about_roles(), 5 => about_keys()];
@@ -161,7 +164,7 @@ pub(super) fn step(real: Kind) -> impl Strategy<Value = Step> {
     })
 }
 
-/// Runs a step; the answer without what may differ.
+/// Runs a step, and returns the response without the fields that may differ.
 pub(super) async fn run(session: &mut Session, step: &Step) -> String {
     match &step.call {
         Call::Login(..)
@@ -326,7 +329,7 @@ async fn run_about_keys(session: &mut Session, step: &Step) -> String {
                 Err(status) => refused(&status),
             }
         }
-        // One that is not there: only whether it may be asked matters.
+        // The member does not exist. Only the permission check matters.
         _ => ask!(session, who, cluster.member_remove(MemberRemoveRequest { id: 77 })),
     }
 }

@@ -1,4 +1,5 @@
-//! Checks that older releases of etcd lack (docs/compatibility.md): while auth is on, only the member list needs no user.
+//! Permission checks that older etcd releases lack (docs/compatibility.md). With auth enabled, only
+//! the member list needs no user.
 
 use anyhow::Result;
 use tonic::Code;
@@ -12,7 +13,7 @@ use wire::etcdserverpb::{
 use super::{CHEAP, session::Session};
 use crate::harness::{cluster::Cluster, http, oracle::Kind};
 
-/// `root`, and `ann` who has `k`; auth on and both logged in.
+/// Creates `root`, and `ann` with access to `k`. Then enables auth and logs both in.
 pub(crate) async fn prepare(session: &mut Session) -> Result<()> {
     for (name, role) in [("root", "root"), ("ann", "r")] {
         let name = name.to_owned();
@@ -35,7 +36,7 @@ pub(crate) async fn prepare(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Code and text of a refusal; none if it passed.
+/// The error code and message of a call, or `None` if it succeeded.
 macro_rules! refusal {
     ($session:ident, $who:expr, $stub:ident.$call:ident($request:expr)) => {{
         let request = $session.call($who, $request);
@@ -185,7 +186,7 @@ async fn the_most_verbose_log_has_no_password_hash_or_token() -> Result<()> {
         node.stop()?;
         let log = std::fs::read_to_string(node.root().join("m0.log"))?;
         assert!(log.contains("authentication failed: invalid password"), "{log}");
-        // A hash of bcrypt, also in base64.
+        // The bcrypt prefix, plain and in base64.
         let secrets = [password, "the key that signs", "$2a$", "JDJhJ"];
         for secret in token.split('.').filter(|part| part.len() > 8).chain(secrets) {
             assert!(!log.contains(secret), "{secret} is in {log}");

@@ -1,4 +1,5 @@
-//! Every auth, user and role command of the real etcdctl 3.4 and 3.5, against ours and a real 3.5.
+//! Runs every auth, user and role command of etcdctl 3.4 and 3.5 against etcd-node and stock etcd
+//! 3.5.
 
 use anyhow::Result;
 
@@ -12,7 +13,7 @@ use crate::{
     },
 };
 
-/// Commands, and what stands on their standard input.
+/// Commands and their standard input.
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["auth", "enable"], ""),
     (&["user", "add", "root", "--interactive=false"], "rootpw\n"),

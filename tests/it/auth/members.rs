@@ -1,4 +1,4 @@
-//! Users and tokens across members: ours beside Go's, followers that were sent a snapshot, leaders that go.
+//! Users and tokens across members: in mixed clusters, after snapshots and after leader changes.
 
 use std::io::Write;
 
@@ -17,7 +17,7 @@ fn put(key: &str) -> PutRequest {
     PutRequest { key: key.as_bytes().to_vec().into(), value: "v".into(), ..Default::default() }
 }
 
-/// A member's answer to a user it has to know: may it write `k`, and not `z`?
+/// Checks that a member knows the user, who may write `k` but not `z`.
 async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
     let session = wait::until(READY, "the user is let in", || Session::of(node, user, password));
     let mut session = session.await.with_context(|| format!("{:?} {}", node.kind, node.name))?;
@@ -35,7 +35,7 @@ async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
     Ok(session)
 }
 
-/// A token that one member gave is known to all, Go's and ours.
+/// Checks that every member accepts every other member's tokens.
 async fn tokens_are_everywhere(cluster: &Cluster) -> Result<()> {
     for giver in &cluster.nodes {
         let mut session = knows(giver, "ann", "ann").await?;
@@ -54,7 +54,7 @@ async fn tokens_are_everywhere(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Signed by one kind, verified by the other.
+/// Each implementation verifies the other's tokens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jwt_tokens_are_the_same_beside_3_5() -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -83,7 +83,7 @@ async fn mixed(kinds: &[Kind]) -> Result<()> {
     .await?;
     cluster.nodes[leader].start()?;
     knows(&cluster.nodes[leader], "ann", "ann").await?;
-    // An empty password lets nobody in anywhere, whoever hashed.
+    // An empty password is rejected on every member, whichever one hashed the real password.
     for node in &cluster.nodes {
         let refused = Session::of(node, "ann", "").await.err().context("let in")?;
         ensure!(refused.to_string().contains("authentication failed"), "{refused}");
@@ -101,7 +101,8 @@ async fn users_and_tokens_are_the_same_beside_3_4() -> Result<()> {
     mixed(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 
-/// The third member misses the users, and the second sends them in a snapshot. The first is a real one, which enables auth meanwhile.
+/// The third member misses the creation of the users, and gets them in a snapshot from the second.
+/// The first is a stock member, which can enable auth while a member is down.
 async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> {
     let mut cluster = Cluster::prepare(&kinds, &[CHEAP, "--snapshot-count=200"])?;
     for node in cluster.nodes.iter_mut().filter(|node| node.kind == Kind::Ours) {
@@ -154,7 +155,7 @@ async fn our_snapshot_carries_users_to_3_5() -> Result<()> {
     snapshot_carries_users([Kind::Real35, Kind::Ours, Kind::Real35], 1500).await
 }
 
-/// Go keeps 5000 entries for those who come late.
+/// Stock etcd keeps 5000 entries for slow followers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_of_3_5_carries_users_to_ours() -> Result<()> {
     snapshot_carries_users([Kind::Real35, Kind::Real35, Kind::Ours], 6000).await

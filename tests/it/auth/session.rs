@@ -1,4 +1,4 @@
-//! A client of one member that calls in several users' names.
+//! A client of one member that can call as several users.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use wire::etcdserverpb::{
 
 use crate::harness::{api::Api, cluster::Node};
 
-/// The stubs, and the token that each user got last.
+/// The gRPC stubs, and each user's latest token.
 pub(crate) struct Session {
     pub(crate) api: Api,
     tokens: BTreeMap<String, String>,
-    /// Whether auth is on, as far as this client has seen: while it is off no token is sent, because 3.4 refuses
-    /// any then (docs/compatibility.md).
+    /// Whether this client has seen auth enabled. Otherwise it sends no token, because 3.4 rejects
+    /// tokens while auth is disabled (docs/compatibility.md).
     pub(crate) enabled: bool,
 }
 
@@ -25,7 +25,7 @@ impl Session {
         Ok(Self { api: node.api()?, tokens: BTreeMap::new(), enabled: false })
     }
 
-    /// With auth known to be on, and a user logged in.
+    /// Opens a session on a cluster with auth enabled, and logs a user in.
     pub(crate) async fn of(node: &Node, user: &str, password: &str) -> Result<Self> {
         let mut session = Self::open(node)?;
         session.login(user, password).await?;
@@ -40,12 +40,12 @@ impl Session {
         Ok(token)
     }
 
-    /// Uses a token that came from elsewhere.
+    /// Uses a token from another session.
     pub(crate) fn set_token(&mut self, user: &str, token: &str) {
         self.tokens.insert(user.to_owned(), token.to_owned());
     }
 
-    /// The message as a call of that user's; of nobody's without a token.
+    /// Wraps a message in a request with the token of `who`, if there is one.
     pub(crate) fn call<T>(&self, who: &str, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = self.tokens.get(who).filter(|_| self.enabled) {

@@ -1,4 +1,4 @@
-//! Encrypted backups, and the ways in which a key could get lost.
+//! Encrypted backups, and the safeguards against losing a key.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -8,7 +8,7 @@ use disk::RealDisk;
 use super::{SOON, list, put};
 use crate::harness::{manager::Managed, wait};
 
-/// Makes a key in the folder of the spec, and returns its public key.
+/// Generates a key in the spec's directory, and returns its public key.
 pub(super) fn keygen(managed: &Managed, name: &str) -> Result<String> {
     let said = managed.run(&["backup", "keygen", name])?;
     ensure!(said.code == 0 && said.err.contains("outside the cluster's hosts"), "{said:?}");

@@ -1,4 +1,4 @@
-//! Backups of more than the agent may keep in memory, and of a node that is taken away meanwhile.
+//! Backups that exceed the agent's memory limit, and backups of a node that is being replaced.
 
 use std::{process::Command, thread};
 
@@ -12,7 +12,7 @@ use crate::harness::{api::Api, manager::Managed, wait};
 
 const VALUE: usize = 500_000;
 
-/// So many values that do not compress, each to a key of its own.
+/// Writes `count` incompressible values, each to its own key.
 async fn fill(managed: &Managed, count: u32) -> Result<()> {
     let (mut random, mut api) = (SmallRng::seed_from_u64(19), Api::lazy(&managed.urls()[0])?);
     for number in 0..count {
@@ -24,7 +24,7 @@ async fn fill(managed: &Managed, count: u32) -> Result<()> {
     Ok(())
 }
 
-/// What the agent has of private memory, in bytes.
+/// The size of a process's data segment (`VmData`), in bytes.
 fn data_of(pid: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmData:")).context("VmData")?;
@@ -34,7 +34,7 @@ fn data_of(pid: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn a_snapshot_larger_than_the_agents_memory_is_taken() -> Result<()> {
-    // A member that verifies it would be held to the same limit, as all that the agent starts.
+    // Disable verification, because its test member would inherit the agent's limit.
     let managed = Managed::new(1, "[backup]\nto = \"backups\"\nverify = false\ndeltas = false\n")?;
     managed.ended(&["apply"], 0)?;
     fill(&managed, 200).await?;

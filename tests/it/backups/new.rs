@@ -1,4 +1,4 @@
-//! New clusters that begin with what was saved somewhere else.
+//! Creating new clusters from backups, snapshots and data directories.
 
 use std::net::TcpListener;
 
@@ -21,7 +21,7 @@ fn kept(managed: &Managed) -> Result<usize> {
     Ok(found.matches("kept").count())
 }
 
-/// What a cron job has saved before there was a manager.
+/// Such directories come from cron jobs that predate the manager.
 #[tokio::test]
 async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
     for version in [Version::V34, Version::V35] {
@@ -30,7 +30,8 @@ async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
         for number in 0..20 {
             old.nodes[0].api()?.put(&format!("k{number}"), "kept").await?;
         }
-        // Killed, it has the last of them only in its log, of which 3.4 does not save enough.
+        // After a kill, the last keys are only in the WAL, which 3.4's `etcdctl backup` does not
+        // copy completely.
         if version == Version::V34 {
             old.nodes[0].stop()?;
         } else {
@@ -76,7 +77,8 @@ async fn the_dir_of_a_member_that_was_killed_is_taken_with_its_log() -> Result<(
     Ok(())
 }
 
-/// A cluster of one with a backup of 20 keys, and a new one whose restore of it has failed for want of a port.
+/// Returns a one-node cluster with a backup of 20 keys, and a new cluster whose restore failed
+/// because a port was in use.
 fn failed_restore() -> Result<(Managed, Managed)> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
     old.ended(&["apply"], 0)?;
@@ -92,7 +94,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
     Ok((old, new))
 }
 
-/// Clients that saw it empty would act on that, and what they wrote would be lost.
+/// Otherwise clients would act on an empty key space, and their writes would be lost.
 #[tokio::test]
 async fn a_new_cluster_serves_nobody_until_the_same_command_has_restored_it() -> Result<()> {
     let (_old, new) = failed_restore()?;
@@ -138,7 +140,7 @@ fn a_restore_is_given_up_for_an_empty_cluster_by_destroy() -> Result<()> {
     Ok(())
 }
 
-/// After a crash a node may be started on its restored data with the environment that it had before.
+/// After a crash, a node may start on its restored data with its previous environment.
 #[test]
 fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()> {
     let managed = Managed::new(1, "[defaults.environment]\nEM_AWAITS_RESTORE = \"c0ffee\"\n")?;
@@ -150,7 +152,7 @@ fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()>
     Ok(())
 }
 
-/// Who has lost the command does not know whether the agents came to its end.
+/// An operator whose command was disconnected cannot know whether the agents finished it.
 #[test]
 fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;

@@ -1,4 +1,4 @@
-//! Backups in an S3 server: they get there, whatever is in the way meanwhile, and bring a cluster back from nothing.
+//! Backups in a mock S3 server: uploads despite faults, and restores into a new cluster.
 
 use std::fs;
 
@@ -26,7 +26,7 @@ fn table(s3: &S3, to: &str) -> String {
     )
 }
 
-/// Waits until a store alone leads to a revision, from a backup that is verified.
+/// Waits until the store alone can restore `revision` from a verified backup.
 pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
     wait::until_blocking(2 * SOON, "the store has it", || {
         let said = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
@@ -132,7 +132,7 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
     status_has(&managed, "/backup/uploads/0/failure", "null")
 }
 
-/// Writes revisions 2 to 10, with more than one part of an upload holds.
+/// Writes revisions 2 to 10, with enough data for a multipart upload.
 #[tokio::main(flavor = "current_thread")]
 pub(super) async fn put_two_parts(managed: &Managed) -> Result<()> {
     let (mut api, mut random) =
@@ -185,7 +185,7 @@ fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
     Ok(())
 }
 
-/// In a namespace without a route: whatever a client makes of its settings, it reaches no cloud and no metadata service.
+/// Runs in a namespace without a route, so that no client can reach a cloud or a metadata service.
 #[test]
 fn a_service_account_of_google_and_the_role_of_a_machine_upload_over_https() -> Result<()> {
     skip::unless_root()?;

@@ -21,7 +21,7 @@ use crate::harness::{
 const NO_BODY: &str = "Accept: */*\r\n\r\n";
 const LEFT_TO_LIFECYCLE: &str = "pruning is left to the bucket's lifecycle rules";
 
-/// A cluster, not started yet, that keeps only its latest backups in a store.
+/// An unstarted cluster that keeps only its latest backups in a store.
 fn cluster(url: &str, credentials: &str) -> Result<Managed> {
     let table = format!(
         "[backup]\nto = '{url}'\ncredentials-file = 'store.env'\ndelta-every = '1s'\nkeep-last = 1\nmax-age = '1s'\n"
@@ -64,7 +64,7 @@ fn an_s3_bucket_with_object_lock_takes_backups_and_gives_them_back() -> Result<(
 fn soak_the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<()> {
     let manual = include_str!("../../../docs/object-stores.md");
     let policy = manual.split("```json").nth(1).and_then(|it| it.split("```").next());
-    // The two changes that the manual names for SeaweedFS.
+    // Apply the two changes that the manual lists for SeaweedFS.
     let principal = r#"{"AWS": "arn:aws:iam::123456789012:user/etcd-backup"}"#;
     let policy = policy
         .context("a policy")?

@@ -1,4 +1,4 @@
-//! Restores from snapshots as operators keep them: packed, or copied out of a data directory.
+//! Restores from compressed snapshots, and from database files copied out of a data directory.
 
 use std::fs;
 

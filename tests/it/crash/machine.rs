@@ -1,6 +1,6 @@
-//! Power cuts of a whole machine under the manager: agent, shim and node end at once, at any step of
-//! an apply, and lose what they did not sync. What was acknowledged is there again; nothing ever
-//! begins anew (R2, R13).
+//! Simulates power loss of a managed machine at any step of an `apply`. The agent, shim and node
+//! die together and lose their unsynced writes. Everything acknowledged must survive, and the
+//! cluster must never bootstrap again (R2, R13).
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::harness::{
 };
 
 const ROUNDS: usize = 8;
-/// Each process of the manager is killed before this step at the latest, if it gets so far.
+/// The latest disk operation at which a process of the manager is killed.
 const STEPS: u64 = 70;
 
 /// One machine with one node.
@@ -28,12 +28,12 @@ struct Machine {
     disk: LossyDisk,
 }
 
-/// What the manager acknowledged last.
+/// The last acknowledged state.
 #[derive(Debug, Default)]
 struct Acknowledged {
     spec_revision: u64,
     uuid: Value,
-    /// Keys written.
+    /// Number of keys written.
     keys: usize,
 }
 
@@ -45,7 +45,7 @@ impl Machine {
         Ok(Self { managed, disk })
     }
 
-    /// Another spec, which calls for a restart.
+    /// Changes the spec in a way that requires a restart.
     fn edit(&self, number: usize) -> Result<()> {
         let mut spec =
             "[supervise]\nbackoff-min = \"100ms\"\n\n[defaults.environment]\n".to_owned();
@@ -60,7 +60,7 @@ impl Machine {
         wait::until_blocking(Duration::from_secs(20), "all its processes ended", || {
             let left = self.managed.processes()?;
             for (pid, _) in &left {
-                // Gone meanwhile is as good.
+                // The process may have exited already.
                 kill(Pid::from_raw(*pid), Signal::SIGKILL).ok();
             }
             ensure!(left.is_empty(), "{left:?}");
@@ -75,7 +75,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Everything that was acknowledged is still there.
+    /// Checks that everything acknowledged still exists.
     fn check(&self, known: &Acknowledged) -> Result<()> {
         let status = self.managed.status()?;
         let revision = status["spec_revision"].as_u64().context("spec_revision")?;
@@ -91,7 +91,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Applies and writes; both are acknowledged.
+    /// Applies the spec and writes a key, and records both as acknowledged.
     fn acknowledge(&self, known: &mut Acknowledged) -> Result<()> {
         self.succeeds(&["apply", "cluster.toml"])?;
         let status = self.managed.status()?;
@@ -117,7 +117,7 @@ fn a_machine_that_lost_power_at_any_step_has_all_that_was_acknowledged() -> Resu
         let context = || format!("seed {seed}, round {round}, step {step}");
         machine.edit(round)?;
         let nth = (lossy::KILL_AT.to_owned(), step.to_string());
-        // It succeeds only where nobody came so far.
+        // This succeeds only if no process reaches that step.
         machine.managed.run_in(&["apply", "cluster.toml", "--timeout", "20s"], &[nth])?;
         lost += machine.cut_power(random.random()).with_context(context)?;
         if known.spec_revision > 0 {

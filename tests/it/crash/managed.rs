@@ -1,4 +1,4 @@
-//! The same under the manager: it restarts what was killed, and its own agent is killed too.
+//! Kills nodes and the agent of a managed cluster during writes. The manager restarts the nodes.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Power cuts under writers: nodes are killed and their disks lose what was not synced, all of it or a
-//! random part. SIGKILL alone cannot show a missing sync: the page cache outlives the process.
+//! Simulates power loss during writes: nodes are killed, and their disks lose all or a random part
+//! of the unsynced data. SIGKILL alone cannot reveal a missing sync, because the page cache
+//! outlives the process.
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ use crate::harness::{
 };
 
 const ROUNDS: usize = 20;
-/// Snapshots every fifty entries, and none kept for a follower that is further behind than
-/// ten; as few log segments as may be, so that they are recycled.
+/// Snapshots every fifty entries and keeps only ten for slow followers. Keeps as few WAL segments
+/// as possible, so that they are recycled.
 pub(super) const FLAGS: [&str; 6] = [
     "--snapshot-count=50",
     "--experimental-snapshot-catchup-entries=10",
@@ -31,23 +32,23 @@ pub(super) const FLAGS: [&str; 6] = [
     "--heartbeat-interval=50",
     "--election-timeout=500",
 ];
-/// A log segment is full after some sixty of these.
+/// About sixty values of this size fill a WAL segment.
 pub(super) const BULK_BYTES: usize = 1024 * 1024;
-/// One of them after so many writes of the writers.
+/// Number of ordinary writes per large value.
 const BULK_AFTER: u64 = 30;
 
-/// Whose power goes in a round.
+/// The members that lose power in a round.
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     One(usize),
     Leader,
     All,
-    /// Stays away until it needs a snapshot, and loses power again on its way back.
+    /// Stays down until it needs a snapshot, and loses power again while catching up.
     Behind(usize),
 }
 
 impl Victim {
-    /// Each kind once, then any.
+    /// Each kind once, then at random.
     fn choose(round: usize, random: &mut StdRng) -> Self {
         match if round < 4 { round } else { random.random_range(0..4) } {
             0 => Self::One(random.random_range(0..3)),
@@ -66,7 +67,7 @@ async fn no_acknowledged_write_is_lost_when_the_power_goes() -> Result<()> {
     let bulk = tokio::spawn(fill(urls.clone(), writers.progress()));
     let mut lost = Loss::default();
     for round in 0..ROUNDS {
-        // Cuts may also find everything synced.
+        // Continue until some data was lost, because a cut may find everything synced.
         if round >= soak::rounds(6, ROUNDS) && lost.sectors > 0 {
             break;
         }
@@ -88,7 +89,7 @@ async fn no_acknowledged_write_is_lost_when_the_power_goes() -> Result<()> {
     same_hash_everywhere(&cluster).await
 }
 
-/// Three members, each on a disk of its own that loses what is not synced.
+/// Starts three members, each on its own lossy disk.
 async fn start(flags: &[&str]) -> Result<(Cluster, Vec<String>)> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], flags)?;
     for node in &mut cluster.nodes {
@@ -131,7 +132,7 @@ async fn cut_and_restart(
     Ok(lost)
 }
 
-/// Fills log segments beside the writers, by one key, and compacts what it leaves behind.
+/// Fills WAL segments by overwriting one key with large values, and compacts the history.
 async fn fill(urls: Vec<String>, writers: Progress) -> Result<u64> {
     let value = "x".repeat(BULK_BYTES);
     let mut puts = 0;
@@ -141,7 +142,7 @@ async fn fill(urls: Vec<String>, writers: Progress) -> Result<u64> {
             let Ok(revision) = api.put("bulk", &value).await else { continue };
             puts += 1;
             if puts % 8 == 0 {
-                // Refused or lost: then the next one does it.
+                // If this fails, the next compaction covers it.
                 drop(api.kv.compact(CompactionRequest { revision, physical: false }).await);
             }
             writers.acknowledged_more(BULK_AFTER).await?;

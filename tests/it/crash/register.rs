@@ -1,5 +1,6 @@
-//! A register with one writer of rising numbers and many linearizable readers: no read is of a revision before one
-//! that was acknowledged when it began, none is of the future, and no reader ever goes back.
+//! A register with one writer of increasing numbers and many linearizable readers. A read must not
+//! be older than a write acknowledged before it started, must not return an unwritten value, and
+//! must not go backwards.
 
 use std::{
     sync::{
@@ -25,18 +26,19 @@ pub(crate) struct Register {
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
-    /// The greatest number that a write was begun with.
+    /// The highest number whose write has started.
     begun: AtomicU64,
-    /// The greatest revision that was acknowledged.
+    /// The highest acknowledged revision.
     acknowledged: AtomicI64,
     reads: AtomicU64,
 }
 
 impl Register {
-    /// Starts the writer and this many readers over all members, each with this pause between two calls.
+    /// Starts the writer and `readers` readers across all members. Each waits `pause` between
+    /// calls.
     ///
     /// # Errors
-    /// If a URL is none.
+    /// If a URL is invalid.
     pub(crate) fn start(urls: &[String], readers: usize, pause: Duration) -> Result<Self> {
         let shared = Arc::new(Shared::default());
         let apis = || -> Result<Vec<Api>> {
@@ -49,10 +51,10 @@ impl Register {
         Ok(Self { shared, tasks })
     }
 
-    /// Ends them.
+    /// Stops the clients and checks their results.
     ///
     /// # Errors
-    /// The read that was not linearizable; or if there was none at all.
+    /// If a read was not linearizable, or no read succeeded.
     pub(crate) async fn check(self) -> Result<()> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -70,7 +72,7 @@ async fn write(mut apis: Vec<Api>, shared: Arc<Shared>, pause: Duration) -> Resu
         }
         shared.begun.store(number, Ordering::SeqCst);
         let member = usize::try_from(number)? % apis.len();
-        // One without an answer may take effect later, and then with a later revision.
+        // A write without a response may take effect later, at a later revision.
         if let Ok(revision) = apis[member].put(KEY, &number.to_string()).await {
             shared.acknowledged.fetch_max(revision, Ordering::SeqCst);
         }

@@ -1,5 +1,5 @@
-//! Power cuts at chosen steps: a lonely member is killed before its n-th change or sync of its disk,
-//! while it starts, and while its log segments fill, are cut, recycled and purged.
+//! Simulates power loss at chosen steps. A single member is killed before its n-th disk write or
+//! sync, during startup and while WAL segments are filled, cut, recycled and purged.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,15 +19,15 @@ use crate::harness::{
     soak, wait,
 };
 
-/// Members that are killed while they start, and how many steps a start has.
+/// Number of startup rounds, and the number of disk steps in a first and a later start.
 const STARTS: usize = 12;
 const FIRST_STEPS: u64 = 60;
 const LATER_STEPS: u64 = 20;
-/// Lives under writes, and how many steps they have; a segment takes some three hundred.
+/// Number of runs under load, and the maximum steps of each. One segment takes about 300 steps.
 const LIVES: usize = 6;
 const LIFE_STEPS: u64 = 700;
 
-/// A lonely member, killed at any step of its first start, or of a later one.
+/// Kills a single member at a random step of its first start, and of later starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_starts_after_a_power_cut_at_any_step_of_a_start() -> Result<()> {
     let (seed, mut random) = soak::random();
@@ -62,7 +62,7 @@ async fn a_member_starts_after_a_power_cut_at_any_step_of_a_start() -> Result<()
     Ok(())
 }
 
-/// The test of the tests: a member that does not sync is found out.
+/// Tests the harness itself: it must detect a member that does not sync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
     for seed in 0..20 {
@@ -88,10 +88,10 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
     anyhow::bail!("twenty power cuts took nothing from a member that does not sync")
 }
 
-/// How many of twenty keys there are; none if the member refuses to start.
+/// Counts the surviving keys out of twenty. Returns zero if the member refuses to start.
 async fn kept(node: &Node) -> Result<usize> {
     let log = node.process.as_ref().map(Process::log).unwrap_or_default();
-    // redb panics where it finds its own file in disorder.
+    // redb panics if its file is inconsistent.
     if log.contains("failed to start the member") || log.contains("panicked") {
         return Ok(0);
     }
@@ -103,10 +103,10 @@ async fn kept(node: &Node) -> Result<usize> {
     Ok(kept)
 }
 
-/// One key's newest acknowledged write: number and revision.
+/// The number and revision of each key's newest acknowledged write.
 type Newest = BTreeMap<String, (u64, i64)>;
 
-/// A lonely member under large writes, killed at any step.
+/// Kills a single member at a random step during large writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_by_a_power_cut_at_any_step() -> Result<()> {
     let (seed, mut random) = soak::random();
@@ -144,14 +144,14 @@ async fn write_until_it_dies(node: &mut Node, newest: &mut Newest, number: &mut 
         };
         newest.insert(key, (*number, revision));
         if number.is_multiple_of(16) {
-            // Refused or lost: then the next one does it.
+            // If this fails, the next compaction covers it.
             drop(api.kv.compact(CompactionRequest { revision, physical: false }).await);
         }
     }
     node.await_death()
 }
 
-/// Each key has its newest acknowledged write, or one behind it that nobody was told of.
+/// Checks that each key has its newest acknowledged write, or a later unacknowledged one.
 async fn check(api: &mut Api, newest: &Newest) -> Result<()> {
     for (key, (number, revision)) in newest {
         let found = api.get(key).await?.kvs;

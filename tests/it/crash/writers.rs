@@ -1,4 +1,4 @@
-//! Clients that write all the time and remember what was acknowledged.
+//! Clients that write continuously and record their acknowledged writes.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use crate::harness::{
     wait,
 };
 
-/// Between two writes of one client: the members restart beside them on few cores.
+/// Pause between a client's writes, which leaves CPU time for restarting members.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Key -> (value, revision) of acknowledged writes.
@@ -44,7 +44,7 @@ struct Shared {
     pace: Mutex<Pace>,
 }
 
-/// When the last write was acknowledged, and the longest pause between two since somebody asked.
+/// The time of the last acknowledged write, and the longest gap since the last query.
 #[derive(Debug, Default)]
 struct Pace {
     last: Option<Instant>,
@@ -78,14 +78,14 @@ impl Progress {
         .await
     }
 
-    /// The longest time between two acknowledged writes, up to now, since this was asked last.
+    /// The longest gap between acknowledged writes since the last call, including the current gap.
     pub(crate) fn longest_gap(&self) -> Duration {
         let mut pace = self.0.pace.lock();
         let open = pace.last.map_or(Duration::ZERO, |last| last.elapsed());
         std::mem::take(&mut pace.longest).max(open)
     }
 
-    /// Whether the writers were told to end.
+    /// Whether the writers were stopped.
     pub(crate) fn is_over(&self) -> bool {
         self.0.stop.load(Ordering::Relaxed)
     }
@@ -97,7 +97,7 @@ impl Writers {
         Self::with_pause(urls, count, PAUSE)
     }
 
-    /// The same at another pace.
+    /// Like [`Writers::start`], with a custom pause between writes.
     pub(crate) fn with_pause(urls: &[String], count: usize, pause: Duration) -> Result<Self> {
         let shared = Arc::new(Shared::default());
         let mut tasks = Vec::new();
@@ -116,12 +116,13 @@ impl Writers {
         self.progress().acknowledged_more(more).await
     }
 
-    /// The pace of the writers, for others.
+    /// A handle for observing the writers' progress.
     pub(crate) fn progress(&self) -> Progress {
         Progress(Arc::clone(&self.shared))
     }
 
-    /// Every member's linearizable view is at or past what was acknowledged, and some acknowledged keys are there.
+    /// Checks that every member has reached the acknowledged revision, and that a sample of
+    /// acknowledged keys exists.
     pub(crate) async fn check_so_far(&self) -> Result<()> {
         let (floor, sample) = {
             let acknowledged = self.shared.acknowledged.lock();
@@ -151,7 +152,7 @@ impl Writers {
         all_there(&self.urls[..1], &sample).await
     }
 
-    /// Ends the writers; returns all that was acknowledged.
+    /// Stops the writers and returns all acknowledged writes.
     pub(crate) async fn stop(self) -> Result<Acknowledged> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -187,14 +188,15 @@ async fn write(
                 shared.pace.lock().beat();
                 tokio::time::sleep(pause).await;
             }
-            // Refused, or lost with its answer: it may or may not be there. Nothing is claimed.
+            // The write may or may not have been applied, so do not record it.
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
     Ok(())
 }
 
-/// Every acknowledged write is there, with its value and its revision, by one linearizable read through each member.
+/// Checks the value and revision of every acknowledged write, with one linearizable read per
+/// member.
 pub(crate) async fn all_there(urls: &[String], acknowledged: &Acknowledged) -> Result<()> {
     let (Some((first, _)), Some((last, _))) =
         (acknowledged.first_key_value(), acknowledged.last_key_value())

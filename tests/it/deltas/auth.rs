@@ -92,7 +92,7 @@ fn changes_are_captured_on_3_6_and_3_7() -> Result<()> {
     changes_are_captured(Kind::Real37)
 }
 
-/// Runs the manager with a terminal as its standard input, at which `typed` was typed.
+/// Runs the manager with a terminal as its standard input, and types `typed`.
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn at_terminal(managed: &Managed, arguments: &[&str], typed: &str) -> Result<Said> {
     let terminal = nix::pty::openpty(None, None)?;

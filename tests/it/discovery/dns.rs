@@ -1,4 +1,4 @@
-//! `--discovery-srv`, with a name server of the test's own in a network namespace.
+//! `--discovery-srv`, with a mock name server in a network namespace.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use crate::harness::{
 
 const DOMAIN: &str = "cluster.test";
 
-/// Peer ports by service; the host of the n-th is `mN.cluster.test`, and each is 127.0.0.1.
+/// Peer ports by service. Member N's host is `mN.cluster.test`, which resolves to 127.0.0.1.
 type Services = BTreeMap<&'static str, Vec<u16>>;
 
 fn answers(asked: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
@@ -56,7 +56,7 @@ fn answers(asked: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
     }
 }
 
-/// Answers until the socket's namespace is gone with the test's process.
+/// Serves DNS until the test process exits.
 fn serve(socket: &UdpSocket, services: &Services) {
     let mut bytes = [0; 1500];
     while let Ok((count, from)) = socket.recv_from(&mut bytes) {
@@ -75,7 +75,7 @@ fn serve(socket: &UdpSocket, services: &Services) {
     }
 }
 
-/// From here on this thread, and what it starts, asks the test's name server.
+/// Points this thread and its child processes at the mock name server.
 #[expect(clippy::disallowed_methods, reason = "the test writes its own resolv.conf")]
 fn ask_only_ours(folder: &Path) -> Result<()> {
     let file = folder.join("resolv.conf");
@@ -87,7 +87,7 @@ fn ask_only_ours(folder: &Path) -> Result<()> {
     mount(Some(&file), &place, none, MsFlags::MS_BIND, none).context("bind resolv.conf")
 }
 
-/// Has a node find the others by the records of a service.
+/// Configures a node to discover its peers through the SRV records of `service`.
 fn find_by(service: &str, node: &mut Node) {
     node.drop_flag("--initial-cluster");
     node.set_flag("--discovery-srv", DOMAIN);
@@ -110,7 +110,7 @@ fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
     std::thread::spawn(move || serve(&socket, &services));
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         find_by(service, node);
-        // By name or by address: it is the same place.
+        // A peer URL may use either the host name or its address.
         if at != 0 {
             let url = format!("http://m{at}.{DOMAIN}:{}", ports[at]);
             node.set_flag("--initial-advertise-peer-urls", &url);
@@ -124,7 +124,7 @@ fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
     for (at, port) in ports.iter().enumerate() {
         ensure!(listed.contains(&format!("http://m{at}.{DOMAIN}:{port}")), "{listed}");
     }
-    // A member that no record names.
+    // A member that is not in any record.
     let strangers = Cluster::prepare(&kinds[..2], &[])?;
     for mut node in strangers.nodes {
         find_by(service, &mut node);

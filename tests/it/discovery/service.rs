@@ -11,7 +11,7 @@ use crate::harness::{
     wait,
 };
 
-/// A real etcd as discovery service, and the URL of a token for so many members.
+/// Starts a stock etcd as the discovery service. Returns it and a token URL for `size` members.
 async fn service(size: &str) -> Result<(Cluster, String)> {
     let service = Cluster::start(Kind::Real35, 1, &["--enable-v2=true"]).await?;
     let folder = format!("{}/v2/keys/discovery/t", service.nodes[0].url());
@@ -26,7 +26,7 @@ async fn service(size: &str) -> Result<(Cluster, String)> {
     Ok((service, folder))
 }
 
-/// Nodes that know the token only.
+/// Nodes that are configured only with the token URL.
 fn nodes(kinds: &[Kind], folder: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(kinds, &[])?;
     for node in &mut cluster.nodes {
@@ -73,7 +73,7 @@ async fn ours_and_real_ones_meet_by_a_token_and_a_fourth_is_too_late() -> Result
             node.kind
         );
     }
-    // With a log the token is not asked for.
+    // A member that has a WAL does not contact the service.
     let ours = &mut cluster.nodes[0];
     ours.stop()?;
     ours.set_flag("--discovery", "http://127.0.0.1:1/v2/keys/none");

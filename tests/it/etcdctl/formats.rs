@@ -1,5 +1,6 @@
-//! Each command that asks a server, in each output format. A real 3.5 and ours run one after the other at the same URLs, so that even
-//! their ids are equal. `make-mirror` has a test of its own, and `check` judges speed.
+//! Runs every etcdctl command that contacts a server, in every output format. Stock 3.5 and
+//! etcd-node run in turn at the same URLs, so that even their IDs match. `make-mirror` has its own
+//! test, and `check` is omitted because it measures speed.
 
 use anyhow::{Result, ensure};
 use wire::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest};
@@ -16,7 +17,8 @@ use crate::{
     lease::grant,
 };
 
-/// They can be repeated. `~`: it prints times, sizes or random ids. `&`: it runs until it is interrupted.
+/// A repeatable command sequence. `~` marks output with times, sizes or random IDs. `&` marks a
+/// command that runs until it is interrupted.
 const SCRIPT: &str = "\
     put key one; put key two --prev-kv --lease 7; get key; get k --prefix --keys-only; txn; &watch key --rev REVISION; \
     lease list; lease keep-alive 7 --once; ~lease timetolive 7 --keys; lease revoke 7; lease timetolive 7; ~lease grant 600; \
@@ -29,7 +31,7 @@ const SCRIPT: &str = "\
     user grant-role root root; auth enable; get key; auth status --user root:secret; get key --user root:secret; \
     auth disable --user root:secret; user revoke-role root r; role revoke-permission r key --prefix; role delete r; user delete root";
 
-/// The words of a command, with what its capitals stand for.
+/// Splits a command into arguments, and substitutes the upper-case placeholders.
 async fn arguments(command: &str, node: &Node, spare: &Port, revision: i64) -> Result<Vec<String>> {
     let mut words = Vec::new();
     for word in command.trim_start_matches(['~', '&']).split(' ') {
@@ -49,14 +51,14 @@ async fn arguments(command: &str, node: &Node, spare: &Port, revision: i64) -> R
     Ok(words)
 }
 
-/// Exit code and output.
+/// Runs a command, and returns its exit status and output.
 fn run(version: Version, node: &Node, command: &str, words: &[&str]) -> Result<(i32, String)> {
     if command.contains('&') {
         let mut running = Running::start(version, &node.url(), words)?;
         let mut out = String::new();
         wait::until_blocking(READY, command, || {
             let before = std::mem::replace(&mut out, running.out());
-            // Formats of several lines are printed line by line.
+            // Multi-line formats are printed line by line, so wait for the last one.
             let last = match words {
                 ["watch", .., "simple"] => "two\n",
                 ["watch", .., "fields"] => "\"Lease\" : 7\n",
@@ -84,7 +86,7 @@ fn run(version: Version, node: &Node, command: &str, words: &[&str]) -> Result<(
     Ok((said.code, said.out + &errors))
 }
 
-/// What does not vary: the words, in order of the alphabet. Of protobuf, only that something is printed.
+/// The stable part of an output: its words, sorted. For protobuf, only whether it is empty.
 fn outline(out: &str, format: &str) -> String {
     if format == "protobuf" {
         return format!("is empty: {}", out.is_empty());
@@ -107,7 +109,7 @@ async fn transcript(version: Version, node: &Node, spare: &Port) -> Result<Vec<S
         }
         grant(&api, 7, 600).await?;
         let revision = api.put("format", format).await?;
-        // etcdctl has no table of a stream.
+        // etcdctl has no table format for streams.
         for command in SCRIPT.split("; ").filter(|it| format != "table" || !it.contains('&')) {
             let words = arguments(command, node, spare, revision).await?;
             let words: Vec<&str> = words.iter().map(String::as_str).chain(["-w", format]).collect();

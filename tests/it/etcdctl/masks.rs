@@ -1,4 +1,5 @@
-//! Makes what may differ between two clusters equal: ids, terms, indices, ports, sizes, times, versions.
+//! Masks the values that may differ between two clusters: IDs, terms, indexes, ports, sizes, times
+//! and versions.
 
 use std::fmt::Write;
 
@@ -26,7 +27,7 @@ const FREE: [&str; 16] = [
     "storageVersion",
 ];
 
-/// What was said, with what may differ masked and lists of members in a fixed order.
+/// Masks a command's output, and sorts its member lists.
 pub(crate) fn masked(said: &Said, cluster: &Cluster) -> Said {
     let urls = |text: &str| {
         let mut text = text.to_owned();
@@ -62,7 +63,7 @@ fn mask(value: &mut Value, masked: bool) {
     match value {
         Value::Object(map) => {
             for (key, value) in map {
-                // A key-value pair's own version is no server version.
+                // A numeric `version` belongs to a key and must match.
                 let free = FREE.contains(&key.as_str()) && !(key == "version" && value.is_number());
                 mask(value, free);
             }

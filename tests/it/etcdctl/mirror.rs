@@ -1,4 +1,5 @@
-//! The real etcdctl's `make-mirror`, from ours to a real etcd and back: a prefix is copied, and kept the same.
+//! `etcdctl make-mirror` copies a prefix and keeps it in sync, from etcd-node to stock etcd and
+//! back.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ fn fill(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// Mirrors `k/` to `m/`, and changes it meanwhile.
+/// Mirrors `k/` to `m/` while changing the source.
 fn mirrored(version: Version, from: &str, to: &str) -> Result<()> {
     let target = to.trim_start_matches("http://");
     let arguments = ["make-mirror", target, "--prefix=k/", "--dest-prefix=m/"];

@@ -1,4 +1,4 @@
-//! `--cors`, `--host-whitelist` and `--enable-grpc-gateway`, beside the real one.
+//! Compares `--cors`, `--host-whitelist` and `--enable-grpc-gateway` with stock etcd.
 
 use anyhow::Result;
 
@@ -26,7 +26,7 @@ async fn narrowed_origins_and_hosts_are_kept_as_by_the_real_one() -> Result<()> 
             same(&ask(&ours)?, &ask(&real)?, Kind::Real35, &format!("{method} {path} {lines}"))?;
         }
     }
-    // gRPC does not look at the name.
+    // gRPC ignores the host whitelist.
     ours.nodes[0].api()?.put("a", "1").await?;
     Ok(())
 }

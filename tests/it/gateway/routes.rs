@@ -3,19 +3,19 @@
 use anyhow::{Context, Result};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 
-/// A path and what it takes.
+/// A path and its request type.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) path: String,
     pub(super) input: MessageDescriptor,
-    /// Its body may hold several messages.
+    /// Whether the body may hold several messages.
     pub(super) takes_many: bool,
 }
 
-/// All of them.
+/// Lists all routes.
 ///
 /// # Errors
-/// If the descriptors do not say where methods are served.
+/// If the descriptors lack HTTP annotations.
 pub(super) fn all() -> Result<Vec<Route>> {
     let pool = DescriptorPool::decode(wire::API_DESCRIPTORS)?;
     let http = pool.get_extension_by_name("google.api.http").context("the option")?;

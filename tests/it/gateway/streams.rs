@@ -1,5 +1,5 @@
-//! Watches over the JSON gateway: the lines of a stream that does not end, beside those of the real ones, and that its
-//! watchers end with its connection.
+//! Watches over the JSON gateway: the streamed lines match stock etcd's, and closing the connection
+//! cancels the watchers.
 
 use std::{
     io::{Read, Write},
@@ -17,7 +17,7 @@ use crate::harness::{
     wait,
 };
 
-/// A request whose answer goes on.
+/// A request with a streaming response.
 pub(super) struct Lines {
     stream: TcpStream,
     bytes: Vec<u8>,
@@ -47,7 +47,7 @@ impl Lines {
         Ok(Self { stream, bytes: Vec::new() })
     }
 
-    /// The next line of JSON; lengths of chunks and the head are passed over.
+    /// The next line of JSON. Skips the headers and chunk lengths.
     pub(super) fn next(&mut self) -> Result<String> {
         let mut part = [0; 4096];
         loop {
@@ -72,7 +72,7 @@ pub(super) fn post(cluster: &Cluster, path: &str, body: &str) -> Result<()> {
     Ok(())
 }
 
-/// What watchers of one stream are told of a few changes.
+/// Makes a few changes, and returns the responses that the watchers receive.
 fn told(cluster: &Cluster) -> Result<Vec<String>> {
     let mut told = Vec::new();
     let mut lines = Lines::begin(
@@ -94,7 +94,7 @@ fn told(cluster: &Cluster) -> Result<Vec<String>> {
             told.push(lines.next()?);
         }
     }
-    // History, up to where it was compacted.
+    // Watch from a past revision, before and after it is compacted.
     let mut old = Lines::begin(
         cluster,
         "/v3beta/watch",
@@ -140,7 +140,8 @@ async fn a_stream_s_deadline_ends_it_in_the_words_of_the_real_one() -> Result<()
         let answer = http::request_with("POST", &cluster.nodes[0].url(), "/v3/watch", rest)?;
         both.push((answer.code, masked(&answer.body)));
     }
-    // The real one's proxy and its server race for who ends it; which words come is chance, ours are always the server's.
+    // In stock etcd, the proxy and the server race to close the stream, so the error varies.
+    // etcd-node always returns the server's.
     let by_proxy = "\"grpc_code\":2,\"http_code\":500,";
     let by_server = "\"grpc_code\":4,\"http_code\":504,";
     assert!(both[0].1.contains(by_server), "{both:?}");

@@ -1,5 +1,6 @@
-//! Keys, watches, leases, locks and elections with auth on, beside the real ones: as a user who has the keys from `k` (`aw==`) and not
-//! `z` (`eg==`), as nobody, and with a token that was never given.
+//! Compares keys, watches, leases, locks and elections with stock etcd while auth is enabled. Each
+//! call is made by a user with access to `k` (`aw==`) but not `z` (`eg==`), without a user, and
+//! with an invalid token.
 
 use anyhow::{Result, ensure};
 
@@ -16,7 +17,7 @@ use crate::{
     },
 };
 
-/// Each with the status that the user gets.
+/// Calls, and the HTTP status that the user gets for each.
 const CALLS: &[(&str, &str, u16)] = &[
     ("kv/put", r#"{"key":"aw=="}"#, 200),
     ("kv/range", r#"{"key":"eg=="}"#, 403),
@@ -38,7 +39,8 @@ const CALLS: &[(&str, &str, u16)] = &[
     ("maintenance/snapshot", "{}", 500),
 ];
 
-/// Lease 1 is empty, and by lease 9 another leads the election `z`. With the tokens of the three callers.
+/// Starts a cluster in which lease 1 is empty and lease 9 holds the election `z`. Also returns the
+/// three callers' tokens.
 async fn start(kind: Kind) -> Result<(Cluster, [Option<String>; 3])> {
     let cluster = Cluster::start(kind, 1, &[CHEAP]).await?;
     post(&cluster, "/v3/lease/grant", r#"{"ID":1,"TTL":600}"#)?;

@@ -1,10 +1,10 @@
-//! Bodies that no gateway understands.
+//! Generates invalid request bodies.
 
 use prost_reflect::{FieldDescriptor, Kind};
 
 use super::routes::Route;
 
-/// No JSON, or none of a message.
+/// Malformed JSON, or JSON that is not a message.
 const BROKEN: [&str; 17] = [
     "{",
     "xx",
@@ -25,11 +25,11 @@ const BROKEN: [&str; 17] = [
     "{'a':1}",
 ];
 
-/// All wrong bodies for a route.
+/// All invalid bodies for a route.
 pub(super) fn bodies(route: &Route) -> Vec<String> {
     let mut bodies: Vec<String> = BROKEN.iter().map(|&body| body.to_owned()).collect();
     if route.takes_many {
-        // Without a whole message the real one waits for its service's first answer.
+        // Without a complete message, stock etcd waits for the service's first response.
         bodies.retain(|body| body != "5");
     }
     for field in route.input.fields() {
@@ -41,7 +41,7 @@ pub(super) fn bodies(route: &Route) -> Vec<String> {
     bodies
 }
 
-/// Values that a field cannot have.
+/// Invalid values for a field.
 fn values(field: &FieldDescriptor) -> Vec<String> {
     let single = of_kind(&field.kind());
     if !field.is_list() {

@@ -1,4 +1,4 @@
-//! gRPC connections to a member, with wire's own stubs: the same calls for ours and the real one.
+//! gRPC clients for a member, built on wire's stubs. They work with etcd-node and stock etcd.
 
 use std::time::Duration;
 
@@ -14,37 +14,30 @@ use wire::{v3electionpb::election_client::ElectionClient, v3lockpb::lock_client:
 /// The stubs of one member.
 #[derive(Debug, Clone)]
 pub(crate) struct Api {
-    /// Key-value service.
     pub(crate) kv: KvClient<Channel>,
-    /// Membership service.
     pub(crate) cluster: ClusterClient<Channel>,
-    /// Users and roles.
     pub(crate) auth: AuthClient<Channel>,
-    /// Maintenance service.
     pub(crate) maintenance: MaintenanceClient<Channel>,
-    /// Watch service.
     pub(crate) watch: WatchClient<Channel>,
-    /// Lease service.
     pub(crate) lease: LeaseClient<Channel>,
-    /// Lock service.
     pub(crate) lock: LockClient<Channel>,
-    /// Election service.
     pub(crate) election: ElectionClient<Channel>,
 }
 
 impl Api {
-    /// Stubs that connect at first use, and again when the connection was lost. Calls end after 10 s.
+    /// Creates stubs that connect on first use and reconnect after a failure. Calls time out after
+    /// 10 s.
     ///
     /// # Errors
-    /// If the URL is none.
+    /// If the URL is invalid.
     pub(crate) fn lazy(url: &str) -> Result<Self> {
         Self::with_timeout(url, Duration::from_secs(10))
     }
 
-    /// The same with another limit for each call.
+    /// Like [`Api::lazy`], with a custom timeout.
     ///
     /// # Errors
-    /// If the URL is none.
+    /// If the URL is invalid.
     pub(crate) fn with_timeout(url: &str, limit: Duration) -> Result<Self> {
         let channel = Endpoint::from_shared(url.to_owned())
             .context("endpoint")?
@@ -64,10 +57,10 @@ impl Api {
         })
     }
 
-    /// Writes a key.
+    /// Writes a key and returns the revision.
     ///
     /// # Errors
-    /// The member's refusal; then whether it was written is unknown.
+    /// The gRPC status. The write may still have been applied.
     pub(crate) async fn put(&mut self, key: &str, value: &str) -> Result<i64, tonic::Status> {
         let request = PutRequest {
             key: key.as_bytes().to_vec().into(),
@@ -78,28 +71,19 @@ impl Api {
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
-    /// Reads a key, linearizably.
-    ///
-    /// # Errors
-    /// The member's refusal.
+    /// Reads a key linearizably.
     pub(crate) async fn get(&mut self, key: &str) -> Result<RangeResponse, tonic::Status> {
         let request = RangeRequest { key: key.as_bytes().to_vec().into(), ..Default::default() };
         Ok(self.kv.range(request).await?.into_inner())
     }
 
-    /// HashKV at a revision (0: now): hash and compaction revision.
-    ///
-    /// # Errors
-    /// The member's refusal.
+    /// The hash and the compaction revision at `revision` (0 for the current one).
     pub(crate) async fn hash_kv(&mut self, revision: i64) -> Result<(u32, i64), tonic::Status> {
         let answer = self.maintenance.hash_kv(HashKvRequest { revision }).await?.into_inner();
         Ok((answer.hash, answer.compact_revision))
     }
 
-    /// The members as a quorum knows them, by id.
-    ///
-    /// # Errors
-    /// The member's refusal.
+    /// Lists the members linearizably.
     pub(crate) async fn members(&mut self) -> Result<Vec<Member>, tonic::Status> {
         let request = MemberListRequest { linearizable: true };
         Ok(self.cluster.member_list(request).await?.into_inner().members)

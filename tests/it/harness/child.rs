@@ -1,4 +1,4 @@
-//! A child process that never outlives its test, with its output in a file.
+//! A child process that logs to a file and is killed when its test finishes.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use nix::{
 
 use super::wait;
 
-/// One process and where its output goes.
+/// A process and its log file.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -48,7 +48,6 @@ impl Process {
         Ok(Self { child, log: log.to_owned() })
     }
 
-    /// The process id.
     pub(crate) fn pid(&self) -> Pid {
         Pid::from_raw(i32::try_from(self.child.id()).expect("a pid fits"))
     }
@@ -56,15 +55,15 @@ impl Process {
     /// Sends a signal.
     ///
     /// # Errors
-    /// If the process is gone.
+    /// If the process has exited.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         kill(self.pid(), signal).with_context(|| format!("send {signal} to {}", self.pid()))
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// If it still runs after `limit`; the message holds the end of its log.
+    /// If it still runs after `limit`. The error includes the tail of its log.
     pub(crate) fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
         let waited = wait::until_blocking(limit, "the process ended", || {
             self.child.try_wait()?.ok_or_else(|| anyhow!("still running"))
@@ -72,23 +71,22 @@ impl Process {
         waited.with_context(|| self.log_tail())
     }
 
-    /// Whether it runs.
     pub(crate) fn is_alive(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// SIGKILL and reap.
+    /// Sends SIGKILL and reaps the process.
     pub(crate) fn kill(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }
 
-    /// All it has said.
+    /// The whole log.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// The last lines it said.
+    /// The last lines of the log.
     pub(crate) fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();

@@ -1,4 +1,4 @@
-//! A cluster of bare nodes (no manager): ours, a real etcd's, or mixed.
+//! A cluster of unmanaged nodes: etcd-node, stock etcd, or a mix.
 
 use std::{
     collections::BTreeMap,
@@ -25,23 +25,23 @@ use super::{
     wait,
 };
 
-/// How long a cluster may take to answer; generous, for two busy cores.
+/// How long a cluster may take to respond. It is generous, for two busy cores.
 pub(crate) const READY: Duration = Duration::from_secs(45);
 
-/// One member: its process may come and go, its ports and folder stay.
+/// One member. Its ports and directory persist across restarts.
 #[derive(Debug)]
 pub(crate) struct Node {
     /// `m0`, `m1` …
     pub(crate) name: String,
-    /// Which program runs it.
+    /// The server implementation.
     pub(crate) kind: Kind,
-    /// The release whose `etcd-node` runs instead, from the next start on.
+    /// If set, the next start runs this release's `etcd-node`.
     pub(crate) release: Option<Release>,
     client: Port,
     peer: Port,
     root: PathBuf,
     arguments: Vec<String>,
-    /// A disk of its own that loses what is not synced, if it has one.
+    /// An optional disk that loses unsynced writes.
     disk: Option<LossyDisk>,
     /// The running process, if any.
     pub(crate) process: Option<Process>,
@@ -58,12 +58,11 @@ impl Node {
         self.peer.url()
     }
 
-    /// The data dir.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.root.join(&self.name)
     }
 
-    /// The directory over the data dir.
+    /// The parent of the data directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
@@ -81,24 +80,18 @@ impl Node {
         self.arguments.push(format!("{flag}={value}"));
     }
 
-    /// Takes a flag away; takes effect with the next start.
+    /// Removes a flag; takes effect with the next start.
     pub(crate) fn drop_flag(&mut self, flag: &str) {
         self.arguments.retain(|argument| !argument.starts_with(&format!("{flag}=")));
     }
 
-    /// Starts the process (again).
-    ///
-    /// # Errors
-    /// If it cannot be started.
+    /// Starts or restarts the process.
     pub(crate) fn start(&mut self) -> Result<()> {
         let environment = self.disk.as_ref().map_or_else(|| Ok(Vec::new()), LossyDisk::environment);
         self.start_in(&environment?)
     }
 
-    /// Starts the process with these variables.
-    ///
-    /// # Errors
-    /// If it cannot be started.
+    /// Starts the process with these environment variables.
     pub(crate) fn start_in(&mut self, environment: &[(String, String)]) -> Result<()> {
         let log = self.root.join(format!("{}.log", self.name));
         let program = match self.release {
@@ -122,25 +115,24 @@ impl Node {
         Ok(())
     }
 
-    /// Starts a process that is killed before its n-th change or sync of its lossy disk.
+    /// Starts a process that is killed before its n-th write or sync on its lossy disk.
     ///
     /// # Errors
-    /// If it has no such disk, or cannot be started.
+    /// If it has no lossy disk, or cannot be started.
     pub(crate) fn start_to_die_at(&mut self, nth: u64) -> Result<()> {
         let mut environment = self.disk.as_ref().context("a lossy disk")?.environment()?;
         environment.push((lossy::KILL_AT.to_owned(), nth.to_string()));
         self.start_in(&environment)
     }
 
-    /// Whether its process runs.
     pub(crate) fn is_alive(&mut self) -> bool {
         self.process.as_mut().is_some_and(Process::is_alive)
     }
 
-    /// Waits until it was killed.
+    /// Waits until the process is killed by SIGKILL.
     ///
     /// # Errors
-    /// If it runs on for [`READY`], or ends in another way.
+    /// If it still runs after [`READY`], or exits in another way.
     pub(crate) fn await_death(&mut self) -> Result<()> {
         let process = self.process.as_mut().context("it was started")?;
         let ended = process.wait(READY)?;
@@ -148,10 +140,7 @@ impl Node {
         Ok(())
     }
 
-    /// Gives it a disk that can lose what was not synced, before its first start.
-    ///
-    /// # Errors
-    /// If the folders for that cannot be made.
+    /// Puts the data directory on a lossy disk. Call this before the first start.
     pub(crate) fn make_disk_lossy(&mut self) -> Result<()> {
         let disk = LossyDisk::new(&self.root.join(format!("{}.disk", self.name)))?;
         self.set_flag("--data-dir", &disk.root().join("data").display().to_string());
@@ -159,26 +148,26 @@ impl Node {
         Ok(())
     }
 
-    /// SIGKILL, and the power is gone; what is lost, the seed decides.
+    /// Kills the process and simulates power loss. `seed` selects the lost writes.
     ///
     /// # Errors
-    /// If its disk is none that loses.
+    /// If the node has no lossy disk.
     pub(crate) fn cut_power(&mut self, seed: u64) -> Result<Loss> {
         self.kill();
         self.disk.as_ref().context("a lossy disk")?.cut(seed)
     }
 
-    /// SIGKILL and reap.
+    /// Sends SIGKILL and reaps the process.
     pub(crate) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
         }
     }
 
-    /// SIGTERM and wait.
+    /// Sends SIGTERM and waits for the exit.
     ///
     /// # Errors
-    /// If it does not end within 20 s.
+    /// If the process does not exit within 20 s.
     pub(crate) fn stop(&mut self) -> Result<()> {
         if let Some(mut process) = self.process.take() {
             process.signal(Signal::SIGTERM)?;
@@ -187,10 +176,7 @@ impl Node {
         Ok(())
     }
 
-    /// How many snapshots of a leader it has taken, by its own metrics.
-    ///
-    /// # Errors
-    /// If it does not tell.
+    /// The number of snapshots received from leaders, according to the node's metrics.
     pub(crate) fn snapshots_received(&self) -> Result<u64> {
         let metrics = http::request("GET", &self.url(), "/metrics")?;
         let lines = metrics.body.lines();
@@ -199,10 +185,7 @@ impl Node {
         counts.sum::<Option<u64>>().context("a count is no number")
     }
 
-    /// gRPC stubs.
-    ///
-    /// # Errors
-    /// None in practice: the URL is ours.
+    /// gRPC stubs for this node.
     pub(crate) fn api(&self) -> Result<Api> {
         Api::lazy(&self.url())
     }
@@ -219,10 +202,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares (and does not start) one node per kind; `extra` flags go to each.
-    ///
-    /// # Errors
-    /// If ports or folders cannot be had.
+    /// Prepares one node per kind without starting it. Each gets the `extra` flags.
     pub(crate) fn prepare(kinds: &[Kind], extra: &[&str]) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("etcd-it-").tempdir()?;
         let clients = Port::take_many(kinds.len())?;
@@ -244,7 +224,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A further node, not started; it does not know yet with whom.
+    /// Creates an unstarted node with no initial cluster.
     pub(super) fn node(&self, kind: Kind, client: Port, peer: Port) -> Node {
         let name = format!("m{}", self.nodes.len());
         let root = self.root.path().to_owned();
@@ -261,18 +241,12 @@ impl Cluster {
         Node { name, kind, release: None, client, peer, root, arguments, disk: None, process: None }
     }
 
-    /// `count` nodes of one kind, all answering.
-    ///
-    /// # Errors
-    /// If they do not come up.
+    /// Starts `count` nodes of one kind, and waits until all are ready.
     pub(crate) async fn start(kind: Kind, count: usize, extra: &[&str]) -> Result<Self> {
         Self::start_mixed(&vec![kind; count], extra).await
     }
 
-    /// One node per kind, all answering.
-    ///
-    /// # Errors
-    /// If they do not come up.
+    /// Starts one node per kind, and waits until all are ready.
     pub(crate) async fn start_mixed(kinds: &[Kind], extra: &[&str]) -> Result<Self> {
         let mut cluster = Self::prepare(kinds, extra)?;
         for node in &mut cluster.nodes {
@@ -306,10 +280,10 @@ impl Cluster {
         urls.join(",")
     }
 
-    /// Which node leads, as the members see it.
+    /// The index of the node that reports itself as leader.
     ///
     /// # Errors
-    /// If no running node knows a leader within [`READY`], or two lead in one term.
+    /// If there is no leader within [`READY`], or two nodes lead in one term.
     pub(crate) async fn leader(&self) -> Result<usize> {
         wait::until(READY, "a leader is known", async || {
             let mut leaders = BTreeMap::new();
@@ -325,13 +299,14 @@ impl Cluster {
                 }
                 let term = status.raft_term;
                 let other = leaders.insert(term, at);
-                // A Go member reads its leader and its term one after the other, so they may not belong together.
+                // Stock etcd reads its leader and its term separately, so the two may be
+                // inconsistent.
                 let is_sure = other.is_some_and(|other| {
                     [at, other].iter().all(|&at| self.nodes[at].kind == Kind::Ours)
                 });
                 ensure_kept!(!is_sure, "{other:?} and {at} both lead in term {term}");
             }
-            // In the members' order: a leader that does not know yet that it was deposed counts too.
+            // Pick the first in member order. A deposed leader that has not noticed yet counts too.
             leaders.into_values().min().context("no member says that it leads")
         })
         .await

@@ -1,4 +1,4 @@
-//! The real etcdctl, run against any cluster.
+//! Runs the stock etcdctl against a cluster.
 
 use std::{
     fs::{self, File},
@@ -19,10 +19,10 @@ use super::{
     wait,
 };
 
-/// How long a running etcdctl may take to print something, or to end.
+/// How long a background etcdctl may take to print something, or to exit.
 const SOON: Duration = Duration::from_secs(20);
 
-/// What a run of a tool gave.
+/// The exit status and output of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Said {
     /// Exit code; -1 after a signal.
@@ -56,18 +56,15 @@ fn command(version: Version, endpoints: &str, arguments: &[&str]) -> Result<Comm
     Ok(command)
 }
 
-/// Runs etcdctl (API 3) on these endpoints.
+/// Runs etcdctl (API 3) against `endpoints`.
 ///
 /// # Errors
-/// If it cannot be started; a failed command is an answer, not an error.
+/// If it cannot be started. A non-zero exit status is not an error.
 pub(crate) fn run(version: Version, endpoints: &str, arguments: &[&str]) -> Result<Said> {
     run_with_input(version, endpoints, arguments, "")
 }
 
-/// `etcdctl backup` of 3.4 or `etcdutl backup` of 3.5, which read a data dir that nobody runs on.
-///
-/// # Errors
-/// That it fails.
+/// Runs `etcdctl backup` (3.4) or `etcdutl backup` (3.5) on the data directory of a stopped member.
 #[expect(clippy::disallowed_methods, reason = "the tests start the programs under test")]
 pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
     let name = if version == Version::V34 { "etcdctl" } else { "etcdutl" };
@@ -77,10 +74,7 @@ pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs lines of a shell as a user types them, with etcdctl in the PATH. Stops at the first that fails.
-///
-/// # Errors
-/// One of them failed.
+/// Runs shell commands with etcdctl in the PATH. Stops at the first failure.
 #[expect(clippy::disallowed_methods, reason = "the tests type what the documentation says")]
 pub(crate) fn shell(version: Version, endpoints: &str, lines: &str) -> Result<String> {
     let tool = oracle::tool(version, "etcdctl")?;
@@ -97,10 +91,7 @@ pub(crate) fn shell(version: Version, endpoints: &str, lines: &str) -> Result<St
     Ok(said.out)
 }
 
-/// The same with something on standard input.
-///
-/// # Errors
-/// As [`run`].
+/// Like [`run`], with `input` on standard input.
 pub(crate) fn run_with_input(
     version: Version,
     endpoints: &str,
@@ -116,17 +107,17 @@ pub(crate) fn run_with_input(
     Ok(child.wait_with_output()?.into())
 }
 
-/// Runs etcdctl and wants success.
+/// Runs etcdctl and returns its standard output.
 ///
 /// # Errors
-/// If it exits other than 0, with what it said.
+/// If it exits with a non-zero status.
 pub(crate) fn ok(version: Version, endpoints: &str, arguments: &[&str]) -> Result<String> {
     let said = run(version, endpoints, arguments)?;
     ensure!(said.code == 0, "etcdctl {arguments:?}: exit {} {} {}", said.code, said.out, said.err);
     Ok(said.out)
 }
 
-/// An etcdctl that goes on running, with its output in files. Dropping it ends it.
+/// A background etcdctl, with its output in files. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Running {
     child: Child,
@@ -134,10 +125,6 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Starts it.
-    ///
-    /// # Errors
-    /// If it cannot be started.
     pub(crate) fn start(version: Version, endpoints: &str, arguments: &[&str]) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let child = command(version, endpoints, arguments)?
@@ -148,10 +135,7 @@ impl Running {
         Ok(Self { child, folder })
     }
 
-    /// Types a line.
-    ///
-    /// # Errors
-    /// If it does not read any more.
+    /// Writes a line to its standard input.
     pub(crate) fn say(&mut self, line: &str) -> Result<()> {
         Ok(writeln!(self.child.stdin.as_mut().context("its standard input")?, "{line}")?)
     }
@@ -167,10 +151,7 @@ impl Running {
         fs::read_to_string(self.folder.path().join("err")).unwrap_or_default()
     }
 
-    /// Waits until its standard output has these words. Returns all of it.
-    ///
-    /// # Errors
-    /// If they do not come.
+    /// Waits until its standard output contains `words`, and returns the output.
     pub(crate) async fn until(&self, words: &str) -> Result<String> {
         wait::until(SOON, words, async || {
             let out = self.out();
@@ -180,10 +161,7 @@ impl Running {
         .await
     }
 
-    /// Ctrl-C, which has it clean up.
-    ///
-    /// # Errors
-    /// If it does not end.
+    /// Sends SIGINT, which makes etcdctl clean up, and waits for the exit.
     pub(crate) fn interrupt(&mut self) -> Result<()> {
         kill(Pid::from_raw(i32::try_from(self.child.id())?), Signal::SIGINT)?;
         wait::until_blocking(SOON, "etcdctl ends", || match self.child.try_wait() {

@@ -1,4 +1,4 @@
-//! Clusters whose members come and go: additions by the API, and processes that join by it.
+//! Adds, promotes and removes the members of an unmanaged cluster through the API.
 
 use anyhow::{Context, Result, ensure};
 use tonic::Code;
@@ -14,31 +14,25 @@ use super::{
     wait,
 };
 
-/// With or without a vote.
+/// Whether a new member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// Votes from the start.
     Voter,
-    /// Has to be promoted.
     Learner,
 }
 
 impl Cluster {
-    /// A node with ports and a name that is no member yet. Returns its place among the nodes.
-    ///
-    /// # Errors
-    /// If no ports are free.
+    /// Allocates a name and ports for a node that is not a member yet. Returns its index.
     pub(crate) fn reserve(&mut self, kind: Kind) -> Result<usize> {
         let node = self.node(kind, Port::take()?, Port::take()?);
         self.nodes.push(node);
         Ok(self.nodes.len() - 1)
     }
 
-    /// Makes a reserved node a member by asking node `asked`; it is ready to be started then, with
-    /// `--initial-cluster-state existing`.
+    /// Adds a reserved node as a member through node `asked`, and sets its flags for joining.
     ///
     /// # Errors
-    /// If the cluster refuses for another reason than its health.
+    /// If the cluster rejects the change for a reason other than its health.
     pub(crate) async fn announce(
         &mut self,
         asked: usize,
@@ -70,10 +64,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// The same, and starts it and waits until it answers.
+    /// Announces the node, starts it and waits until it responds.
     ///
     /// # Errors
-    /// If the cluster refuses for another reason than its health, or the member does not come up.
+    /// If the cluster rejects the change for a reason other than its health, or the member does not
+    /// start.
     pub(crate) async fn join(
         &mut self,
         asked: usize,
@@ -93,10 +88,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Moves leadership to a node.
+    /// Transfers leadership to a node.
     ///
     /// # Errors
-    /// If it does not lead in the end.
+    /// If the node is not the leader afterwards.
     pub(crate) async fn lead(&self, place: usize) -> Result<()> {
         let target_id = self.id_of(place, place).await?;
         let leader = self.leader().await?;
@@ -108,10 +103,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The id of a node, as node `asked` knows it.
-    ///
-    /// # Errors
-    /// If it is no member.
+    /// The member ID of a node, according to node `asked`.
     pub(crate) async fn id_of(&self, asked: usize, place: usize) -> Result<u64> {
         let members = self.nodes[asked].api()?.members().await?;
         let url = self.nodes[place].peer_url();
@@ -119,10 +111,7 @@ impl Cluster {
         Ok(found.context("it is no member")?.id)
     }
 
-    /// Gives a learner its vote as soon as it is in sync, by asking node `asked`, and waits until it knows.
-    ///
-    /// # Errors
-    /// If the cluster refuses for another reason.
+    /// Promotes a learner through node `asked` once it is in sync, and waits until it serves.
     pub(crate) async fn promote(&self, asked: usize, place: usize) -> Result<()> {
         let id = self.id_of(asked, place).await?;
         let api = self.nodes[asked].api()?;
@@ -134,21 +123,22 @@ impl Cluster {
         self.ready().await
     }
 
-    /// Removes a member by asking node `asked`, and waits until its process has ended by itself, as a removed
-    /// member's does: with status 0, and with the reason in its log.
+    /// Removes a member through node `asked`. Then waits until its process exits with status 0 and
+    /// logs the reason.
     ///
     /// # Errors
-    /// If the cluster refuses for another reason than its health, or the process goes on or ends otherwise.
+    /// If the cluster rejects the change for a reason other than its health, or the process does
+    /// not exit that way.
     pub(crate) async fn leave(&mut self, asked: usize, place: usize) -> Result<()> {
         let id = self.id_of(asked, place).await?;
         self.remove(asked, id).await?;
         self.ends_as_removed(place)
     }
 
-    /// Removes a member by its id, by asking node `asked`.
+    /// Removes a member by ID through node `asked`.
     ///
     /// # Errors
-    /// If the cluster refuses for another reason than its health.
+    /// If the cluster rejects the change for a reason other than its health.
     pub(crate) async fn remove(&self, asked: usize, id: u64) -> Result<()> {
         let api = self.nodes[asked].api()?;
         patiently("the member is removed", || {
@@ -159,10 +149,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for the end of a removed member's process.
-    ///
-    /// # Errors
-    /// If it goes on or ends otherwise.
+    /// Waits until a removed member's process exits, and checks its status and log.
     pub(crate) fn ends_as_removed(&mut self, place: usize) -> Result<()> {
         let mut process = self.nodes[place].process.take().context("it runs")?;
         let ended = process.wait(READY)?;
@@ -182,7 +169,7 @@ impl Cluster {
     }
 }
 
-/// Asks again while the cluster says that it is not healthy enough yet, or the learner not in sync.
+/// Retries a call while the cluster is unhealthy or the learner is not in sync.
 async fn patiently<T, F, Fut>(what: &str, mut ask: F) -> Result<T>
 where
     F: FnMut() -> Fut,

@@ -1,5 +1,6 @@
-//! Clients that note each answer they get, and what must be true of all of them together: across the loss of a quorum too, where
-//! the product may lose what it declares as lost, and nothing else. (The clients of `crash` check as they go, and know of no loss.)
+//! Records the responses that clients get, and checks the combined history. Across a recovery, only
+//! writes that it declares as lost may be lost. The clients in `crash` instead check as they go,
+//! and allow no loss.
 
 mod checker;
 mod clients;
@@ -8,34 +9,35 @@ use std::collections::BTreeMap;
 
 pub(crate) use clients::Clients;
 
-/// A call that was answered. Its times count the calls of all clients, in the order in which they began and ended.
+/// A completed call. `begun` and `ended` are logical times from a counter that all clients share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Call {
     begun: u64,
     ended: u64,
-    /// The cluster id in the answer: a recovery begins another one.
+    /// The cluster ID in the response. A recovery changes it.
     cluster: u64,
-    /// The revision in the answer.
+    /// The revision in the response.
     revision: i64,
     what: What,
 }
 
-/// What a call did.
+/// The operation of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum What {
-    /// Wrote a key of its own, which nobody writes again.
+    /// Wrote a unique key, which is never overwritten.
     Added(Key),
     /// Wrote the next number to the register, which has one writer.
     Set,
-    /// Read the register: the revision that wrote it. When the answer came, `begun` was the greatest number that a write was
-    /// begun with. A write without an answer may take effect later, so numbers may go back, and revisions may not.
+    /// Read the register. `written` is its modification revision, and `begun` the highest number
+    /// whose write had started by the time of the response. An unacknowledged write may apply late,
+    /// so numbers may decrease but revisions may not.
     Got { written: i64, number: u64, begun: u64 },
 }
 
-/// A writer and its count.
+/// A writer and its sequence number.
 type Key = (u8, u32);
 
-/// What a recovery declares as lost.
+/// The loss that a recovery declares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Declared {
     Nothing,
@@ -51,7 +53,7 @@ pub(crate) struct Account {
     recovered: i64,
     /// The revisions after that, up to this one, are lost.
     known_lost_until: i64,
-    /// The most writes that are lost besides.
+    /// The maximum number of further writes that may be lost.
     possibly_lost: Option<u64>,
     /// The highest revision that a single source could restore.
     restorable: i64,
@@ -72,21 +74,21 @@ impl Declared {
     }
 }
 
-/// All that clients saw.
+/// Everything that the clients observed.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     calls: Vec<Call>,
-    /// What each member had in the end: keys with the revision that wrote them.
+    /// Each member's final keys, with their modification revisions.
     found: Vec<BTreeMap<Key, i64>>,
 }
 
-/// What it came to.
+/// Summary of a checked history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Outcome {
     /// Acknowledged writes.
     pub(crate) written: usize,
-    /// Of these, what is gone.
+    /// Acknowledged writes that were lost.
     pub(crate) lost: usize,
-    /// How often another cluster id took over.
+    /// Number of cluster ID changes.
     pub(crate) recoveries: usize,
 }

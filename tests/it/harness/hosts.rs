@@ -1,4 +1,4 @@
-//! A cluster over several hosts, each with an agent of its own, and an operator's machine besides.
+//! A cluster on several simulated hosts, each with its own agent, plus an operator's machine.
 
 mod advice;
 mod asking;
@@ -31,22 +31,22 @@ pub(crate) use programs::Programs;
 /// The operator's machine.
 pub(crate) const OPERATOR: u8 = 100;
 
-/// What the agents of a test have that others have not.
+/// An optional feature of a test's agents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum AgentsHave {
     #[default]
     Nothing,
-    /// A spec file of their host.
+    /// Each agent watches its own spec file.
     OwnSpecs,
-    /// An end at a change of their journal, when the test says so.
+    /// The test can kill an agent at a chosen write to its journal.
     AnEnd,
     /// Certificates.
     Tls,
-    /// Programs of their host, of an earlier build or this one.
+    /// Each host has its own programs, from a release or the current build.
     OwnPrograms,
 }
 
-/// Hosts with agents; everything ends with the test.
+/// Hosts with agents. Dropping this kills all their processes.
 #[derive(Debug)]
 pub(crate) struct Hosts {
     root: TempDir,
@@ -56,25 +56,23 @@ pub(crate) struct Hosts {
     /// All hosts with an agent.
     all: Vec<u8>,
     agents: Vec<Option<Process>>,
-    /// What its agents are told besides.
     agents_have: AgentsHave,
-    /// Whose certificate the operator shows, where agents serve with TLS; nobody's is plain text.
+    /// The directory of the operator's client certificate. `None` means no TLS.
     pub(crate) shows: Option<PathBuf>,
-    /// The nodes' program; none is the in-tree one.
+    /// The nodes' program. `None` means etcd-node.
     binary: Option<PathBuf>,
-    /// Folder of the data dirs.
+    /// The parent directory of the data directories.
     pub(crate) data_folder: &'static str,
-    /// Port of the nodes for each other.
     pub(crate) peer_port: u16,
-    /// Whether the operator names that certificate by environment variables instead of options.
+    /// Whether the operator passes the certificate in environment variables instead of options.
     pub(crate) shows_by_variables: bool,
     /// Further lines for `[allow]` of each `agent.toml`.
     pub(crate) allow: String,
-    /// A host whose wall clock is ahead by so many seconds, or behind.
+    /// A host whose wall clock is wrong, and its offset in seconds.
     pub(crate) wrong_clock: Option<(u8, i64)>,
-    /// What the spec calls hosts that it does not name by their first address.
+    /// Spec names of the hosts that are not named by their first address.
     pub(crate) names: BTreeMap<u8, String>,
-    /// Where agents listen that are told so.
+    /// Explicit `listen` addresses, by host.
     pub(crate) listens: BTreeMap<u8, String>,
     /// Whether each machine has an `/etc` and a data disk of its own.
     are_apart: bool,
@@ -85,19 +83,16 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    /// Hosts 15, 16 … with an agent each that has not been told of a cluster, and a spec of a node on
-    /// each; `extra` goes in front of the nodes.
+    /// Creates hosts 15, 16 and so on, each with an agent that has no cluster yet, and writes a
+    /// spec with one node per host. `extra` is inserted before the nodes.
     ///
     /// # Errors
-    /// If namespaces or processes cannot be had.
+    /// If namespaces or processes cannot be created.
     pub(crate) fn new(count: u8, extra: &str) -> Result<Self> {
         Self::with_spare(count, 0, extra)
     }
 
-    /// The same as [`Hosts::with_spare`] with another program for the nodes, which `agent.toml` allows.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::with_spare`], with another program for the nodes, which `agent.toml` allows.
     pub(crate) fn of_binary(
         binary: PathBuf,
         (count, spare): (u8, u8),
@@ -112,10 +107,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// The same with further hosts whose agents run, and which the spec does not name yet.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::new`], with `spare` more hosts that run agents but are not in the spec.
     pub(crate) fn with_spare(count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.write_spec(extra)?;
@@ -125,20 +117,15 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Hosts whose agents watch a spec file of their own; none runs and no file is written yet.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Creates hosts whose agents watch their own spec files. No agent is started and no spec is
+    /// written.
     pub(crate) fn with_own_specs(count: u8) -> Result<Self> {
         let mut hosts = Self::without_agents(count, 0)?;
         hosts.agents_have = AgentsHave::OwnSpecs;
         Ok(hosts)
     }
 
-    /// Hosts without agents yet, and no spec.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Creates hosts without starting agents or writing a spec.
     pub(crate) fn without_agents(count: u8, spare: u8) -> Result<Self> {
         let numbers: Vec<u8> = (15..15 + count).collect();
         let all: Vec<u8> = (15..15 + count + spare).collect();
@@ -167,10 +154,7 @@ impl Hosts {
         })
     }
 
-    /// A host's own copy of the operator's spec, with this in front of the nodes.
-    ///
-    /// # Errors
-    /// If it cannot be written.
+    /// Writes a host's own copy of the spec, with `extra` before the nodes.
     #[expect(clippy::disallowed_methods, reason = "a config tool does it so")]
     pub(crate) fn write_own_spec(&self, number: u8, extra: &str) -> Result<()> {
         fs::write(self.own_spec(number), self.spec_text(extra)?).context("write the host's spec")
@@ -180,10 +164,7 @@ impl Hosts {
         self.root.path().join(format!("cluster{number}.toml"))
     }
 
-    /// Writes the operator's spec anew.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Rewrites the operator's spec.
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
     pub(crate) fn write_spec(&self, extra: &str) -> Result<()> {
         fs::write(self.spec(), self.spec_text(extra)?).context("write cluster.toml")
@@ -227,15 +208,12 @@ impl Hosts {
         self.all.iter().position(|known| *known == number).expect("a host of the test")
     }
 
-    /// What the spec calls a host.
+    /// A host's name in the spec.
     pub(crate) fn host(&self, number: u8) -> String {
         self.names.get(&number).cloned().unwrap_or_else(|| netns::address(number))
     }
 
-    /// Starts a host's agent, which then serves others.
-    ///
-    /// # Errors
-    /// If it cannot be started.
+    /// Starts a host's agent and waits until it serves.
     pub(crate) fn start_agent(&mut self, number: u8) -> Result<()> {
         let serves = |text: String| text.matches("other agents on ").count();
         let before = serves(self.log_of(number));
@@ -251,10 +229,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Starts it, whether it can serve others or not.
-    ///
-    /// # Errors
-    /// If its process cannot be started.
+    /// Starts a host's agent without waiting for it.
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
     pub(crate) fn begin_agent(&mut self, number: u8) -> Result<()> {
         let config = self.root.path().join(format!("agent{number}.toml"));
@@ -294,7 +269,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// SIGKILL for a host's agent; its node runs on.
+    /// Sends SIGKILL to a host's agent. Its node keeps running.
     pub(crate) fn kill_agent(&mut self, number: u8) {
         let place = self.place(number);
         if let Some(mut agent) = self.agents[place].take() {
@@ -302,39 +277,27 @@ impl Hosts {
         }
     }
 
-    /// A signal for a host's agent.
-    ///
-    /// # Errors
-    /// If none runs.
+    /// Sends a signal to a host's agent.
     pub(crate) fn signal_agent(&self, number: u8, signal: Signal) -> Result<()> {
         let agent = self.agents[self.place(number)].as_ref();
         agent.context("no agent runs")?.signal(signal)
     }
 
-    /// The state disk of a host's agent is lost; its agent must be dead.
-    ///
-    /// # Errors
-    /// If it cannot be put aside.
+    /// Simulates the loss of an agent's state disk. The agent must not be running.
     #[expect(clippy::disallowed_methods, reason = "the test loses a disk")]
     pub(crate) fn lose_state(&self, number: u8) -> Result<()> {
         let state = self.state_dir(number);
         fs::rename(&state, state.with_extension("lost")).context("lose the agent's state")
     }
 
-    /// A copy of the control state of a host whose agent is dead.
-    ///
-    /// # Errors
-    /// If it cannot be made.
+    /// Copies a host's control state. Its agent must not be running.
     pub(crate) fn copy_control_state(&self, number: u8) -> Result<PathBuf> {
         let keep = self.root.path().join(format!("control{number}"));
         copy_folder(&self.state_dir(number).join("control"), &keep)?;
         Ok(keep)
     }
 
-    /// Puts it in the place of what is there now.
-    ///
-    /// # Errors
-    /// If it cannot.
+    /// Replaces a host's control state with an earlier copy.
     #[expect(clippy::disallowed_methods, reason = "the test exchanges a disk")]
     pub(crate) fn put_control_state_back(&self, number: u8, keep: &Path) -> Result<()> {
         let live = self.state_dir(number).join("control");
@@ -342,23 +305,20 @@ impl Hosts {
         fs::rename(keep, &live).context("put the control state back")
     }
 
-    /// What is noted of a host's control member outside its state.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// The high-water mark of a host's control member, which is stored outside its state directory.
     pub(crate) fn control_mark(&self, number: u8) -> Result<String> {
         let records = self.root.path().join(format!("agent{number}-records"));
         let mark = records.join(format!("control-{}", netns::address(number)));
         fs::read_to_string(&mark).with_context(|| mark.display().to_string())
     }
 
-    /// What a host's agent has said.
+    /// The log of a host's agent.
     pub(crate) fn log_of(&self, number: u8) -> String {
         let path = self.root.path().join(format!("agent{number}.log"));
         fs::read_to_string(path).unwrap_or_default()
     }
 
-    /// Power off for a host: its agent, shims and node.
+    /// Kills a host's agent, shims and node.
     pub(crate) fn power_off(&mut self, number: u8) -> Result<()> {
         self.kill_agent(number);
         let markers = [
@@ -373,10 +333,7 @@ impl Hosts {
         wait::until_blocking(Duration::from_secs(20), "the host is off", gone)
     }
 
-    /// `apply`, which must succeed.
-    ///
-    /// # Errors
-    /// If it does not.
+    /// Runs `apply`, which must succeed.
     pub(crate) fn apply(&self) -> Result<()> {
         let said = self.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
         ensure!(said.code == 0, "apply: {said:?}");
@@ -410,18 +367,12 @@ impl Drop for Hosts {
     }
 }
 
-/// The result of a thread of the test.
-///
-/// # Errors
-/// Its own.
+/// Joins a thread and returns its result. A panic becomes an error.
 pub(crate) fn joined<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
     thread.join().map_err(|_panic| anyhow!("a thread of the test panicked"))?
 }
 
-/// Folders and files below.
-///
-/// # Errors
-/// If one cannot be copied.
+/// Copies a directory recursively.
 pub(crate) fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {

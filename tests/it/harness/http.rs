@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 request, byte by byte: what a node answers, headers and all.
+//! A minimal HTTP/1.1 client that exposes a node's exact status, headers and body.
 
 use std::{
     io::{Read, Write},
@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// Status code.
@@ -20,25 +20,22 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// A header's value, or nothing.
+    /// A header's value, or an empty string.
     pub(crate) fn header(&self, name: &str) -> &str {
         let found = self.headers.iter().find(|(header, _)| header == name);
         found.map_or("", |(_, value)| value)
     }
 }
 
-/// Sends `METHOD path` to the authority of `url` and reads to the end.
+/// Sends `METHOD path` to the host of `url`, and reads the response.
 ///
 /// # Errors
-/// If the node does not answer in 10 s, or no HTTP.
+/// If there is no valid HTTP response within 10 s.
 pub(crate) fn request(method: &str, url: &str, path: &str) -> Result<Answer> {
     request_with(method, url, path, "")
 }
 
-/// The same with a body, after its header lines and an empty line: `Name: value\r\n\r\nbody`.
-///
-/// # Errors
-/// As [`request`].
+/// Like [`request`], with extra headers and a body: `Name: value\r\n\r\nbody`.
 pub(crate) fn request_with(method: &str, url: &str, path: &str, rest: &str) -> Result<Answer> {
     let rest = match rest.split_once("\r\n\r\n") {
         Some((lines, body)) => format!("{lines}\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
@@ -56,7 +53,8 @@ fn exchange(authority: &str, request: &str) -> Result<Answer> {
     stream.write_all(request.as_bytes())?;
     let mut bytes = Vec::new();
     let mut part = [0; 4096];
-    // The peer port of a real etcd keeps some connections open for 5 s after an answer of a told length.
+    // Stock etcd's peer port may keep the connection open for 5 s after a response with a
+    // Content-Length.
     while !is_whole(&bytes) {
         let count = stream.read(&mut part)?;
         if count == 0 {
@@ -78,7 +76,7 @@ fn exchange(authority: &str, request: &str) -> Result<Answer> {
     Ok(Answer { code: code.parse()?, headers, body })
 }
 
-/// Whether an answer tells its length and has it.
+/// Whether a response has a Content-Length and is complete.
 fn is_whole(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
@@ -89,10 +87,7 @@ fn is_whole(bytes: &[u8]) -> bool {
     length.is_some_and(|length| body.len() >= length)
 }
 
-/// `METHOD path` with header lines of the caller's, among them perhaps another `Host`.
-///
-/// # Errors
-/// As [`request`].
+/// Like [`request`], with extra header lines, which may override `Host`.
 pub(crate) fn request_as(method: &str, url: &str, path: &str, lines: &str) -> Result<Answer> {
     let authority = url.trim_start_matches("http://");
     let own = lines.starts_with("Host:");

@@ -1,11 +1,11 @@
-//! A disk that loses, in a power cut, what was not synced: for whole processes, see `tests/lossy`.
+//! A disk that loses unsynced writes in a simulated power cut. See `tests/lossy`.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use lossy::{Loss, UndoLog};
 
-/// The disk of one machine: a folder tree, and beside it what would have to be undone.
+/// One machine's disk: a directory tree, and the undo log next to it.
 #[derive(Debug)]
 pub(crate) struct LossyDisk {
     root: PathBuf,
@@ -14,10 +14,7 @@ pub(crate) struct LossyDisk {
 }
 
 impl LossyDisk {
-    /// The disk of everything below `root`, which is made.
-    ///
-    /// # Errors
-    /// If the folders cannot be made.
+    /// Creates `root`, and tracks everything below it.
     pub(crate) fn new(root: &Path) -> Result<Self> {
         std::fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
@@ -27,15 +24,15 @@ impl LossyDisk {
         Ok(Self { root, notes, log })
     }
 
-    /// The folder tree.
+    /// The tracked directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What a process of this machine must have in its environment.
+    /// The environment that a process needs to use this disk.
     ///
     /// # Errors
-    /// If the library was not built.
+    /// If the preload library was not built.
     pub(crate) fn environment(&self) -> Result<Vec<(String, String)>> {
         let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
         ensure!(library.exists(), "{} is built with the tests", library.display());
@@ -47,10 +44,7 @@ impl LossyDisk {
         ])
     }
 
-    /// Cuts the power; the machine's processes must be gone.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Simulates power loss. The machine's processes must have exited.
     pub(crate) fn cut(&self, seed: u64) -> Result<Loss> {
         lossy::cut(&self.log, seed).with_context(|| format!("cut {}", self.root.display()))
     }

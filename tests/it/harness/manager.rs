@@ -13,21 +13,19 @@ use tempfile::TempDir;
 
 use super::{ctl::Said, oracle, ports::Port, wait};
 
-/// A cluster under the manager, in a folder of its own; everything it started ends with the test.
+/// A managed cluster in its own directory. Dropping it kills all its processes.
 #[derive(Debug)]
 pub(crate) struct Managed {
     root: TempDir,
     /// Client and peer port of each node.
     pub(crate) ports: Vec<(Port, Port)>,
-    /// Further variables of each command, and so of the agent and the shims.
+    /// Extra environment variables for each command, which the agent and the shims inherit.
     pub(crate) environment: Vec<(String, String)>,
 }
 
 impl Managed {
-    /// A folder with a spec of `count` nodes `n1`, `n2` …; `extra` goes in front of the nodes.
-    ///
-    /// # Errors
-    /// If ports or folders cannot be had.
+    /// Creates a directory with a spec of `count` nodes, named `n1`, `n2` and so on. `extra` is
+    /// inserted before the nodes.
     pub(crate) fn new(count: usize, extra: &str) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("em-").tempdir()?;
         let ports =
@@ -37,18 +35,12 @@ impl Managed {
         Ok(managed)
     }
 
-    /// Writes the spec anew.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Rewrites the spec.
     pub(crate) fn write_spec(&self, extra: &str) -> Result<()> {
         self.write_spec_of(&(0..self.ports.len()).collect::<Vec<_>>(), extra)
     }
 
-    /// Writes the spec anew with only some of the nodes, by their positions.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Rewrites the spec with only the nodes at these indexes.
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
     pub(crate) fn write_spec_of(&self, nodes: &[usize], extra: &str) -> Result<()> {
         let mut spec = format!("[cluster]\nname = \"it\"\ndir = \"data\"\n\n{extra}\n");
@@ -69,7 +61,7 @@ impl Managed {
         self.root.path().join("cluster.toml")
     }
 
-    /// The folder of spec and data.
+    /// The directory of the spec and the data.
     pub(crate) fn root(&self) -> &Path {
         self.root.path()
     }
@@ -79,23 +71,20 @@ impl Managed {
         self.ports.iter().map(|(client, _)| client.url()).collect()
     }
 
-    /// The same, comma-separated.
+    /// All client URLs, comma-separated.
     pub(crate) fn endpoints(&self) -> String {
         self.urls().join(",")
     }
 
-    /// Runs `etcd-manager` in the spec's folder.
+    /// Runs `etcd-manager` in the spec's directory.
     ///
     /// # Errors
-    /// If it cannot be started; a failed command is an answer.
+    /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Said> {
         self.run_in(arguments, &[])
     }
 
-    /// The same with further variables in its environment.
-    ///
-    /// # Errors
-    /// As [`Managed::run`].
+    /// Like [`Managed::run`], with extra environment variables.
     pub(crate) fn run_in(
         &self,
         arguments: &[&str],
@@ -124,38 +113,33 @@ impl Managed {
         Ok(output.into())
     }
 
-    /// Runs it and has it end with `code`; everything it said.
+    /// Runs `etcd-manager`, and returns its standard output followed by its standard error.
     ///
     /// # Errors
-    /// Another exit code, with all it said.
+    /// If it does not exit with status `code`.
     pub(crate) fn ended(&self, arguments: &[&str], code: i32) -> Result<String> {
         let said = self.run(arguments)?;
         ensure!(said.code == code, "{arguments:?} ends with {code}: {said:?}");
         Ok(said.out + &said.err)
     }
 
-    /// `status --output json`.
+    /// Runs `status --output json`.
     ///
     /// # Errors
-    /// If it fails or is no JSON.
+    /// If the output is not JSON.
     pub(crate) fn status(&self) -> Result<Value> {
         let said = self.run(&["status", "--output", "json"])?;
         serde_json::from_str(&said.out).with_context(|| format!("status: {said:?}"))
     }
 
-    /// Process ids whose command line names this test's folder.
-    ///
-    /// # Errors
-    /// If /proc cannot be read.
+    /// The pids and command lines of the processes that refer to this test's directory.
     pub(crate) fn processes(&self) -> Result<Vec<(i32, String)>> {
         processes_of(&[self.root.path().display().to_string()])
     }
 }
 
-/// Process ids of managers, shims and nodes whose command line or data dir names one of these.
-///
-/// # Errors
-/// If /proc cannot be read.
+/// The pids and command lines of the agents, shims and nodes whose command line or data directory
+/// contains one of `markers`.
 pub(crate) fn processes_of(markers: &[String]) -> Result<Vec<(i32, String)>> {
     let names = |text: &str| {
         markers.iter().any(|marker| {
@@ -183,10 +167,10 @@ pub(crate) fn processes_of(markers: &[String]) -> Result<Vec<(i32, String)>> {
     Ok(found)
 }
 
-/// Each member's process id, as `status` tells it.
+/// Each member's pid, from `status`.
 ///
 /// # Errors
-/// If one does not run.
+/// If a member is not running.
 pub(crate) fn pids(status: &Value) -> Result<Vec<i64>> {
     let running = pids_or_null(status).into_iter();
     running
@@ -194,12 +178,12 @@ pub(crate) fn pids(status: &Value) -> Result<Vec<i64>> {
         .collect()
 }
 
-/// The same, null for a member that does not run.
+/// Each member's pid, or null if it is not running.
 pub(crate) fn pids_or_null(status: &Value) -> Vec<Value> {
     status["members"].as_array().into_iter().flatten().map(|member| member["pid"].clone()).collect()
 }
 
-/// SIGKILL for each; one that is gone meanwhile is as good.
+/// Sends SIGKILL to each process, ignoring those that have exited.
 pub(crate) fn kill_all(processes: &[(i32, String)]) {
     for (pid, _) in processes {
         let pid = nix::unistd::Pid::from_raw(*pid);

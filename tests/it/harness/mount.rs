@@ -1,19 +1,16 @@
-//! A small disk of its own for a folder.
+//! Mounts a small file system on a directory.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// A file system in memory, unmounted in the end.
+/// A tmpfs that is unmounted when dropped.
 #[derive(Debug)]
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts it at `path`, which is made; `size` as mount(8) takes it. Only root can.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Creates `path` and mounts a tmpfs on it. `size` uses the syntax of mount(8). Requires root.
     pub(crate) fn mount(path: &Path, size: &str) -> Result<Self> {
         std::fs::create_dir_all(path)?;
         let options = format!("size={size},mode=0700");
@@ -24,7 +21,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: what is still open goes with its last user.
+        // Unmount lazily, because files may still be open.
         umount2(&self.0, MntFlags::MNT_DETACH).unwrap_or_default();
     }
 }

@@ -1,5 +1,5 @@
-//! Hosts as network namespaces 10.0.34.N on a bridge that lives in a namespace of its own: no address
-//! and no route of the machine's. Needs root and `ip`.
+//! Simulates hosts 10.0.34.N as network namespaces. Their bridge has its own namespace, so the real
+//! machine gets no address or route. Requires root and `ip`.
 
 use std::{
     fs::File,
@@ -19,7 +19,7 @@ use super::skip;
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
-/// The namespaces of one test; gone with it.
+/// The namespaces of one test. Dropping this deletes them.
 #[derive(Debug)]
 pub(crate) struct Network {
     prefix: String,
@@ -27,10 +27,10 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// A switch and these hosts: N is 10.0.34.N.
+    /// Creates a bridge and these hosts. Host N has the address 10.0.34.N.
     ///
     /// # Errors
-    /// If the system gives none: not root, or no `ip`.
+    /// Without root or `ip`.
     pub(crate) fn new(hosts: &[u8]) -> Result<Self> {
         skip::unless_root()?;
         let number = MADE.fetch_add(1, Ordering::Relaxed);
@@ -65,56 +65,39 @@ impl Network {
         format!("{}-sw", self.prefix)
     }
 
-    /// Pulls a host's cable.
-    ///
-    /// # Errors
-    /// If `ip` fails.
+    /// Disconnects a host from the network.
     pub(crate) fn cut(&self, host: u8) -> Result<()> {
         ip(&["-n", &self.switch(), "link", "set", &format!("v{host}"), "down"])
     }
 
-    /// Puts it back.
-    ///
-    /// # Errors
-    /// If `ip` fails.
+    /// Reconnects a host.
     pub(crate) fn heal(&self, host: u8) -> Result<()> {
         ip(&["-n", &self.switch(), "link", "set", &format!("v{host}"), "up"])
     }
 
-    /// Has nothing pass between two hosts; others reach both.
-    ///
-    /// # Errors
-    /// If `ip` fails.
+    /// Blocks traffic between two hosts. Other hosts still reach both.
     pub(crate) fn part(&self, one: u8, other: u8) -> Result<()> {
         ip(&["-n", &self.name(one), "route", "add", "blackhole", &address(other)])
     }
 
-    /// Ends that.
-    ///
-    /// # Errors
-    /// If `ip` fails.
+    /// Undoes [`Network::part`].
     pub(crate) fn join(&self, one: u8, other: u8) -> Result<()> {
         ip(&["-n", &self.name(one), "route", "del", "blackhole", &address(other)])
     }
 
-    /// Gives a host another address in the place of its first one, or one more.
-    ///
-    /// # Errors
-    /// If `ip` fails.
+    /// Adds the address `next` to a host, after removing `gone` if given.
     pub(crate) fn give(&self, host: u8, gone: Option<&str>, next: &str) -> Result<()> {
         let name = self.name(host);
         if let Some(gone) = gone {
             ip(&["-n", &name, "addr", "del", gone, "dev", "eth0"])?;
         }
-        // An IPv6 address is otherwise not used before the others had time to object.
+        // Skip duplicate address detection, which would delay an IPv6 address.
         let nodad = next.contains("::").then_some("nodad");
         ip(&[&["-n", &name, "addr", "add", next, "dev", "eth0"][..], nodad.as_slice()].concat())
     }
 
-    /// Runs something on a thread of its own inside a host; what it starts is there too.
-    ///
-    /// # Errors
-    /// As `work`.
+    /// Runs `work` on a new thread in a host's namespace. Its child processes inherit the
+    /// namespace.
     pub(crate) fn on<T: Send + 'static>(
         &self,
         host: u8,
@@ -138,10 +121,7 @@ impl Drop for Network {
     }
 }
 
-/// Gives this thread, and what it starts, other folders in the place of these.
-///
-/// # Errors
-/// If they cannot be mounted.
+/// Bind-mounts each source on its mount point, for this thread and its child processes only.
 pub(crate) fn with_own(folders: &[(&Path, &Path)]) -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;

@@ -42,7 +42,7 @@ pub(crate) fn server(kind: Kind) -> Result<PathBuf> {
     }
 }
 
-/// The manager.
+/// The path of `etcd-manager`.
 pub(crate) fn manager() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_etcd-manager"))
 }

@@ -1,4 +1,4 @@
-//! Free loopback ports that no other test process takes while they are held.
+//! Reserves free loopback ports against other test processes.
 
 use std::{
     fs::{self, File},
@@ -9,11 +9,11 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-/// Below Linux's range of outgoing ports (32768 and up), so no client connection can sit on one.
+/// Below Linux's ephemeral range (32768 and up), so that no client connection can occupy one.
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
-/// A port that is this process's until dropped.
+/// A port that is reserved until dropped.
 #[derive(Debug)]
 pub(crate) struct Port {
     number: u16,
@@ -21,10 +21,10 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Takes a free one.
+    /// Reserves a free port.
     ///
     /// # Errors
-    /// If none of the range is free.
+    /// If the whole range is in use.
     pub(crate) fn take() -> Result<Self> {
         let folder = PathBuf::from("/tmp/etcd-manager-test-ports");
         fs::create_dir_all(&folder)?;
@@ -39,15 +39,11 @@ impl Port {
         bail!("no free port from {FIRST} on")
     }
 
-    /// Several at once.
-    ///
-    /// # Errors
-    /// As [`Port::take`].
+    /// Reserves `count` free ports.
     pub(crate) fn take_many(count: usize) -> Result<Vec<Self>> {
         (0..count).map(|_| Self::take().context("take a port")).collect()
     }
 
-    /// The port's number.
     pub(crate) fn number(&self) -> u16 {
         self.number
     }

@@ -1,12 +1,14 @@
-//! Promises that hold in every run: an acknowledged write stays, a linearizable read is not stale, one member leads in a
-//! term, all members hold the same data. Tests of real processes are tried again when they fail; a broken promise
-//! is written down before the test fails, and `scripts/test` ends red for it whatever the next try says.
+//! Safety properties that must hold in every run: acknowledged writes survive, linearizable reads
+//! are not stale, each term has one leader, and all members hold the same data.
+//!
+//! Failed process tests are retried, which could hide a violation. So a violation is written to a
+//! file before the test fails, and `scripts/test` fails even if a retry passes.
 
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, anyhow};
 
-/// As [`anyhow::ensure`], for a promise.
+/// Like [`anyhow::ensure`], for a safety property.
 macro_rules! ensure_kept {
     ($condition:expr, $($message:tt)+) => {
         if !$condition {
@@ -16,7 +18,7 @@ macro_rules! ensure_kept {
 }
 pub(crate) use ensure_kept;
 
-/// Notes a broken promise in `target/broken/TEST`; the error to fail with.
+/// Records a safety violation in `target/broken/TEST`, and returns the error to fail with.
 pub(crate) fn broken(what: &str) -> anyhow::Error {
     let error = anyhow!("broken promise: {what}");
     match write_down(what) {
@@ -28,7 +30,7 @@ pub(crate) fn broken(what: &str) -> anyhow::Error {
 #[expect(clippy::disallowed_methods, reason = "the test runner says there which test this is")]
 fn write_down(what: &str) -> Result<()> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
-    // `cargo test` names only the thread that the test began in.
+    // Under `cargo test`, only the test's initial thread has its name.
     let test = std::env::var("NEXTEST_TEST_NAME")
         .ok()
         .or_else(|| std::thread::current().name().map(str::to_owned))

@@ -1,4 +1,4 @@
-//! An S3 server that checks signatures and fails on request (`s3.py`).
+//! A mock S3 server that checks signatures and injects faults (`s3.py`).
 
 use std::{fs, path::Path, time::Duration};
 
@@ -10,7 +10,7 @@ use super::{child::Process, oracle, ports::Port, wait};
 
 pub(crate) const SECRET: &str = "open-sesame";
 
-/// It has the buckets `one` and `two`, and ends with the test.
+/// A server with the buckets `one` and `two`. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct S3 {
     server: Process,
@@ -25,13 +25,13 @@ impl S3 {
         Self::with_scheme("http", address)
     }
 
-    /// The same with `http` or `https`.
+    /// Like [`S3::start`], with the scheme `http` or `https`.
     pub(crate) fn with_scheme(scheme: &str, address: &str) -> Result<Self> {
         let (folder, port) = (tempfile::tempdir()?, Port::take()?);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/harness/s3.py");
         let (number, at) = (port.number().to_string(), folder.path().display().to_string());
         let arguments = ["python3", script, scheme, address, &number, &at].map(str::to_owned);
-        // The Python that scripts/clients has used.
+        // Use the same Python as scripts/clients.
         let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
         let all = own.into_iter().chain([("PYTHONPATH", oracle::clients("python")?.into())]);
         let environment: Vec<_> =
@@ -65,13 +65,14 @@ impl S3 {
         self.folder.path().join(name).display().to_string()
     }
 
-    /// Writes that file anew.
+    /// Rewrites the credentials file with this secret key.
     pub(crate) fn write_credentials(&self, secret: &str) -> Result<()> {
         let lines = self.variables(secret).map(|(name, value)| format!("{name}={value}\n"));
         Ok(disk::replace(&RealDisk, self.credentials().as_ref(), lines.concat().as_bytes())?)
     }
 
-    /// The same as an environment. No other endpoint goes before this one.
+    /// The credentials as environment variables. This endpoint variable takes precedence over all
+    /// others.
     pub(crate) fn variables(&self, secret: &str) -> [(String, String); 4] {
         [
             ("AWS_ENDPOINT_URL_S3", &*self.endpoint),
@@ -82,13 +83,14 @@ impl S3 {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
     }
 
-    /// What is wrong with bucket `one` from now on: `down`, `hang`, `hang CALL`, `deny CALL`, `flip`, `checksum` (as with
-    /// Object Lock), `archive PART_OF_KEY`, or nothing. Below `shared/` it has two keys that are no paths.
+    /// Sets the fault of bucket `one`: `down`, `hang`, `hang CALL`, `deny CALL`, `flip`, `checksum`
+    /// (as with Object Lock), `archive PART_OF_KEY`, or empty for none. The bucket also has two
+    /// keys under `shared/` that are not valid paths.
     pub(crate) fn fail(&self, how: &str) -> Result<()> {
         Ok(disk::replace(&RealDisk, &self.folder.path().join("fault"), how.as_bytes())?)
     }
 
-    /// `CALL PATH` of all that it has served.
+    /// A `CALL PATH` line for each request served.
     pub(crate) fn calls(&self) -> Result<String> {
         Ok(fs::read_to_string(self.folder.path().join("calls"))?)
     }

@@ -1,19 +1,20 @@
-//! Long walks through faults: short in the suite and whole in a soak, `scripts/test --profile soak`.
+//! Randomized fault tests run a few rounds in the suite, and at full length with `scripts/test
+//! --profile soak`.
 
 use anyhow::{Context, Result};
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::note;
 
-/// How many rounds a walk has.
+/// The number of rounds for the current profile.
 pub(crate) fn rounds(in_suite: usize, in_soak: usize) -> usize {
     if is_soak() { in_soak } else { in_suite }
 }
 
-/// So many rounds in the suite and in a soak, each with the next random numbers; a failure names seed and round.
+/// Runs the current profile's number of rounds with one random generator.
 ///
 /// # Errors
-/// The first round that fails.
+/// The first failure, with its seed and round.
 pub(crate) fn walk(
     (in_suite, in_soak): (usize, usize),
     mut round: impl FnMut(&mut StdRng) -> Result<()>,
@@ -25,13 +26,13 @@ pub(crate) fn walk(
     Ok(())
 }
 
-/// Whether this is one.
+/// Whether the soak profile is active.
 pub(crate) fn is_soak() -> bool {
     variable("NEXTEST_PROFILE").is_some_and(|profile| profile == "soak")
 }
 
-/// The seed, which is printed, and its random numbers. Property tests have the same seed: one for all runs of the suite, and
-/// another for each soak (.cargo/config.toml, scripts/test).
+/// Prints the seed, and returns it with a random generator. Property tests use the same seed. It is
+/// fixed for the suite and new for each soak (.cargo/config.toml, scripts/test).
 pub(crate) fn random() -> (u64, StdRng) {
     let given = variable("PROPTEST_RNG_SEED").and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_default();

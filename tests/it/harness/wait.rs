@@ -1,4 +1,4 @@
-//! Bounded waits on a predicate; never a bare sleep.
+//! Polls a condition with a timeout. Use this instead of sleeping.
 
 use std::{
     fmt::Debug,
@@ -10,15 +10,16 @@ use anyhow::{Result, bail};
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// Between two looks: as long as the last one took, so that looking takes no more than half of the time.
+/// The pause after a poll equals the poll's duration, within bounds, so that polling takes about
+/// half of the time at most.
 fn pause(took: Duration) -> Duration {
     took.clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Asks until the answer is `Ok`, for `limit` at most.
+/// Polls `ask` until it returns `Ok`.
 ///
 /// # Errors
-/// The last answer, with what was waited for.
+/// After `limit`, with `what` and the last error.
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 pub(crate) async fn until<T, E, F, Fut>(limit: Duration, what: &str, mut ask: F) -> Result<T>
 where
@@ -40,10 +41,7 @@ where
     }
 }
 
-/// The same for a blocking question.
-///
-/// # Errors
-/// The last answer, with what was waited for.
+/// The blocking version of [`until`].
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 pub(crate) fn until_blocking<T, E: Debug>(
     limit: Duration,

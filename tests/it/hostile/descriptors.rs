@@ -1,4 +1,5 @@
-//! More connections than a node has file descriptors for: it keeps its own, and a new client is served all the same.
+//! With more connections than file descriptors, a node keeps its reserve and still serves new
+//! clients.
 
 use anyhow::{Context, Result, ensure};
 use tokio::{io::AsyncWriteExt, task::JoinSet};
@@ -14,12 +15,12 @@ use crate::{
     lease,
 };
 
-/// The hard limit of open files, and what is left of it for clients.
+/// The hard limit of open files, and the share of it for clients.
 const FILES: usize = 256;
 const CLIENTS: usize = FILES - 150;
 
 async fn with_few_files(kinds: &[Kind]) -> Result<Cluster> {
-    // A snapshot is a new file.
+    // Each snapshot needs a new file.
     let mut cluster = Cluster::prepare(kinds, &["--snapshot-count=10"])?;
     for node in &mut cluster.nodes {
         match node.kind {
@@ -31,7 +32,8 @@ async fn with_few_files(kinds: &[Kind]) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Clients that connect now write enough for several snapshots, and the node has never lacked a descriptor.
+/// Checks that new clients can write enough for several snapshots, and that the node never ran out
+/// of descriptors.
 async fn new_clients_are_served(node: &Node) -> Result<()> {
     for _ in 0..30 {
         call(&mut node.api()?).await.context("a new client")?;
@@ -91,12 +93,12 @@ async fn an_address_that_keeps_all_connections_in_use_makes_room_for_another() -
             false => refused += 1,
         }
     }
-    // The connection by which the harness saw the node ready may still be open.
+    // The harness's readiness check may still hold a connection.
     ensure!((CLIENTS - 1..=CLIENTS).contains(&in_use.len()), "{refused} were refused");
     new_clients_are_served(node).await
 }
 
-/// A follower asks the leader about leases over the peer port.
+/// A follower forwards lease requests to the leader's peer port.
 async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()> {
     let cluster = with_few_files(&[leader, Kind::Ours]).await?;
     wait::until(READY, "it leads", || cluster.lead(0)).await?;
@@ -117,7 +119,7 @@ async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()>
     }
     calls.join_all().await.into_iter().collect::<Result<()>>()?;
     let pid = cluster.nodes[1].process.as_ref().context("it runs")?.pid();
-    // Connections to the leader stay open for some seconds.
+    // Connections to the leader stay open for a few seconds.
     let open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count();
     ensure!(open < 150, "{open} descriptors");
     new_clients_are_served(&cluster.nodes[1]).await

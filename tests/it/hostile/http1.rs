@@ -1,4 +1,4 @@
-//! HTTP/1.1: slow heads and bodies, silence, heads without end.
+//! HTTP/1.1 abuse: slow headers and bodies, idle connections and endless headers.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use super::{others_are_served, raw};
 use crate::harness::{cluster::Cluster, oracle::Kind};
 
-/// Opens many connections that all begin alike, and goes on with a byte now and then.
+/// Opens `count` connections, sends `begin` on each, and then trickles single bytes.
 async fn many_slow(url: String, count: usize, begin: &'static [u8]) -> Result<()> {
     let mut streams = Vec::new();
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! HTTP/2: floods of frames that cost the sender little, frames that are none, pings.
+//! HTTP/2 abuse: floods of cheap frames, malformed frames and pings.
 
 use anyhow::{Context, Result, ensure};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
@@ -44,7 +44,7 @@ async fn calls_that_are_reset_at_once_end_the_connection() -> Result<()> {
     .await
 }
 
-/// What a stalled node finds on a busy connection.
+/// A node finds such a backlog on a busy connection after a stall.
 #[tokio::test]
 async fn hundreds_of_calls_that_were_given_up_do_not_end_the_connection() -> Result<()> {
     others_are_served(&[], async |url: String| {
@@ -70,7 +70,8 @@ async fn settings_that_are_never_done_with_cost_no_memory_without_bound() -> Res
         let mut stream = hello(&url).await?;
         let settings = frame(raw::SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 100]).repeat(10_000);
         for _ in 0..50 {
-            // Its answers are not read: once they fill the way back, nothing more is taken.
+            // The acknowledgements are never read, so the node stops reading once its send buffer
+            // is full.
             if !raw::flood(&mut stream, &settings).await? {
                 break;
             }
@@ -97,14 +98,14 @@ async fn pings_without_end_are_answered_by_a_goodbye() -> Result<()> {
 async fn a_client_may_ping_as_often_as_it_was_allowed() -> Result<()> {
     others_are_served(&["--grpc-keepalive-min-time=1ms"], async |url: String| {
         let mut stream = hello(&url).await?;
-        // A call under way, without which hardly any ping is allowed.
+        // Open a call first, because almost no pings are allowed without one.
         let begin = frame(raw::HEADERS, raw::END_HEADERS, 1, &raw::call_of(RANGE));
         stream.write_all(&begin).await?;
         for _ in 0..20 {
             stream.write_all(&frame(raw::PING, 0, 0, &[7; 8])).await?;
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
-        // The connection is as it was: the call is refused for its frame of half a message, and not cut off.
+        // The connection survives: only the call fails, because of its truncated message.
         stream.write_all(&frame(raw::DATA, raw::END_STREAM, 1, &[0, 0, 0])).await?;
         stream.shutdown().await?;
         let told = raw::read_to_end(&mut stream).await?;
@@ -161,7 +162,7 @@ async fn frames_cut_short_and_frames_too_long_end_the_connection() -> Result<()>
             vec![0, 0, 9],
             // 16 MiB announced.
             vec![0xff, 0xff, 0xff, raw::DATA, 0, 0, 0, 0, 1],
-            // A window of no bytes, and a frame on a stream that is none.
+            // A zero window increment, and a DATA frame on stream 0.
             frame(8, 0, 0, &[0; 4]),
             frame(raw::DATA, 0, 0, b"x"),
         ] {
@@ -180,7 +181,7 @@ async fn answers_that_nobody_reads_cost_no_memory_without_bound() -> Result<()> 
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);
-        // Everything there is, which is little, thousands of times.
+        // Requests the whole (small) key space thousands of times.
         let message = [&[0, 0, 0, 0, 6], &[0x0a, 1, 0, 0x12, 1, 0][..]].concat();
         for calls in streams(20_000).collect::<Vec<_>>().chunks(1000) {
             let frames = calls.iter().flat_map(|&id| {

@@ -1,4 +1,4 @@
-//! Clients that keep to the protocol and still have the node hold much for them: they lose their connections.
+//! Clients that follow the protocol but make the node hold too much memory lose their connections.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const GRPC: &str = "application/grpc";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// One HTTP/2 connection, whose answers are not read.
+/// An HTTP/2 connection whose responses are not read.
 struct Client {
     url: String,
     requests: SendRequest<Bytes>,
@@ -33,7 +33,7 @@ struct Client {
 }
 
 impl Client {
-    /// The node may send so many bytes on each stream.
+    /// Connects with a flow control window of `window` bytes per stream.
     async fn connect(url: String, window: u32) -> Result<Self> {
         let stream = raw::connect_from([127, 0, 0, 2], &url).await?;
         let mut builder = h2::client::Builder::new();
@@ -43,7 +43,7 @@ impl Client {
         Ok(Self { url, requests, connection, calls: Vec::new() })
     }
 
-    /// Begins a call so many times; `ends` says whether the body is all of it.
+    /// Starts `times` identical calls. `ends` closes each request stream after the body.
     fn call(&mut self, (path, kind): (&str, &str), (body, ends): (Bytes, bool), times: usize) {
         for _ in 0..times {
             let request = Request::post(format!("{}{path}", self.url)).header("content-type", kind);
@@ -55,7 +55,7 @@ impl Client {
         }
     }
 
-    /// Sends so many renewals on one stream, each in a frame of its own as grpc-go does.
+    /// Sends `times` renewals on one stream, one per frame as grpc-go does.
     fn renew(&mut self, times: usize) {
         let renewal = Bytes::from(framed(&LeaseKeepAliveRequest { id: i64::MAX }));
         self.call((KEEP_ALIVE, GRPC), (renewal.clone(), false), 1);
@@ -79,7 +79,8 @@ fn watch(key: Vec<u8>) -> Vec<u8> {
     framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
 }
 
-/// A node with 32 MiB for its clients, in which `large` was put twice with 512 KiB.
+/// A node with a 32 MiB client memory limit, in which the key `large` was written twice with 512
+/// KiB.
 async fn small_node() -> Result<Cluster> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
     cluster.nodes[0].start_in(&[("EM_CLIENT_MEMORY_MIB".to_owned(), "32".to_owned())])?;
@@ -164,7 +165,7 @@ async fn a_burst_of_renewals_is_no_attack() -> Result<()> {
         body.flow_control().release_capacity(piece.len())?;
         answers.extend_from_slice(&piece);
     }
-    // They are all alike, and shorter than 256 bytes.
+    // All responses are identical, and shorter than 256 bytes.
     assert_eq!(answers.len(), RENEWALS * (5 + usize::from(answers[4])));
     Ok(())
 }
@@ -193,7 +194,7 @@ async fn streams_that_each_had_a_large_event() -> Result<()> {
         }
         anyhow::Ok(())
     };
-    // Where the connection ends between two streams, the client makes another and goes on.
+    // If the connection closes between two streams, the client reconnects and continues.
     drop(opened.await);
     ensure!(streams.len() > 20, "{} streams", streams.len());
     let first = tokio::time::timeout(Duration::from_secs(40), streams[0].message()).await?;

@@ -1,4 +1,4 @@
-//! Messages that are none, beside the real etcd: what is no protobuf, and texts that are no UTF-8.
+//! Malformed gRPC messages, compared with stock etcd: invalid protobuf and invalid UTF-8.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes};
@@ -12,7 +12,7 @@ use tonic::{
 use super::call;
 use crate::harness::{cluster::Cluster, oracle::Kind};
 
-/// Bytes, whatever they are.
+/// A codec that passes raw bytes through.
 #[derive(Debug)]
 struct Anything;
 
@@ -72,7 +72,8 @@ async fn what_is_no_message_is_refused_with_the_code_of_the_real_one() -> Result
     {
         for bytes in [
             b"\xff\xff\xff\xff".as_slice(),
-            // A key of 127 bytes of which there is one; a field of an unknown wire type; an endless varint.
+            // A 127-byte key with only one byte present, an unknown wire type, and an overlong
+            // varint.
             b"\x0a\x7fa",
             b"\x0f",
             b"\x18\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -88,7 +89,7 @@ async fn what_is_no_message_is_refused_with_the_code_of_the_real_one() -> Result
 #[tokio::test]
 async fn a_text_that_is_no_utf_8_is_refused_and_stops_nobody() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    // A member with a peer URL of two bytes.
+    // A member whose peer URL is two invalid bytes.
     let code = send(&ours, "/etcdserverpb.Cluster/MemberAdd", b"\x0a\x02\xff\xfe").await?;
     ensure!(code != Code::Ok, "{code:?}");
     call(&mut ours.nodes[0].api()?).await

@@ -1,4 +1,4 @@
-//! A connection to a node of which each byte is ours.
+//! Raw TCP connections and hand-built HTTP/2 frames.
 
 use std::{io, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-/// What an HTTP/2 client says first, with empty settings.
+/// The HTTP/2 client preface, with empty settings.
 pub(super) const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 pub(super) const DATA: u8 = 0;
@@ -29,14 +29,14 @@ pub(super) async fn connect(url: &str) -> Result<TcpStream> {
     Ok(TcpStream::connect(url.trim_start_matches("http://")).await?)
 }
 
-/// The same from another address of the loopback network.
+/// Connects from another loopback address.
 pub(super) async fn connect_from(address: [u8; 4], url: &str) -> Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((address, 0).into())?;
     Ok(socket.connect(url.trim_start_matches("http://").parse()?).await?)
 }
 
-/// Reads up to the headers of an answer. False if the node ends the connection before.
+/// Reads up to the headers of a response. Returns false if the node closes the connection first.
 pub(super) async fn is_answered(stream: &mut TcpStream) -> Result<bool> {
     let frames = async {
         let mut head = [0; 9];
@@ -50,7 +50,7 @@ pub(super) async fn is_answered(stream: &mut TcpStream) -> Result<bool> {
     Ok(tokio::time::timeout(Duration::from_secs(20), frames).await?.is_ok())
 }
 
-/// A frame with a payload.
+/// Builds a frame.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("small").to_be_bytes();
     let mut frame = length[1..].to_vec();
@@ -60,7 +60,7 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     frame
 }
 
-/// The header block of a call, in literals that enter no table.
+/// The header block of a gRPC call, as HPACK literals without indexing.
 pub(super) fn call_of(path: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in [
@@ -80,7 +80,7 @@ pub(super) fn call_of(path: &str) -> Vec<u8> {
     block
 }
 
-/// Writes until all is written, the node ends the connection, or takes nothing for a second. False if it ended it.
+/// Writes for up to a second. Returns false if the node closed the connection.
 pub(super) async fn flood(stream: &mut TcpStream, bytes: &[u8]) -> Result<bool> {
     match tokio::time::timeout(Duration::from_secs(1), stream.write_all(bytes)).await {
         Ok(Ok(())) | Err(_) => Ok(true),
@@ -93,12 +93,12 @@ fn is_end(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
-/// What the node says until it ends the connection.
+/// Reads until the node closes the connection.
 pub(super) async fn read_to_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
     read_to_end_within(stream, Duration::from_secs(20)).await
 }
 
-/// The same where it may be silent for so long.
+/// Like [`read_to_end`], with a custom timeout for each read.
 pub(super) async fn read_to_end_within(stream: &mut TcpStream, limit: Duration) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut part = vec![0; 64 * 1024];
@@ -113,7 +113,7 @@ pub(super) async fn read_to_end_within(stream: &mut TcpStream, limit: Duration) 
     }
 }
 
-/// The error code and text of the GOAWAY among frames, if there is one.
+/// The error code and text of the first GOAWAY frame, if any.
 pub(super) fn goaway(mut bytes: &[u8]) -> Option<(u32, String)> {
     while let Some((head, rest)) = bytes.split_at_checked(9) {
         let length = usize::from(head[0]) << 16 | usize::from(head[1]) << 8 | usize::from(head[2]);

@@ -1,4 +1,4 @@
-//! Random KV calls, and how their answers are compared.
+//! Random KV calls, and the normalization of their responses.
 
 use bytes::Bytes;
 use proptest::{prelude::*, sample::select};
@@ -19,13 +19,13 @@ pub(super) enum Call {
     Put(PutRequest),
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
-    /// Always physical: while a compaction runs, etcd's HashKV may depend on how far it is.
+    /// Always physical, because etcd's `HashKV` may vary while a compaction runs.
     Compact {
         behind: i64,
     },
 }
 
-/// What came back, without what may differ.
+/// A response without the fields that may differ.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Answer {
     Ok { revision: i64, body: String },
@@ -159,8 +159,8 @@ fn deletes(txn: &TxnRequest) -> bool {
     })
 }
 
-/// A put that keeps the value or lease of a key deleted before it in the same transaction ends a real etcd
-/// with a panic (docs/compatibility.md): such transactions are not for the oracle.
+/// Clears `ignore_value` and `ignore_lease`. Stock etcd panics if they refer to a key deleted
+/// earlier in the same transaction (docs/compatibility.md).
 fn keep_nothing(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
@@ -229,7 +229,7 @@ pub(super) async fn run(api: &mut Api, call: &Call, now: i64) -> Answer {
     }
 }
 
-/// HashKV as an answer.
+/// `HashKV` as an [`Answer`].
 pub(super) async fn hash(api: &mut Api, revision: i64) -> Answer {
     match api.hash_kv(revision).await {
         Ok((hash, compacted)) => Answer::Ok { revision: compacted, body: hash.to_string() },
@@ -260,7 +260,8 @@ fn answer<M: Message + std::fmt::Debug>(
     }
 }
 
-/// Headers inside a transaction carry only a revision; whatever else must be zero on both sides.
+/// Normalizes nested transactions. Their headers carry only a revision, and all other fields must
+/// be zero on both sides.
 fn strip_nested(txn: &mut TxnResponse) {
     for op in &mut txn.responses {
         if let Some(Response::ResponseTxn(inner)) = &mut op.response {

@@ -1,5 +1,5 @@
-//! Many clients at once, on all members: what each is answered, what each watcher is told and what is there in the end is
-//! the same on ours, on real ones and on both mixed, but for the numbers of revisions that depend on who came first.
+//! Runs many concurrent clients on all members. Responses, watch events and the final state must be
+//! the same for etcd-node, stock and mixed clusters, except for revisions that depend on ordering.
 
 use anyhow::{Context, Result, ensure};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -15,16 +15,16 @@ use crate::harness::{api::Api, cluster::Cluster, oracle::Kind};
 
 const CLIENTS: usize = 9;
 const CALLS: usize = 60;
-/// Each client counts the shared number up so often.
+/// How often each client increments the shared counter.
 const COUNTS: usize = 15;
 
-/// All that a cluster said which must not depend on who came first.
+/// The results that must not depend on ordering.
 #[derive(Debug, PartialEq)]
 struct Seen {
     answers: Vec<Vec<String>>,
     told: Vec<Vec<String>>,
     left: Vec<String>,
-    /// Changes in all: each is one revision.
+    /// Total number of revisions created.
     revisions: i64,
 }
 
@@ -47,7 +47,7 @@ fn range(prefix: &str) -> RangeRequest {
     RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
 }
 
-/// Behind all keys that begin so: these all end with `/`.
+/// The range end for a prefix that ends with `/`.
 fn end_of(prefix: &str) -> Vec<u8> {
     prefix.replace('/', "0").into_bytes()
 }
@@ -66,7 +66,7 @@ fn op(request: request_op::Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// One call among the client's own keys.
+/// Makes one random call on the client's own keys.
 async fn call(api: &mut Api, prefix: &str, random: &mut StdRng) -> Result<String> {
     let key = format!("{prefix}{}", random.random_range(0..5));
     let value = format!("{}", random.random_range(0..1000));
@@ -104,7 +104,7 @@ async fn call(api: &mut Api, prefix: &str, random: &mut StdRng) -> Result<String
     })
 }
 
-/// Counts a number up that all others count up too.
+/// Increments the shared counter with compare-and-swap.
 async fn count_up(api: &mut Api) -> Result<()> {
     loop {
         let read = api.kv.range(RangeRequest { key: "n".into(), ..RangeRequest::default() });
@@ -138,7 +138,7 @@ async fn client(mut api: Api, number: usize) -> Result<Vec<String>> {
     Ok(answers)
 }
 
-/// All that happens to a client's keys, up to its last put.
+/// Collects the events of a client's keys, up to its last put.
 async fn watcher(mut api: Api, number: usize) -> Result<Vec<String>> {
     let prefix = format!("c{number}/");
     let create = WatchCreateRequest {
@@ -170,7 +170,7 @@ async fn watcher(mut api: Api, number: usize) -> Result<Vec<String>> {
 
 async fn seen(kinds: &[Kind]) -> Result<Seen> {
     let cluster = Cluster::start_mixed(kinds, &[]).await?;
-    // The limit of one call is the limit of a watch, too.
+    // The call timeout also applies to watches.
     let limit = std::time::Duration::from_secs(120);
     let api = |at: usize| Api::with_timeout(&cluster.nodes[at % kinds.len()].url(), limit);
     let before = api(0)?.get("x").await?.header.context("a header")?.revision;

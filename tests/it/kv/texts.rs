@@ -1,4 +1,5 @@
-//! Errors that random calls seldom hit: sizes, budgets, unknown methods; the same text and code on both.
+//! Compares errors that random calls rarely hit with stock etcd: size limits, operation limits and
+//! unknown methods.
 
 use anyhow::Result;
 use wire::etcdserverpb::{
@@ -52,7 +53,8 @@ async fn rare_refusals_have_the_same_code_and_text() -> Result<()> {
     Ok(())
 }
 
-/// What ends a real etcd with a panic (docs/compatibility.md) is answered by ours, which goes on.
+/// Stock etcd panics on this transaction (docs/compatibility.md). etcd-node responds and keeps
+/// running.
 #[tokio::test]
 async fn a_put_that_keeps_the_value_of_a_key_just_deleted_ends_nothing() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;

@@ -1,4 +1,4 @@
-//! The same requests to ours and to real ones, by gRPC and by the real etcdctl, in users' names too.
+//! Compares lease calls with stock etcd, through gRPC and etcdctl, and tests lease permissions.
 
 use anyhow::{Result, ensure};
 use tonic::Code;
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// An answer in a few words: its content, or code and text of the refusal.
+/// Formats a response's content, or its error code and message.
 macro_rules! say {
     ($answer:expr, $content:expr) => {
         match $answer {
@@ -63,7 +63,7 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
         ));
     }
     let listed = api.clone().lease.lease_leases(LeaseLeasesRequest {}).await?.into_inner();
-    // Those that were granted the shortest time may have ended.
+    // The leases with the shortest TTL may have expired.
     let lasting = listed.leases.iter().map(|lease| lease.id).filter(|id| ![8, 9].contains(id));
     let mut ids: Vec<i64> = lasting.collect();
     ids.sort_unstable();
@@ -102,7 +102,7 @@ const COMMANDS: &[&[&str]] = &[
     &["get", "", "--prefix"],
 ];
 
-/// What of 500 s is left depends on how busy the machine is; a minute of them counts as none.
+/// Rounds a remaining TTL within a minute of 500 s up to 500, because it depends on machine load.
 fn whole_ttl(line: &str) -> String {
     (440..500).fold(line.to_owned(), |line, left| {
         line.replace(&format!("remaining({left}s)"), "remaining(500s)")
@@ -150,7 +150,7 @@ async fn etcdctl_prints_what_it_prints_against_the_real_one() -> Result<()> {
     Ok(())
 }
 
-/// As 3.5.33: a lease is as much one's own as its keys are (docs/compatibility.md).
+/// As in etcd 3.5.33, access to a lease requires access to its keys (docs/compatibility.md).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_is_for_those_who_may_write_its_keys() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;

@@ -1,5 +1,5 @@
-//! Leases in clusters: any member answers, whoever leads, ours or Go's; ended leases take their keys along, renewed ones
-//! do not, and a change of leaders costs no lease its time.
+//! Leases in clusters. Any member serves lease calls under either kind of leader. Expiry deletes
+//! the attached keys, renewal keeps them, and a leader change shortens no lease.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::harness::{
     wait,
 };
 
-/// Every member renews a lease and tells its time and its key.
+/// Checks that every member can renew a lease, and report its TTL and key.
 async fn all_members_answer(cluster: &Cluster, id: i64) -> Result<()> {
     for node in &cluster.nodes {
         let api = node.api()?;
@@ -78,7 +78,7 @@ async fn members_of_both_kinds_answer_whoever_leads_beside_3_4() -> Result<()> {
     every_member_leads_once(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 
-/// The leader is killed; one lease is renewed by way of another member, the other is not.
+/// After the leader is killed, one lease is renewed through another member and the other is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
 async fn a_dead_leader_takes_no_lease_along_and_leases_end_all_the_same() -> Result<()> {
@@ -100,7 +100,7 @@ async fn a_dead_leader_takes_no_lease_along_and_leases_end_all_the_same() -> Res
         Ok(())
     })
     .await?;
-    // It had its whole time from the new leader.
+    // The new leader reset the lease to its full TTL.
     ensure!(killed.elapsed() >= Duration::from_secs(5), "{:?}", killed.elapsed());
     ensure!(api.clone().get("renewed").await?.count == 1);
     cluster.nodes[leader].start()?;
@@ -111,7 +111,7 @@ async fn a_dead_leader_takes_no_lease_along_and_leases_end_all_the_same() -> Res
     Ok(())
 }
 
-/// A leader that was frozen believes that it leads, and its clock says that the lease is over.
+/// A resumed leader still believes that it leads, and that the lease has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_frozen_ends_no_lease_that_another_has_renewed() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
@@ -143,7 +143,8 @@ async fn a_leader_that_was_frozen_ends_no_lease_that_another_has_renewed() -> Re
     Ok(())
 }
 
-/// The backend of a follower is replaced; it leads afterwards and ends the lease.
+/// A snapshot replaces a follower's backend. That member then becomes the leader and expires the
+/// lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_come_with_a_leaders_snapshot_and_after_a_restart() -> Result<()> {
     let flags = ["--snapshot-count=100", "--experimental-snapshot-catchup-entries=10"];

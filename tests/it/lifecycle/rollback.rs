@@ -1,4 +1,4 @@
-//! A member's data disk is put back to an older state, or its record is lost or damaged.
+//! A member's data disk is rolled back, or its member record is lost or damaged.
 
 use std::{
     fs,
@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// R17: a disk that was put back never votes again; its host's record knows. Without a quorum it stays as it is (R1).
+/// R17: the member record detects a rolled-back disk, which never votes again. Without a quorum it
+/// is left untouched (R1).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "the test exchanges a disk")]
 async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
@@ -65,8 +66,9 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     writers::all_there(&urls(&managed, &[0, 1, 2]), &acknowledged).await
 }
 
-/// R13: a damaged record is not taken for none; one that is gone is made anew by a committed start. The node's program lies
-/// where the spec says: what it says of itself tells that it keeps a record.
+/// R13: a damaged record is not treated as missing, and a missing one is recreated by a committed
+/// start. The spec names the binary explicitly, so the agent must detect from the program's own
+/// output that it keeps a record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "a failing disk damages and loses files so")]
 async fn a_damaged_record_holds_its_node_and_a_lost_one_is_made_anew() -> Result<()> {
@@ -108,7 +110,7 @@ fn ok(managed: &Managed, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Until the node's mark has covered what is committed now.
+/// Waits until the node's high-water mark covers the current commit index.
 async fn await_mark(managed: &Managed, node: &str) -> Result<()> {
     let records = managed.root().join("data/agent-records");
     let marks = || find(&records, "mark");
@@ -117,7 +119,7 @@ async fn await_mark(managed: &Managed, node: &str) -> Result<()> {
             marks()?.into_iter().find(|path| path.parent().is_some_and(|it| it.ends_with(node)));
         fs::read(own.context("a mark")?).context("read the mark")
     };
-    // The first may have been begun before; the second covers what was there when this began.
+    // Wait for two writes, because the first may have started before this call.
     for _ in 0..2 {
         let before = mark()?;
         wait::until(READY, "the next mark", || async {
@@ -128,7 +130,7 @@ async fn await_mark(managed: &Managed, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Files of this name below a folder.
+/// All files called `name` under `folder`.
 fn find(folder: &Path, name: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {

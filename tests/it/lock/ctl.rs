@@ -1,4 +1,4 @@
-//! `etcdctl lock` and `etcdctl elect` of both versions, on a cluster of ours.
+//! `etcdctl lock` and `etcdctl elect` of both versions, against an etcd-node cluster.
 
 use anyhow::{Result, ensure};
 
@@ -15,7 +15,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let all = cluster.endpoints();
     for version in Version::ALL {
-        // By different members, held in turn.
+        // Two clients take the lock in turn, through different members.
         let mut holder = Running::start(version, &cluster.nodes[0].url(), &["lock", "mine"])?;
         let held = holder.until("mine/").await?;
         let next = Running::start(version, &cluster.nodes[1].url(), &["lock", "mine", "--ttl=5"])?;
@@ -47,7 +47,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
         first.interrupt()?;
         second.until("two").await?;
         listener.until("two").await?;
-        // One that was killed leads until its lease ends; the next version must not wait for it.
+        // A killed client leads until its lease expires, so clean up for the next version.
         drop(second);
         ctl::ok(version, &all, &["del", "e/", "--prefix"])?;
         ctl::ok(version, &all, &["del", "mine/", "--prefix"])?;

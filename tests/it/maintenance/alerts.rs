@@ -1,5 +1,5 @@
-//! The values that etcd's dashboard and alert rules go by move when they should, in ours and in the real 3.5.
-//! `dashboard` compares their names, labels and buckets.
+//! The metrics behind etcd's dashboard and alert rules change when they should, in etcd-node and
+//! stock 3.5. `dashboard` compares their names, labels and buckets.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::harness::{
 
 const KINDS: [Kind; 2] = [Kind::Ours, Kind::Real35];
 
-/// Series that a few calls raise: each a name, and labels that select among its series.
+/// Series that a few calls increase, each given as a metric name and label selectors.
 const RAISED_BY_CALLS: &[&[&str]] = &[
     &["etcd_disk_backend_commit_duration_seconds_count"],
     &["etcd_disk_wal_fsync_duration_seconds_count"],
@@ -58,7 +58,7 @@ impl Page {
     }
 }
 
-/// Waits until each of the series is above what it was.
+/// Waits until every selected series exceeds its value in `before`.
 async fn raised(node: &Node, before: &Page, selectors: &[&[&str]]) -> Result<()> {
     let risen = wait::until(READY, "the metrics have risen", async || {
         let page = Page::of(node)?;
@@ -69,7 +69,7 @@ async fn raised(node: &Node, before: &Page, selectors: &[&[&str]]) -> Result<()>
     risen.await.with_context(|| format!("{:?}", node.kind))
 }
 
-/// Waits until the dashboard shows so many watch streams and as many lease streams.
+/// Waits until the dashboard's query shows `count` watch streams and `count` lease streams.
 async fn active_streams(node: &Node, count: f64) -> Result<()> {
     let counted = wait::until(READY, "the streams are counted", async || {
         let page = Page::of(node)?;

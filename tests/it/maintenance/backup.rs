@@ -1,4 +1,4 @@
-//! `Maintenance.Snapshot`: what the real tools make of it, and that the real etcd serves what they restore.
+//! `Maintenance.Snapshot`: the stock tools restore the snapshot, and stock etcd serves the result.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ use crate::{
     restore::{restore, run},
 };
 
-/// Hundreds of keys, some with values over many pages, then deletions and a compaction.
+/// Writes hundreds of keys, some with multi-page values, then deletes some and compacts.
 async fn fill(api: &mut Api) -> Result<()> {
     for number in 0..600 {
         let length = if number % 50 == 0 { 30_000 } else { number % 300 };
@@ -40,7 +40,7 @@ async fn fill(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Everything there is; what differs from member to member left out.
+/// Reads all keys, omitting the header fields that differ between members.
 async fn all(api: &mut Api) -> Result<RangeResponse> {
     let request =
         RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
@@ -114,7 +114,7 @@ async fn etcdutl_restores_a_backup_from_the_json_gateway_as_the_real_one_s() -> 
     Ok(())
 }
 
-/// The stream as it is on the wire.
+/// The raw messages of a snapshot stream.
 pub(super) async fn stream_of(api: &mut Api) -> Result<Vec<(u64, Vec<u8>)>> {
     let mut stream = api.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
     let mut parts = Vec::new();
@@ -158,7 +158,7 @@ async fn a_client_that_does_not_take_its_backup_keeps_nobody_from_writing() -> R
     for number in 0..60 {
         api.put(&format!("k{number}"), &"v".repeat(100_000)).await?;
     }
-    // As many as there are backups at once, on connections of their own; none of them reads on.
+    // Occupy every backup slot with a client that stops reading.
     let mut slow = Vec::new();
     for _ in 0..4 {
         let mut api = cluster.nodes[0].api()?;
@@ -170,7 +170,7 @@ async fn a_client_that_does_not_take_its_backup_keeps_nobody_from_writing() -> R
     let revision = writer.put("written", "meanwhile").await?;
     ensure!(revision > 60);
     drop(slow);
-    // Their turns are free again at once.
+    // Their slots are released immediately.
     let parts = stream_of(&mut writer).await?;
     ensure!(parts.len() > 100, "{} parts", parts.len());
     Ok(())

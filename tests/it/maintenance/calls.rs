@@ -1,4 +1,4 @@
-//! The other calls, the same ones to ours and to the real 3.5: what they answer, word for word.
+//! Compares the remaining maintenance calls with stock 3.5, including their error texts.
 
 use anyhow::{Context, Result, ensure};
 use tonic::{Code, Status};
@@ -17,7 +17,7 @@ use crate::harness::{
     wait,
 };
 
-/// What can be compared of an outcome.
+/// A result in comparable form.
 fn told<T: std::fmt::Debug>(outcome: Result<T, Status>) -> Result<String, (Code, String)> {
     outcome
         .map(|answer| format!("{answer:?}"))
@@ -71,7 +71,7 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
         said.push(downgrade(&mut api, Validate, "3.4").await);
         answers.push(said);
     }
-    // The real one does what it is asked here and never says so (docs/compatibility.md).
+    // Stock etcd performs these requests but times out (docs/compatibility.md).
     for told in &effective[..2] {
         ensure!(told.contains("3.5.0"), "{told}");
     }
@@ -112,7 +112,7 @@ async fn alarm(api: &mut Api, action: AlarmAction, member: u64, kind: AlarmType)
     format!("{action:?} {member} {kind:?}: {:?}", told(outcome))
 }
 
-/// Every kind of call while an alarm is active.
+/// Makes every kind of call while an alarm is active.
 async fn under_alarm(cluster: &Cluster, api: &mut Api) -> Result<Vec<String>> {
     let url = cluster.nodes[0].url();
     let mut said = Vec::new();
@@ -168,7 +168,7 @@ async fn alarms_are_raised_and_disarmed_and_block_what_they_block_in_the_real_on
     Ok(())
 }
 
-/// What the page says is typed as it stands there, by both versions of etcdctl, also at the real one.
+/// Runs the manual's commands verbatim with both etcdctl versions, and against stock etcd too.
 #[tokio::test]
 async fn a_full_quota_is_cured_by_what_its_page_says() -> Result<()> {
     let page = std::fs::read_to_string("docs/operations/full-quota.md")?;

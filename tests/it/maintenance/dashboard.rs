@@ -1,5 +1,5 @@
-//! What etcd's Grafana dashboard and alert rules (contrib/mixin of 3.5 and of main) ask for, in a cluster of our nodes and
-//! the real 3.5, one member down.
+//! The metrics used by etcd's Grafana dashboard and alert rules (contrib/mixin of 3.5 and main)
+//! exist in a mixed cluster with one member down.
 
 use anyhow::{Context, Result, ensure};
 
@@ -35,7 +35,7 @@ const NAMES: &[&str] = &[
     "grpc_server_started_total",
     "process_resident_memory_bytes",
 ];
-/// Series that panels select by these very labels.
+/// Series that panels select by exactly these labels.
 const SERIES: &[&str] = &[
     "grpc_server_started_total{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"} ",
     "grpc_server_started_total{grpc_method=\"LeaseKeepAlive\",grpc_service=\"etcdserverpb.Lease\",grpc_type=\"bidi_stream\"} ",
@@ -54,7 +54,7 @@ async fn upstreams_dashboard_and_alert_rules_find_all_they_ask_for() -> Result<(
     }
     let mut pages = Vec::new();
     for node in &cluster.nodes[..2] {
-        // Some series begin with the first failure.
+        // Some series appear only after the first failure.
         let page = wait::until(READY, "every metric is there", async || {
             let text = http::request("GET", &node.url(), "/metrics")?.body;
             let metrics = parse(&text);

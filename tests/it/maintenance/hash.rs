@@ -1,4 +1,4 @@
-//! `Maintenance.Hash` in a cluster of our nodes and the real 3.5: the same checksum, of the same rows.
+//! `Maintenance.Hash` gives the same checksum on etcd-node and stock 3.5 in a mixed cluster.
 
 use std::ops::ControlFlow;
 
@@ -28,9 +28,9 @@ const COMMANDS: &[&[&str]] = &[
 /// The checksums of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Hashes {
-    /// What Hash answers.
+    /// Returned by `Hash`.
     answered: u32,
-    /// Computed from its backup.
+    /// Computed from the member's snapshot.
     computed: u32,
 }
 
@@ -55,7 +55,7 @@ async fn hashes(node: &Node) -> Result<Hashes> {
     Ok(hashes)
 }
 
-/// Waits until the members agree, and returns what ours answer.
+/// Waits until all members agree, and returns the hash.
 async fn agreed(cluster: &Cluster) -> Result<u32> {
     cluster.ready().await?;
     wait::until(READY, "the members agree", async || {

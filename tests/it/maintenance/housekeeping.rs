@@ -1,4 +1,4 @@
-//! Checks that members make of each other, and how much history the leader keeps.
+//! Corruption checks between members, and automatic compaction.
 
 use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
@@ -126,17 +126,18 @@ async fn a_member_with_other_data_that_starts_first_does_not_bar_the_majority() 
     Ok(())
 }
 
-/// What both implementations log of a check that went well: of the leader's, and of that before a start.
+/// The messages that both implementations log after a successful periodic check and initial check.
 const CHECKED: &str = "finished peer corruption check";
 const CHECKED_FIRST: &str = "initial corruption checking passed; no corruption";
 
-/// How often a node has logged these words, earlier processes of it included.
+/// How often a node has logged `words`, across restarts.
 fn logged(cluster: &Cluster, at: usize, words: &str) -> usize {
     let log = cluster.nodes[at].process.as_ref().map(Process::log).unwrap_or_default();
     log.matches(words).count()
 }
 
-/// Each in turn leads and asks the others, with deletions at the compacted revision and above it.
+/// Each member in turn leads and checks the others, with deletions at the compacted revision and
+/// above it.
 #[tokio::test]
 async fn members_of_both_kinds_find_nothing_wrong_with_each_other() -> Result<()> {
     let flags = ["--experimental-corrupt-check-time=200ms", "--experimental-initial-corrupt-check"];
@@ -163,7 +164,7 @@ async fn members_of_both_kinds_find_nothing_wrong_with_each_other() -> Result<()
         let alarms = ctl::ok(Version::V35, &cluster.nodes[leader].url(), &["alarm", "list"])?;
         ensure!(alarms.trim().is_empty(), "node {leader} leads: {alarms}");
     }
-    // The check before a start asks members of the other kind too.
+    // The initial check also works across implementations.
     for at in [0, 1] {
         let before = logged(&cluster, at, CHECKED_FIRST);
         cluster.nodes[at].stop()?;

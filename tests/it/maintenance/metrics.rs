@@ -1,4 +1,4 @@
-//! /metrics, /livez, /readyz and /debug/vars beside the real 3.5 after the same load.
+//! Compares /metrics, /livez, /readyz and /debug/vars with stock 3.5 after the same load.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::harness::{
     oracle::{Kind, Version},
 };
 
-/// What the real one shows and ours does not (docs/compatibility.md says why), by the beginning of the name.
+/// Prefixes of the stock metrics that etcd-node omits. docs/compatibility.md has the reasons.
 const NOT_OURS: &[&str] = &[
     "go_",
     "promhttp_",
@@ -27,7 +27,7 @@ const NOT_OURS: &[&str] = &[
 pub(super) struct Metric {
     kind: String,
     help: String,
-    /// Label names and, of buckets, their bounds.
+    /// Label names, and the bounds of histogram buckets.
     labels: BTreeSet<String>,
 }
 
@@ -83,7 +83,7 @@ fn load(cluster: &Cluster) -> Result<()> {
     ] {
         ctl::ok(Version::V35, &url, command)?;
     }
-    // What fails is counted as well.
+    // Failed calls are counted too.
     ensure!(ctl::run(Version::V35, &url, &["compaction", "999"])?.code != 0);
     Ok(())
 }

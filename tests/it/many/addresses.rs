@@ -1,4 +1,4 @@
-//! Hosts by name, with other addresses than they had, and nodes that go to other hosts.
+//! Hosts addressed by name, hosts that change their address, and nodes that move to other hosts.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -20,7 +20,7 @@ fn are_healthy(status: &Value, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Their names lead to IPv6 addresses only; their agents are told nothing but their names.
+/// The names resolve only to IPv6 addresses, and the agents are configured only with their names.
 #[test]
 fn hosts_by_name_with_tls_form_a_cluster_and_may_get_other_addresses() -> Result<()> {
     let mut hosts = Hosts::by_name(3, &flags(5000))?;
@@ -41,7 +41,7 @@ fn hosts_by_name_with_tls_form_a_cluster_and_may_get_other_addresses() -> Result
         ensure!(answers.into_iter().all(|host| host["answers"] == true), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
-    // Its agent is restarted, and is in the group as before.
+    // After a restart, its agent is still in the control group.
     hosts.kill_agent(moved);
     hosts.start_agent(moved)?;
     hosts.write_managed_spec(&flags(6000))?;
@@ -49,7 +49,7 @@ fn hosts_by_name_with_tls_form_a_cluster_and_may_get_other_addresses() -> Result
     are_healthy(&hosts.await_converged(moved)?, 3)
 }
 
-/// Cut off from all others, with its agent's files where the package puts them.
+/// The host is partitioned from the others, and its `agent.toml` is at the packaged path.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the package brings the file")]
 fn on_a_host_its_own_agent_is_found() -> Result<()> {
@@ -65,7 +65,7 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
     hosts.network.cut(16)?;
     let said = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
     ensure!(said.code == 0 && said.out.contains("n16"), "{said:?}");
-    // What only looks needs no spec file there.
+    // Read-only commands need no spec file on the host.
     let aside = hosts.spec().with_file_name("aside.toml");
     std::fs::rename(hosts.spec(), &aside)?;
     for (looks, answer) in [
@@ -80,14 +80,15 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
         ensure!(said.code == 0 && said.out.contains(answer), "{looks:?}: {said:?}");
     }
     std::fs::rename(&aside, hosts.spec())?;
-    // Without that file it is asked on its address.
+    // Without `agent.toml`, the CLI reaches the agent by its address.
     std::fs::remove_dir_all(&packaged)?;
     let said = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
     ensure!(said.code == 0 && said.out.contains("n16"), "{said:?}");
     Ok(())
 }
 
-/// Beside keepalived the kernel binds any address. That makes no other host this machine: nothing of theirs begins here.
+/// With keepalived, the kernel may bind any address. That must not make other hosts look local, so
+/// none of their nodes start here.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an administrator sets it")]
 fn a_host_that_may_bind_any_address_is_still_one_host() -> Result<()> {
@@ -103,7 +104,7 @@ fn a_host_that_may_bind_any_address_is_still_one_host() -> Result<()> {
     Ok(())
 }
 
-/// The machine is the same: its data is there, and its member stays.
+/// The machine still has its data, so its member is kept.
 #[test]
 fn a_machine_with_another_address_keeps_its_member() -> Result<()> {
     let mut hosts = Hosts::apart(3, 0)?;
@@ -133,7 +134,7 @@ fn a_machine_with_another_address_keeps_its_member() -> Result<()> {
     Ok(())
 }
 
-/// Both addresses lead to it for a while. Its member stays, and can be given up later for one there.
+/// Both addresses reach the machine for a while. Its member is kept, and can be replaced later.
 #[test]
 fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     let mut hosts = Hosts::apart(3, 0)?;
@@ -161,7 +162,7 @@ fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     are_healthy(&hosts.await_converged(15)?, 3)
 }
 
-/// From a dead machine to a new one, then from one that is well.
+/// Moves a node off a dead machine, and then off a healthy one.
 #[test]
 fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     let mut hosts = Hosts::apart(3, 2)?;
@@ -199,7 +200,8 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     Ok(())
 }
 
-/// As `listen-client-urls` is written everywhere; two of them, so that the group depends on it.
+/// This is the usual form of `listen-client-urls`. Two agents use it, so that the control group
+/// depends on it.
 #[test]
 fn agents_may_listen_on_all_addresses() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
@@ -247,7 +249,7 @@ fn a_machine_with_tls_gets_another_name() -> Result<()> {
     Ok(())
 }
 
-/// It is set up as a new host is: what its agent and its node knew is put aside.
+/// The machine is set up like a new host, after the old state of its agent and node is moved aside.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator does it so")]
 fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
@@ -267,7 +269,7 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
                 ensure!(!notes.contains("has not left the control group"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;
-            // By its old record the node's next member is a stranger.
+            // The node's old record does not match its new member.
             hosts.start_agent(17)?;
             wait::until_blocking(SOON, "its agent hears that it is out", || {
                 let notes = hosts.status_of(17)?["notes"].to_string();

@@ -1,4 +1,4 @@
-//! A cluster that somebody runs by hand is adopted as it runs, renewed, and given back.
+//! A manually run cluster is adopted while it runs, restarted, and released again.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -14,14 +14,14 @@ use crate::harness::{
     wait,
 };
 
-/// Where a machine's script lies, for that machine.
+/// The init script's path inside a machine.
 const SCRIPT: &str = "/etc/init.d/etcd";
 
-/// Machines whose etcd is started by a script of their own, as people write them.
+/// Machines whose etcd is started by a typical handwritten init script.
 struct ByHand {
     hosts: Hosts,
     etcd: PathBuf,
-    /// Whether its settings are in a configuration file.
+    /// Whether etcd's settings are in a configuration file.
     has_file: bool,
 }
 
@@ -81,19 +81,19 @@ impl ByHand {
         fs::write(folder.join("etcd"), text).context("write the script")
     }
 
-    /// What the script is now.
+    /// The current content of the init script.
     fn script_of(&self, number: u8) -> Result<String> {
         Ok(fs::read_to_string(self.hosts.own_etc(number)?.join("init.d/etcd"))?)
     }
 
-    /// Does what `service etcd VERB` does.
+    /// The equivalent of `service etcd VERB`.
     fn script(&self, number: u8, verb: &str) -> Result<()> {
         let said = joined(self.hosts.run_on(number, "/bin/sh".into(), &[SCRIPT, verb]))?;
         ensure!(said.code == 0, "{verb}: {said:?}");
         Ok(())
     }
 
-    /// `adopt` with these options, by the operator.
+    /// Runs `adopt` with these options on the operator's machine.
     fn adopt(&self, options: &[&str]) -> Result<Said> {
         let endpoint = format!("http://{}:2379", address(15));
         self.hosts.run(&[&["adopt", "cluster.toml", "--endpoints", &endpoint], options].concat())
@@ -106,7 +106,7 @@ impl ByHand {
     }
 }
 
-/// The processes that hold the members' data, by the pid that each was started with.
+/// The pids of the members' processes, from the script's pid files.
 fn started(by_hand: &ByHand) -> Result<Vec<Value>> {
     let pid = |number: &u8| {
         let disk = by_hand.hosts.disk_of(*number).join("etcd.log.pid");
@@ -147,7 +147,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     let own = by_hand.script_of(16)?;
     ensure!(own.contains("DAEMON_ARGS='--config ") && own.contains("agent16.toml'"), "{own}");
 
-    // Whatever ends it, its manager starts it again, and nobody beside it.
+    // A restarted agent adopts the same process, and starts no second one.
     by_hand.hosts.kill_agent(17);
     by_hand.hosts.start_agent(17)?;
     assert_eq!(pids(&by_hand.hosts.await_converged(17)?), before, "also under the next agent");
@@ -163,7 +163,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     assert_eq!(pids(&by_hand.hosts.status_of(15)?), after, "all are the manager's own");
     for _ in 0..2 {
         give_back(&by_hand, &scripts)?;
-        // Whatever had a shim is kept again as well.
+        // Processes that ran under a shim can be adopted again too.
         let said = by_hand.adopt(&[])?;
         ensure!(said.code == 0, "{said:?}");
         ensure!(by_hand.script_of(16)?.contains("DAEMON_ARGS="), "{said:?}");
@@ -174,7 +174,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     ensure!(said.out.contains("is no longer managed"), "{said:?}");
     for number in &by_hand.hosts.numbers {
         let pid = after.get(usize::from(number - 15)).and_then(Value::as_i64).context("a pid")?;
-        // The script knows the process by the file that it writes.
+        // The script finds the process through its pid file.
         end_and_start(&by_hand, *number, pid)?;
     }
     let acknowledged = load.check()?;
@@ -182,7 +182,7 @@ fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Resul
     Ok(())
 }
 
-/// Its processes run on, and the scripts are as they were.
+/// Undoes the adoption. The processes keep running, and the scripts are restored.
 fn give_back(by_hand: &ByHand, scripts: &str) -> Result<()> {
     let said = by_hand.adopt(&["--undo"])?;
     ensure!(said.code == 0 && said.out.contains("restored /etc/init.d/etcd"), "{said:?}");
@@ -190,7 +190,8 @@ fn give_back(by_hand: &ByHand, scripts: &str) -> Result<()> {
     Ok(())
 }
 
-/// The operator ends a process that the manager has left, and starts it as before: nobody else does.
+/// Stops a released process and starts it with the original script. The manager must not restart
+/// it.
 #[expect(clippy::disallowed_methods, reason = "the script would note the pid itself")]
 fn end_and_start(by_hand: &ByHand, number: u8, pid: i64) -> Result<()> {
     let note = by_hand.hosts.disk_of(number).join("etcd.log.pid");
@@ -221,7 +222,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(said.out)
     })?;
-    // What the operator adds to the spec is a reason to restart it, at the next apply.
+    // Spec edits made during adoption cause a restart at the next `apply`.
     let spec = draft.replace("snapshot-count = \"7000\"", "snapshot-count = \"5000\"");
     write_spec(&by_hand, &spec.replace("[defaults]\nbinary", "[defaults]\n# binary"))?;
     let said = run(&["adopt"])?;
@@ -247,7 +248,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     Ok(())
 }
 
-/// The old script would start an etcd that does not run in its cluster any more.
+/// The old script would start an etcd version that can no longer run in the cluster.
 #[test]
 fn after_an_upgrade_nothing_is_given_back_before_the_old_script_starts_the_new_release()
 -> Result<()> {

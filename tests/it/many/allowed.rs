@@ -1,4 +1,5 @@
-//! What `agent.toml` of a host allows is all that a spec can have it do, at the apply and at every start.
+//! A spec can do only what the host's `agent.toml` allows. This is checked by `apply` and at every
+//! start.
 
 use std::{fs, os::unix::fs::symlink};
 
@@ -33,7 +34,8 @@ fn a_spec_cannot_go_past_what_the_host_allows() -> Result<()> {
         ensure!(said.code == code && said.err.contains(words), "{extra}: {said:?}");
     }
     ensure!(!outside.exists(), "nothing was written");
-    // The same spec, and another host below it: what the dir leads to is looked at again before each start.
+    // The spec is unchanged, but the directory is now a symlink. Its target is checked before every
+    // start.
     hosts.write_spec("")?;
     let said = hosts.run(&["stop", "n15"])?;
     ensure!(said.code == 0, "{said:?}");

@@ -1,4 +1,4 @@
-//! `archives` over several hosts: all of them are listed from anywhere, and the operator purges where each is.
+//! `archives` lists and purges the archives of all hosts from any machine.
 
 use std::fs;
 
@@ -16,7 +16,7 @@ fn list(hosts: &Hosts) -> Result<Vec<Value>> {
     serde_json::from_str(&said.out).context("a list")
 }
 
-/// Three hosts with a folder each, as if each had a disk of its own.
+/// Three hosts with separate data directories, as if each had its own disk.
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
 fn apart() -> Result<Hosts> {
     let hosts = Hosts::with_tls(3, &flags(5000))?;
@@ -35,7 +35,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     ensure!(list(&hosts)?.is_empty());
     let said = hosts.run(&["destroy", "cluster.toml", "--confirm", "many"])?;
     ensure!(said.code == 0, "{said:?}");
-    // Each host's agent knows, and the spec that is not wanted any more says where to look.
+    // Each agent finds its archives through the destroyed cluster's spec.
     let found = wait::until_blocking(SOON, "all three", || {
         let found = list(&hosts)?;
         ensure!(found.len() == 3, "{found:?}");

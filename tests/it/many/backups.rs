@@ -1,4 +1,5 @@
-//! Backups over several hosts with a disk each: every host has a copy, and the agent that takes them may be lost.
+//! Backups on several hosts with separate disks. Every host gets a copy, even if the agent that
+//! takes them fails.
 
 use std::fs;
 
@@ -23,7 +24,8 @@ fn on(hosts: &Hosts, number: u8) -> Result<Vec<Value>> {
     serde_json::from_str(&said.out).context("a list")
 }
 
-/// Each of these hosts has the same newest backup, verified and whole, and it is another one than before.
+/// Waits until these hosts have the same newest backup, verified, intact and different from
+/// `before`.
 fn everywhere(hosts: &Hosts, numbers: &[u8], before: &str) -> Result<String> {
     wait::until_blocking(SOON, "each host has a copy", || {
         let mut newest = Vec::new();
@@ -50,7 +52,7 @@ fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
     ensure!(on(&hosts, leader)?.iter().all(|it| it["id"] != *second), "it was not there");
     hosts.start_agent(leader)?;
     everywhere(&hosts, &all, &second)?;
-    // An operator may ask any of them, from anywhere.
+    // An operator can use any agent, from any machine.
     for number in &all {
         let agent = format!("{}:2378", hosts.host(*number));
         let said = hosts.run(&["backup", "create", "--agent", &agent])?;
@@ -61,7 +63,8 @@ fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
     Ok(())
 }
 
-/// The host that is off comes back to the new lineage; a second one that is off forbids it, for the two might serve (R1).
+/// A restore works with one host down, which later joins the new epoch. It is refused with two
+/// down, because those could still form a quorum (R1).
 #[test]
 fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Result<()> {
     let backup = "[backup]\nto = \"data/backups\"\n";
@@ -92,7 +95,7 @@ fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Resul
     Ok(())
 }
 
-/// All hosts are lost: nothing is left but a folder.
+/// All hosts are lost, and only a backup directory remains.
 #[test]
 fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
@@ -108,7 +111,7 @@ fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
     let from = old.root().join("backups").display().to_string();
     let arguments = ["restore", "--from", &from, "--confirm", "many", "--timeout", "90s"];
     let restore = hosts.run_on(16, oracle::manager(), &arguments);
-    // A client has been trying all the time.
+    // A client keeps retrying during the restore.
     let first = wait::until_blocking(2 * SOON, "an answer", || {
         etcdctl(&hosts, &["get", "kept", "--command-timeout=500ms"])
     });

@@ -1,4 +1,5 @@
-//! What operators get wrong over several hosts, and disks that are full: a clear word, and nothing half-done.
+//! Operator mistakes and full disks on several hosts give a clear error, and leave no partial
+//! change.
 
 use std::{fs, path::PathBuf};
 
@@ -57,7 +58,7 @@ fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
     Ok(())
 }
 
-/// A small disk of its own.
+/// A small tmpfs.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -68,7 +69,7 @@ impl SmallDisk {
         Ok(Self(path))
     }
 
-    /// Until nothing more fits.
+    /// Fills the disk completely.
     #[expect(clippy::disallowed_methods, reason = "something else fills the disk")]
     fn fill(&self) {
         let chunk = vec![1_u8; 4096];
@@ -94,12 +95,12 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // It is gone with the machine otherwise.
+        // Otherwise the mount would stay until the machine shuts down.
         umount2(&self.0, MntFlags::MNT_DETACH).unwrap_or_default();
     }
 }
 
-/// R13: an agent that cannot write decides nothing; nodes run on, and the other agents too.
+/// R13: an agent that cannot write makes no decisions. The nodes and the other agents keep running.
 #[test]
 fn a_full_state_disk_ends_its_agent_and_nothing_else() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
@@ -113,10 +114,10 @@ fn a_full_state_disk_ends_its_agent_and_nothing_else() -> Result<()> {
     let before = pids(&hosts.await_converged(15)?);
     disk.fill();
     let mut count = 6000;
-    // What is preallocated is still written: the agent ends when it needs more.
+    // Writes to preallocated space still succeed, so the agent exits only when it needs more.
     wait::until_blocking(SOON * 2, "the agent cannot write any more", || {
         count += 1;
-        // Long, so that few of them fill it.
+        // Use long specs to fill the space quickly.
         hosts.write_spec(&format!("# {}\n{}", "x".repeat(100_000), flags(count)))?;
         let said = hosts.run(&[
             "apply",

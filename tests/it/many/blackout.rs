@@ -1,4 +1,4 @@
-//! All hosts lose their power at once, and come back one by one.
+//! All hosts lose power at once, and boot one by one.
 
 use anyhow::{Context, Result, ensure};
 use base::Epoch;
@@ -16,7 +16,8 @@ fn member<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     members.find(|member| member["name"] == name).context("the node")
 }
 
-/// One host alone starts its own node, which does no harm, and says that nothing can be changed; two serve.
+/// A single host starts its own node, which is safe, and reports that no changes are possible. Two
+/// hosts serve.
 #[test]
 fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
@@ -56,7 +57,7 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
     Ok(())
 }
 
-/// R3: what a host has promised holds its node down also when its agent finds nobody to ask.
+/// R3: a fenced node stays down, even if its agent cannot reach any other agent.
 #[test]
 fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;

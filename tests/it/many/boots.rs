@@ -1,4 +1,4 @@
-//! Agents that ask the others after a boot before they start nodes.
+//! After a boot, an agent can check with the others before it starts its nodes.
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use super::SOON;
 use crate::harness::{hosts::Hosts, wait};
 
-/// R17: a machine that was put back as a whole does not know what it has missed.
+/// R17: a machine that was rolled back as a whole cannot know what it missed.
 #[test]
 fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()> {
     let checked = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nboot-check = true\n";
@@ -32,7 +32,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
     })?;
     hosts.start_agent(17)?;
     hosts.await_converged(16)?;
-    // Without the third, and by the operator's word.
+    // The operator disables the check, so the nodes start without the third host.
     for number in 15..=17 {
         hosts.reboot(number)?;
     }
@@ -49,7 +49,8 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
     })
 }
 
-/// `service etcd stop` after the agent was killed: another one is started for it, and does not wait for a host that is off.
+/// `service etcd stop` after the agent was killed starts another agent, which must not wait for an
+/// unreachable host.
 #[test]
 fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 0, "")?;

@@ -1,5 +1,5 @@
-//! Agents of two builds in one group: the earlier ones are replaced one after another under a running cluster, and
-//! everything works on the way, whoever leads. The earlier build is a release.
+//! A rolling upgrade of the agents from a release, under a running cluster. Every command works in
+//! the mixed group, whichever build leads.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use crate::harness::{
     wait,
 };
 
-/// How often the leading agent is restarted until the right one leads.
+/// Maximum restarts of the leader agent before the wanted one leads.
 const ELECTIONS_MAX: u32 = 12;
 const OLDEST: Build = Build::Released(Release::Oldest);
 
-/// No node was touched since `before`, but for the one of a host whose agent was of the oldest release meanwhile: that may
-/// repeat an order of its last life, and so restart its own node.
+/// Checks that no node was restarted since `before`. The exception is host `earlier`: an agent of
+/// the oldest release may repeat its last task after a restart, and so restart its node.
 fn ran_on(hosts: &Hosts, status: &Value, before: &[Value], earlier: Option<u8>) -> Result<()> {
     let now = pids(status);
     ensure!(now.iter().all(Value::is_number) && now.len() == before.len(), "{status:#}");
@@ -29,9 +29,9 @@ fn ran_on(hosts: &Hosts, status: &Value, before: &[Value], earlier: Option<u8>) 
     Ok(())
 }
 
-/// Exchanges a host's agent.
+/// Replaces a host's agent with another build.
 fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
-    // An agent that led before may just be back: what it does not know yet is null.
+    // An agent that just restarted reports null for pids that it does not know yet.
     let before = wait::until_blocking(SOON, "all nodes are known", || {
         let status = hosts.status_of(number)?;
         let known = pids(&status);
@@ -48,7 +48,7 @@ fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
     })
 }
 
-/// Restarts leading agents until this one leads.
+/// Restarts the leader agent until host `wanted` leads.
 fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
     for _ in 0..ELECTIONS_MAX {
         let leader = hosts.leader()?;
@@ -75,7 +75,7 @@ fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
     Ok(said.out)
 }
 
-/// Every command works through an agent of either build, by a command line of either build.
+/// Checks every command through an agent of either build, with a CLI of either build.
 fn everything_works(
     hosts: &Hosts,
     released: Build,
@@ -120,7 +120,7 @@ fn everything_works(
     Ok(())
 }
 
-/// The agent says of which builds it and the others are.
+/// An agent's report of the builds in the group, or `None` if they are all the same.
 fn told(hosts: &Hosts, number: u8) -> Result<Option<String>> {
     let status = hosts.status_of(number)?;
     Ok(status["builds"].as_str().map(str::to_owned))
@@ -140,7 +140,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
-    // The agent that leads is of the earlier build.
+    // The leader agent runs the release.
     let leader = hosts.leader()?;
     let first = *hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
     exchange(&mut hosts, first, Build::This)?;
@@ -152,7 +152,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
         data_stays(&mut hosts, first)?;
     }
     check_features(&hosts, (leader, first))?;
-    // And of this one. A host is added meanwhile, whose agent is of the earlier build.
+    // Now the leader runs the current build, and a host that runs the release is added.
     let_lead(&mut hosts, first)?;
     everything_works(&hosts, released, (leader, first), 6100)?;
     check_features(&hosts, (leader, first))?;
@@ -160,7 +160,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     hosts.write_spec(&flags(6101))?;
     ok(&hosts, released, &["apply", "cluster.toml", "--agent", &agent(leader)])?;
     hosts.await_converged(first)?;
-    // Back, while nothing is on record that the earlier build does not know.
+    // A downgrade works as long as the log holds nothing that the release does not understand.
     exchange(&mut hosts, first, released)?;
     for number in hosts.numbers.clone() {
         exchange(&mut hosts, number, Build::This)?;
@@ -171,7 +171,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.write_spec(&flags(7000))?;
-    // The agents may not have found a leader yet.
+    // The agents may not have elected a leader yet.
     wait::until_blocking(SOON, "the last apply", || hosts.apply())?;
     hosts.await_converged(18)?;
     if release == Release::Oldest {
@@ -198,20 +198,20 @@ fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
     })
 }
 
-/// A spec with keys that came with version 4 of control entries.
+/// A spec with keys that were added in version 4 of the control entries.
 fn new_keys(count: u32) -> String {
     let auth = "[auth]\nuser = \"root\"\npassword-file = \"/nowhere/password\"\n";
     format!("{}{auth}", flags(count))
 }
 
-/// What the oldest release does not know is refused, whoever leads, and nothing is touched.
+/// Features that the oldest release lacks are rejected without changes, whichever agent leads.
 fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let before = hosts.status_of(this)?;
     let kept = std::fs::read_to_string(hosts.spec())?;
     hosts.write_spec(&new_keys(9000))?;
     for number in [earlier, this] {
         let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(number)])?;
-        // An agent of the earlier build reads the spec before it asks anybody.
+        // The release's agent rejects the spec while parsing it.
         let code = if number == earlier { 3 } else { 5 };
         ensure!(said.code == code, "{number}: {said:?}");
         let host = netns::address(earlier);
@@ -223,7 +223,7 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let is_named = said.err.contains(&netns::address(earlier));
     ensure!(said.code == 5 && is_named && said.err.contains("upgrade them first"), "{said:?}");
     let said = hosts.run(&["defrag", "--agent", &agent(this)])?;
-    // Nodes of the earlier build do not know the call either.
+    // The release's nodes do not support the call either.
     let (code, why) = match hosts.leader()? == earlier {
         true => (5, "upgrade them first"),
         false => (1, "Defragment is not served by this version"),
@@ -237,7 +237,7 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     Ok(())
 }
 
-/// The oldest release moves no data: that is refused before anything is touched.
+/// The oldest release cannot move data, so a move is rejected before any change.
 fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
     hosts.data_folder = "moved";
     hosts.write_spec(&flags(5000))?;

@@ -1,4 +1,4 @@
-//! Agents beside programs that take all cores.
+//! Agents on a machine whose cores are all busy.
 
 use std::path::Path;
 
@@ -7,10 +7,10 @@ use anyhow::{Result, ensure};
 use super::flags;
 use crate::harness::{child::Process, hosts::Hosts};
 
-/// Changes of the spec, one right after the other.
+/// Number of consecutive spec changes.
 const APPLIES: u32 = 20;
 
-/// Only the last one changes a flag, for which nodes are restarted.
+/// Only the last change sets a flag, which restarts the nodes.
 fn change(number: u32) -> String {
     let snapshot_count = if number == APPLIES { 6000 } else { 5000 };
     flags(snapshot_count)

@@ -1,4 +1,5 @@
-//! What the certificate of an agent is good for among agents: its own host, and no more than that host is to the group.
+//! An agent's certificate authorizes it to act only for its own host, and only in that host's role
+//! in the control group.
 
 use anyhow::{Result, ensure};
 use prost::Message as _;
@@ -16,7 +17,7 @@ use wire::{
 use super::{SOON, flags};
 use crate::harness::{hosts::Hosts, wait};
 
-/// How a call was answered.
+/// The outcome of a call.
 type Answer = Result<(), Status>;
 
 fn answer<T>(answered: Result<Response<T>, Status>) -> Answer {
@@ -27,14 +28,14 @@ pub(super) async fn greet(channel: Channel) -> Result<GreetResponse> {
     Ok(PeersClient::new(channel).greet(GreetRequest {}).await?.into_inner())
 }
 
-/// One message of the group, as if from this member.
+/// Posts a raft message that claims to come from member `from`.
 async fn post(channel: Channel, group: u64, from: u64) -> Answer {
     let message = raftpb::Message { from, term: 1, ..raftpb::Message::default() };
     let messages = vec![message.encode_to_vec().into()];
     answer(PeersClient::new(channel).post(PostRequest { group, messages }).await)
 }
 
-/// A record, and a list of agents, of these hosts.
+/// The JSON of a group record and of an agent list for these hosts.
 fn named(hosts: &[u8]) -> (String, String) {
     let contact = |host: &u8| {
         let host = format!("10.0.34.{host}");
@@ -108,7 +109,7 @@ fn an_agents_certificate_speaks_for_its_own_host_in_every_call() -> Result<()> {
     })?;
     denied("post", &made_up, "is not in this group of agents")?;
     ensure!(honest.is_ok() && looked.is_ok(), "its own: {honest:?} {looked:?}");
-    // A person's certificate is none of these.
+    // A user's certificate authorizes none of these calls.
     let person = (hosts.person("ann"), "client");
     let answer = hosts.call(person, 15, move |to| async move { Ok(look(to, group).await) })?;
     denied("look", &answer, "requires role agent")?;

@@ -1,11 +1,13 @@
-//! Hosts whose wall clocks differ: who is wrong is said, and nothing else goes by it (R15); certificates do.
+//! Hosts with skewed wall clocks. The skew is reported and affects no decision (R15), except
+//! certificate validity.
 
 use anyhow::{Result, ensure};
 
 use super::{SOON, flags};
 use crate::harness::{hosts::Hosts, wait};
 
-/// R15: a cluster is made, changed and led by agents whose clocks are hours apart; each is told whose is wrong.
+/// R15: agents whose clocks are hours apart create and change a cluster, and each reports which
+/// clock is wrong.
 #[test]
 fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
@@ -35,7 +37,7 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
         let of_two_hours = seen.is_some_and(|ms| (7_190_000..=7_210_000).contains(&ms.abs()));
         ensure!(of_two_hours, "{asked}: {status:#}");
     }
-    // Who applies is told, too.
+    // `apply` reports it too.
     hosts.write_spec(&flags(6000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     ensure!(said.code == 0, "{said:?}");
@@ -52,7 +54,8 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     Ok(())
 }
 
-/// An agent whose clock is far behind finds no certificate valid yet, and says that its clock may be the reason. R14: it keeps its node.
+/// With a clock far behind, no certificate is valid yet, and the agent suggests checking the clock.
+/// R14: it keeps supervising its node.
 #[test]
 fn an_agent_whose_clock_is_before_its_certificate_keeps_its_node_and_says_why() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, &flags(5000))?;

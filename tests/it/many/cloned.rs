@@ -36,7 +36,7 @@ fn a_clone_is_refused_until_it_is_reset() -> Result<()> {
         Ok(())
     };
 
-    // The clone starts while the original's agent is down, so it cannot know what it is.
+    // The clone starts while the original's agent is down, so it cannot detect that it is a clone.
     hosts.kill_agent(17);
     copy_folder(&hosts.state_dir(17).join("control"), &hosts.state_dir(18).join("control"))?;
     hosts.start_agent(18)?;

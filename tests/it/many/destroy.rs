@@ -1,4 +1,4 @@
-//! `destroy` over several hosts: not without each of them, and whoever leads when it ends.
+//! `destroy` on several hosts needs all of them, and completes across changes of the leader agent.
 
 use anyhow::{Context, Result, ensure};
 
@@ -40,7 +40,8 @@ fn a_silent_host_keeps_a_cluster_alive_and_killed_leaders_do_not() -> Result<()>
                 return Ok(());
             }
             let status = hosts.status_of(somebody)?;
-            // The death of the previous leader may have lost the request, or failed it. A destroy is never resumed unasked.
+            // Killing the previous leader may have lost or failed the request. A destroy is never
+            // resumed automatically.
             if ending.is_finished() && status["goal"].is_null() && status["destroyed"].is_null() {
                 note(&format!("destroy is repeated after {}", status["last"]));
                 ending = hosts.run_beside(&destroy("120s"));

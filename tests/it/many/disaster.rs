@@ -1,4 +1,5 @@
-//! The data of most voters is lost: what the cluster does about it by itself, by hand, and where it does nothing.
+//! Most voters lose their data. Tests automatic recovery, manual recovery, and the cases where
+//! recovery must not start.
 
 use std::{
     collections::BTreeMap, fs, os::unix::fs::PermissionsExt, process::Command, time::Duration,
@@ -22,7 +23,7 @@ use crate::harness::{
     wait,
 };
 
-/// A cluster that may recover itself soon.
+/// A spec with automatic recovery after a short delay.
 fn auto(more: &str) -> String {
     format!(
         "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nmode = \"auto\"\nafter = \"2s\"\n{more}"
@@ -37,7 +38,7 @@ fn url(number: u8) -> String {
     format!("http://{}:2379", netns::address(number))
 }
 
-/// What a client on the operator's machine does with one member.
+/// Runs `work` with a client of one member, on the operator's machine.
 pub(super) fn ask<T: Send + 'static>(
     hosts: &Hosts,
     number: u8,
@@ -64,7 +65,7 @@ pub(super) fn put(hosts: &Hosts, number: u8, keys: std::ops::Range<u32>) -> Resu
     })
 }
 
-/// By a linearizable read: all keys, and the revision.
+/// Reads all keys and the revision linearizably.
 pub(super) fn read(hosts: &Hosts, number: u8) -> Result<(BTreeMap<String, String>, i64)> {
     ask(hosts, number, async move |client| {
         let (key, range_end) = ("k".into(), "l".into());
@@ -80,7 +81,8 @@ fn place(hosts: &Hosts, number: u8) -> usize {
     hosts.numbers.iter().position(|known| *known == number).expect("a host of the spec")
 }
 
-/// Ends nodes as by SIGKILL, all at once, and lets something happen to their dirs before they can be started again.
+/// Kills the victims' nodes at once, and applies `deed` to their data directories before they
+/// restart.
 pub(super) fn strike(
     hosts: &Hosts,
     victims: &[u8],
@@ -107,7 +109,7 @@ pub(super) fn wipe(dir: &std::path::Path) -> Result<()> {
     Ok(())
 }
 
-/// All pages of the key space but the first: who reads the rows finds out.
+/// Overwrites every page of the store except the first. Only reading the rows detects this.
 pub(super) fn damage_store(dir: &std::path::Path) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let file = fs::OpenOptions::new().write(true).open(dir.join("member/kv/state.redb"))?;
@@ -115,7 +117,7 @@ pub(super) fn damage_store(dir: &std::path::Path) -> Result<()> {
     Ok(file.write_all_at(&vec![0x5a; pages], 4096)?)
 }
 
-/// In the middle of what was written: no crash explains it.
+/// Damages the middle of the WAL, which a crash cannot explain.
 pub(super) fn damage(dir: &std::path::Path) -> Result<()> {
     use std::os::unix::fs::FileExt;
     for file in fs::read_dir(dir.join("member/wal"))? {
@@ -128,7 +130,7 @@ pub(super) fn damage(dir: &std::path::Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a recovery has ended well; returns its report as JSON.
+/// Waits until a recovery has finished, and returns its JSON report.
 pub(super) fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
     wait::until_blocking(SOON * 2, "the cluster has recovered itself", || {
         let said = hosts.run(&["report", "--output", "json", "--agent", &agent(number)])?;
@@ -139,7 +141,7 @@ pub(super) fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
     })
 }
 
-/// The revision of a backup, as the real etcdutl reads it.
+/// The revision of a backup, according to stock etcdutl.
 #[expect(clippy::disallowed_methods, reason = "the tests run the real etcdutl")]
 fn backed_up(backup: &std::path::Path) -> Result<i64> {
     let tool = oracle::tool(Version::V35, "etcdutl")?;
@@ -151,7 +153,8 @@ fn backed_up(backup: &std::path::Path) -> Result<i64> {
     status["revision"].as_i64().with_context(|| status.to_string())
 }
 
-/// After the loss of the data of 16 and 17: everything that 15 had is there, on all three, in a new lineage.
+/// After hosts 16 and 17 lose their data, checks that all three have host 15's keys, in a new
+/// epoch.
 fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     let report = await_recovery(hosts, 15)?;
     let loss = &report["chosen"]["loss"];
@@ -194,7 +197,8 @@ fn two_of_three_lost_disks_are_recovered_from_the_third_without_anybody() -> Res
     Ok(())
 }
 
-/// No log is lost, so nothing that was acknowledged can be: the third gives its key space, and no new lineage begins.
+/// No WAL is lost, so no acknowledged write is either. The key space is copied from the third
+/// member, and the epoch stays the same.
 #[test]
 fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -> Result<()> {
     let flags =
@@ -225,7 +229,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
     Ok(())
 }
 
-/// On disks of their own, whose folders cannot be renamed.
+/// The data directories are mount points, so they cannot be renamed.
 #[test]
 fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
     let hosts = Hosts::new(3, &auto(""))?;
@@ -242,7 +246,7 @@ fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
     Ok(())
 }
 
-/// R1: what is silent may be running, and one agent of three decides nothing.
+/// R1: an unreachable host may still be running, and one agent of three has no quorum.
 #[test]
 fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
     let mut hosts = Hosts::new(3, &auto(""))?;
@@ -277,7 +281,8 @@ fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
     Ok(())
 }
 
-/// R1, R8: the third log could still make a quorum with the first, so its host has to be known to be off.
+/// R1, R8: the third log could still form a quorum with the first, so its host must be confirmed
+/// off.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor writes programs so")]
 fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Result<()> {
@@ -313,7 +318,7 @@ fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Res
     let said = hosts.run(&["report", "--agent", &agent(15)])?;
     ensure!(said.code != 0, "nothing was begun: {said:?}");
     fs::write(&switch, "")?;
-    // Whoever leads next asks at once.
+    // The next leader agent runs the fence hook immediately.
     for number in [15, 16] {
         hosts.kill_agent(number);
     }
@@ -328,7 +333,7 @@ fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Res
     Ok(())
 }
 
-/// The default: it says so, and a person recovers it with one command.
+/// By default the loss is only reported, and an operator recovers with one command.
 #[test]
 fn under_the_policy_ask_a_person_is_told_and_recovers_it() -> Result<()> {
     let hosts = Hosts::new(3, &asked())?;
@@ -359,7 +364,8 @@ fn under_the_policy_ask_a_person_is_told_and_recovers_it() -> Result<()> {
     comes_back(&hosts, before)
 }
 
-/// R3: the third old copy was not asked, and never makes a second cluster of it.
+/// R3: the third member took no part in the recovery, and its old data never forms a second
+/// cluster.
 #[test]
 fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     let mut hosts = Hosts::new(3, &asked())?;
@@ -367,11 +373,11 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     hosts.power_off(17)?;
-    // What is asked while a dead member still counts as the leader is answered late.
+    // Requests are slow while the dead member still counts as the leader.
     let two_serve = || put(&hosts, 15, 50..60);
     let before = wait::until_blocking(SOON, "two members serve", two_serve)?;
     strike(&hosts, &[16], wipe)?;
-    // Nothing of the product runs there, but the machine does.
+    // No agent or node runs on that host, but the machine still responds.
     let lost = ["recover", "--confirm-lost", "10.0.34.17", "--dry-run", "--agent", &agent(15)];
     let said = hosts.run(&lost)?;
     ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
@@ -402,7 +408,8 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     Ok(())
 }
 
-/// A quorum serves, so nothing can be lost; the same disk failing twice is somebody's case (R16).
+/// A quorum is serving, so the replacement loses nothing. A second failure of the same disk needs
+/// an operator (R16).
 #[test]
 fn a_member_that_lost_its_data_is_replaced_without_anybody_once_a_day() -> Result<()> {
     let hosts = Hosts::new(3, &auto(""))?;

@@ -1,4 +1,4 @@
-//! The group of agents begins without an operator.
+//! Agents form their control group and apply changes from local spec files, without an operator.
 
 use std::{
     fs::{File, Permissions},
@@ -39,7 +39,7 @@ fn equal_spec_files_on_all_hosts_bootstrap_by_themselves_and_unequal_ones_do_not
     })?;
     assert_eq!(status["spec_revision"], 1);
     assert_eq!(status["quorum"]["healthy"], 3);
-    // An edit on one host goes the same way as an apply, if the spec says so.
+    // With `auto-apply`, an edit on one host acts like an `apply`.
     hosts.write_own_spec(16, &flags(6000))?;
     wait::until_blocking(SOON, "the edit of one host is applied", || {
         let status = hosts.status_of(15)?;
@@ -53,9 +53,9 @@ fn equal_spec_files_on_all_hosts_bootstrap_by_themselves_and_unequal_ones_do_not
     an_old_file_undoes_nothing(&mut hosts, &flags)
 }
 
-/// Host 16's file was applied; those of the others are as old as before.
+/// Host 16's file was applied, so the other hosts' files are outdated.
 fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) -> Result<()> {
-    // What is no edit at all: its agent looks at the file again.
+    // A change of permissions is not an edit, but makes the agent reread the file.
     File::open(hosts.own_spec(17))?.set_permissions(Permissions::from_mode(0o600))?;
     hosts.write_own_spec(15, &flags(5500))?;
     let refused = "it may undo newer changes";
@@ -73,7 +73,7 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
         said.code == 5 && said.err.contains("may undo newer changes"),
         "nor is it by a command: {said:?}"
     );
-    // Brought up to what is in force, it may be edited.
+    // Once the file matches the active spec, it may be edited again.
     hosts.write_own_spec(15, &flags(6000))?;
     wait::until_blocking(SOON, "the file is as new as any", || {
         let status = hosts.status_of(16)?;
@@ -86,7 +86,7 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
         ensure!(revision == Some(3), "{revision:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    // While that is carried out, its operator thinks again.
+    // The operator edits it again while the first edit is being applied.
     hosts.write_own_spec(15, &flags(5600))?;
     wait::until_blocking(SOON, "the second edit is applied", || {
         let status = hosts.status_of(16)?;
@@ -106,12 +106,12 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
     an_old_copy_is_brought_up_to_date_by_a_command(hosts, flags)
 }
 
-/// The first half names two of the three nodes.
+/// The first half of the file names only two of the three nodes.
 fn a_file_counts_when_its_writer_has_closed_it(
     hosts: &mut Hosts,
     flags: &dyn Fn(u32) -> String,
 ) -> Result<()> {
-    // Nobody watches this one.
+    // No agent watches this file.
     let logs = |keep| format!("{}[log]\nkeep = {keep}\n", flags(5700));
     hosts.write_own_spec(99, &logs(6))?;
     let text = std::fs::read_to_string(hosts.own_spec(99))?;
@@ -150,7 +150,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
         ensure!(status["spec_revision"] == 7 && status["converged"] == true, "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
-    // A repository, which the host's file is a link to.
+    // The host's file is a symlink into a repository.
     hosts.write_own_spec(98, &logs(7))?;
     std::fs::remove_file(hosts.own_spec(17))?;
     std::os::unix::fs::symlink(hosts.own_spec(98), hosts.own_spec(17))?;
@@ -181,14 +181,14 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     assert_eq!(hosts.variable(&status, "n17", "ETCD_SNAPSHOT_COUNT")?, "5700");
     let written = std::fs::read_to_string(&file)?;
     assert_eq!(hosts.run(&["spec", "--agent", &agent])?.out, written);
-    // An edit of the newest one that is not in force yet is told, and carried out as well.
+    // An unapplied edit of the newest revision is reported, and applied too.
     let file = hosts.own_spec(97).display().to_string();
     let edited = |text: &str| File::create(&file)?.write_all(format!("# mine\n{text}").as_bytes());
     let verb = ["member", "move", "n16", "--zone", "c", "--dry-run", "--file", &file];
     edited(&written)?;
     let said = hosts.run(&verb)?;
     ensure!(said.code == 0 && said.err.contains("+# mine"), "{said:?}");
-    // One of an older revision is not.
+    // An edit of an older revision is rejected.
     hosts.write_own_spec(97, &flags(6000))?;
     edited(&std::fs::read_to_string(&file)?)?;
     let said = hosts.run(&verb)?;
@@ -196,7 +196,7 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     of_two_edits_at_once_none_undoes_the_other(hosts)
 }
 
-/// Each edits a copy of its own of what is in force.
+/// Two operators concurrently edit their own copies of the active spec.
 fn of_two_edits_at_once_none_undoes_the_other(hosts: &Hosts) -> Result<()> {
     for round in 0..3 {
         let newest = hosts.run(&["spec"])?.out;

@@ -1,4 +1,5 @@
-//! On which host the hooks of a step run: where it is done, and those of a change of membership where the agent leads.
+//! Hooks run on the host that performs the step. Hooks of membership changes run on the leader
+//! agent's host.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -6,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::harness::hosts::Hosts;
 
-/// Whoever runs it is told by the network that it is in.
+/// The hook logs its network namespace, which identifies the host.
 const TELL: &str = "#!/bin/sh\necho \"$ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_NODE $(readlink /proc/self/ns/net)\" >> ";
 
 #[expect(clippy::disallowed_methods, reason = "an operator's editor writes hooks so")]

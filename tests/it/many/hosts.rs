@@ -1,4 +1,4 @@
-//! Hosts come and go, and agents lose their records, while a writer runs.
+//! Hosts are added and removed, and agents lose their state, under write load.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -6,14 +6,14 @@ use serde_json::Value;
 use super::{SOON, flags, pids};
 use crate::harness::{hosts::Hosts, soak, wait};
 
-/// Host and role of each agent of the group, as a host tells it.
+/// The host and role of each agent in a status.
 fn agents(status: &Value) -> Vec<(String, String)> {
     let hosts = status["hosts"].as_array().into_iter().flatten();
     let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     hosts.map(|host| (word(&host["host"]), word(&host["role"]))).collect()
 }
 
-/// Waits until exactly these hosts' agents are in the group, all with a vote.
+/// Waits until the control group consists of exactly these hosts, all voters.
 fn await_group(hosts: &Hosts, asked: u8, wanted: &[u8]) -> Result<()> {
     wait::until_blocking(SOON, "the agents of the spec's hosts are the group", || {
         let status = hosts.status_of(asked)?;
@@ -39,7 +39,7 @@ fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
     assert_eq!(status["quorum"]["voters"], 5, "{status:#}");
     await_group(&hosts, 16, &[15, 16, 17, 18, 19])?;
     let asked = hosts.leader()?;
-    // The leading agent's host goes, and another one.
+    // Remove the leader agent's host and one other.
     let other = if asked == 15 { 16 } else { 15 };
     hosts.numbers.retain(|host| *host != asked && *host != other);
     hosts.write_spec(&flags(5000))?;
@@ -55,7 +55,7 @@ fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
     Ok(())
 }
 
-/// Its node's data dir is a link, so the process does not have it open by the path of the spec.
+/// The data directory is a symlink, so the node's open files do not have the path in the spec.
 #[test]
 fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
@@ -93,7 +93,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     Ok(())
 }
 
-/// On its way through the log an agent meets orders that its last life has carried out.
+/// While replaying its log, an agent sees tasks that it already ran before the restart.
 #[test]
 fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
@@ -112,7 +112,8 @@ fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
     Ok(())
 }
 
-/// R17: what it promised since the copy was made is forgotten, so it is not the same voter any more.
+/// R17: the agent has forgotten its votes since the copy was made, so it cannot remain the same
+/// voter.
 #[test]
 fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;

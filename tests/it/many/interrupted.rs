@@ -1,6 +1,6 @@
-//! A recovery that something comes in the way of: agents that end, a host that comes back, a second disaster, a change of
-//! membership under way, two people who say different things. A whole cluster comes of it, and nothing is lost that was not
-//! declared.
+//! Recoveries that are disturbed by killed agents, a returning host, a second disaster, a
+//! membership change or conflicting confirmations. The cluster must become healthy, and lose no
+//! more than it declares.
 
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
@@ -16,11 +16,11 @@ use crate::harness::{
     note, soak, wait,
 };
 
-/// Writes and syncs of a leading agent's journal in a recovery, more or less.
+/// The approximate number of journal writes and syncs by the leader agent in a recovery.
 const STEPS: u32 = 60;
 
-/// The cluster is whole, and no more is lost than was declared. Only where the disaster itself goes on may it take more than one
-/// recovery.
+/// Checks that the cluster is healthy, lost no more than it declared, and needed at most `most`
+/// recoveries.
 fn ends_well(hosts: &Hosts, clients: Clients, (what, most): (&str, usize)) -> Result<()> {
     await_whole(hosts)?;
     clients.await_writes(30, SOON)?;
@@ -42,7 +42,7 @@ fn begin(hosts: &Hosts) -> Result<Clients> {
 fn a_recovery_goes_on_wherever_the_leading_agent_ends() -> Result<()> {
     let (seed, mut random) = soak::random();
     let mut all_ended = 0;
-    // Each round has its part of the steps.
+    // Each round covers its own share of the steps.
     let rounds = soak::rounds(1, 20);
     let part = STEPS / u32::try_from(rounds)?;
     for round in 0..rounds {
@@ -73,7 +73,8 @@ fn a_recovery_goes_on_wherever_the_leading_agent_ends() -> Result<()> {
     Ok(())
 }
 
-/// Three of five hosts lost their data, and a fourth was off. It starts at a random moment of the recovery, with an older log.
+/// Three of five hosts lose their data while a fourth is off. It boots at a random moment of the
+/// recovery, with an older log.
 #[test]
 fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     soak::walk((1, 12), |random| {
@@ -87,7 +88,7 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     })
 }
 
-/// Nodes and agents are killed while the new lineage is being made.
+/// Nodes and agents are killed while the recovery builds the new cluster.
 #[test]
 fn a_second_disaster_in_a_recovery_is_lived_through() -> Result<()> {
     soak::walk((1, 12), |random| {
@@ -126,7 +127,7 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
     })
 }
 
-/// Each confirms another of two silent hosts, through another agent.
+/// Two operators each confirm a different unreachable host as lost, through different agents.
 #[test]
 fn two_people_who_confirm_different_hosts_make_one_new_cluster() -> Result<()> {
     let spec = SPEC.replace("\"auto\"", "\"ask\"");

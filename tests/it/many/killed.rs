@@ -1,5 +1,5 @@
-//! The leading agent ends at any write of its journal, in the middle of each kind of change: the next one completes
-//! it, and clients notice nothing but a pause.
+//! Kills the leader agent at random journal writes during each kind of change. The next leader
+//! completes the change, and clients see only a pause.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::harness::{
     soak, wait,
 };
 
-/// Writes and syncs of a journal in which a leading agent does a step or two.
+/// The number of journal writes and syncs in which a leader agent completes a step or two.
 const STEPS: u32 = 24;
-/// A writer gives up after 3 s: a longest gap near that is a request without any answer.
+/// Writers time out after 3 s, so a gap near that means an unanswered request.
 const UNANSWERED: Duration = Duration::from_millis(2500);
-/// A change of the spec, by its name.
+/// A named spec change.
 pub(super) type Change = (&'static str, fn(&mut Hosts) -> Result<()>);
 
-/// Each leads from where the one before it ended, the last to where the first begins.
+/// A cycle: each change starts from the result of the previous one.
 const CHANGES: [Change; 5] = [
     ("replace", |hosts| {
         hosts.numbers = vec![15, 16, 18];
@@ -43,12 +43,13 @@ const CHANGES: [Change; 5] = [
     }),
 ];
 
-/// The host whose agent leads now, as somebody says who lives.
+/// The current leader agent's host, according to any live agent.
 fn leader_now(hosts: &Hosts) -> Result<u8> {
     wait::until_blocking(SOON, "an agent leads", || hosts.leader_by_anyone())
 }
 
-/// Applies a change while leading agents end after `steps` says. Returns how many did.
+/// Applies a change, killing up to `ends` leader agents after the step counts that `steps` returns.
+/// Returns the number killed.
 pub(super) fn change(
     hosts: &mut Hosts,
     (name, edit): Change,
@@ -80,9 +81,10 @@ pub(super) fn change(
         ended += 1;
         hosts.start_agent(leader)?;
     }
-    // What it said depends on whether its agent lived; whether the spec was put on record does, too.
+    // Ignore the result. It depends on whether the agent survived, as does whether the spec was
+    // recorded.
     drop(crate::harness::hosts::joined(apply)?);
-    // The agents may not have found a leader yet.
+    // The agents may not have elected a leader yet.
     wait::until_blocking(SOON, "the change is through", || {
         let said = hosts.run(&["apply", "cluster.toml", "--timeout", "120s"])?;
         ensure!(said.code == 0, "{name}: {said:?}");
@@ -92,7 +94,7 @@ pub(super) fn change(
     Ok(ended)
 }
 
-/// The cluster is what the spec says. Returns the longest time in which no write was acknowledged.
+/// Checks that the cluster matches the spec. Returns the longest gap between acknowledged writes.
 pub(super) fn check(hosts: &Hosts, load: &Load, name: &str, ended: u32) -> Result<Duration> {
     let status = hosts.await_converged(hosts.numbers[0])?;
     let names: Vec<String> = hosts.numbers.iter().map(|host| format!("n{host}")).collect();
@@ -106,7 +108,7 @@ pub(super) fn check(hosts: &Hosts, load: &Load, name: &str, ended: u32) -> Resul
     Ok(gap)
 }
 
-/// These changes in turn, with so many ends in each. Returns how many leading agents ended.
+/// Applies the changes in turn, with up to `ends` kills each. Returns the number of agents killed.
 fn walk(
     hosts: &mut Hosts,
     load: &Load,
@@ -122,7 +124,8 @@ fn walk(
     Ok(all)
 }
 
-/// In a soak several agents end in each of all changes, and then one before each of the first writes and syncs of a journal.
+/// A soak kills several agents in every change, and then one at each of the first journal writes
+/// and syncs.
 #[test]
 fn a_change_is_completed_wherever_leading_agents_end() -> Result<()> {
     let (_, mut random) = soak::random();
@@ -141,7 +144,7 @@ fn a_change_is_completed_wherever_leading_agents_end() -> Result<()> {
     Ok(())
 }
 
-/// So many changes in turn, with nothing in their way. Returns the longest gap of all.
+/// Applies the first `changes` changes without faults. Returns the longest write gap.
 fn go_well(mut hosts: Hosts, changes: usize) -> Result<Duration> {
     hosts.apply()?;
     let load = hosts.load();
@@ -168,7 +171,7 @@ fn a_change_that_goes_well_leaves_no_request_unanswered() -> Result<()> {
     Ok(())
 }
 
-/// The same with Debian's etcd. It may itself leave a request without an answer when it stops.
+/// The same changes with Debian's etcd, which may itself drop a request when it stops.
 #[test]
 fn a_cluster_of_3_4_lives_through_the_changes() -> Result<()> {
     let binary = oracle::server(Kind::Real34)?;

@@ -1,4 +1,5 @@
-//! Hosts that were confirmed to be off for good, and were not: the cluster went on without them, and they do not serve beside it.
+//! Hosts that were wrongly confirmed as permanently off return after a recovery. They must not
+//! serve alongside the new cluster.
 
 use anyhow::{Context, Result, ensure};
 
@@ -14,13 +15,13 @@ fn formed(count: u8) -> Result<Hosts> {
     Ok(hosts)
 }
 
-/// The agents of a host decide without these, by a person's word, which was not true.
+/// Re-forms the control group on one host, falsely confirming `lost` as off.
 fn decide_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     undecided(hosts, number)?;
     say_lost(hosts, &["control", "recover", "--yes", "--agent", &agent(number)], lost)
 }
 
-/// Its nodes are the cluster, by the same word.
+/// Recovers the etcd cluster on that host, with the same false confirmation.
 fn serve_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     let own = agent(number);
     say_lost(hosts, &["recover", "--yes", "--accept-loss", "any", "--agent", &own], lost)
@@ -51,7 +52,7 @@ fn switch_on(hosts: &mut Hosts) -> Result<()> {
     Ok(())
 }
 
-/// Two of them would be a quorum of what was before.
+/// Together they would be a quorum of the old cluster.
 #[test]
 fn two_lost_hosts_that_are_switched_on_together_serve_nobody_and_join_again() -> Result<()> {
     let mut hosts = formed(3)?;
@@ -69,17 +70,17 @@ fn two_lost_hosts_that_are_switched_on_together_serve_nobody_and_join_again() ->
     switch_on(&mut hosts)?;
     hosts.await_converged(15)?;
     clients.await_writes(5, SOON)?;
-    // By one cluster, and no other.
+    // Checking against no recovery ensures that only one cluster responded.
     let outcome = clients.end()?.check(&[])?;
     ensure!(outcome.lost == 0, "{outcome:?}");
     Ok(())
 }
 
-/// They were cut off from the third only, and have served all the time.
+/// The two hosts were only partitioned from the third, and kept serving.
 #[test]
 fn of_two_clusters_that_meet_the_older_one_stops_and_a_person_chooses() -> Result<()> {
     let mut hosts = formed(3)?;
-    // The operator who says so sees no more than the third host does.
+    // The operator is on the third host's side of the partition.
     for number in [16, 17] {
         hosts.network.part(15, number)?;
         hosts.network.part(OPERATOR, number)?;
@@ -130,7 +131,7 @@ fn stopped(hosts: &Hosts) -> Result<()> {
     })
 }
 
-/// Each half was said to be lost on the other side.
+/// Each half confirms the other as lost.
 #[test]
 fn of_two_halves_that_both_went_on_one_gives_way() -> Result<()> {
     let hosts = formed(4)?;
@@ -139,7 +140,7 @@ fn of_two_halves_that_both_went_on_one_gives_way() -> Result<()> {
         hosts.network.part(one, other)?;
     }
     for (half, others) in [(halves[0], halves[1]), (halves[1], halves[0])] {
-        // Each has an operator of its own, who sees no more than that half does.
+        // Each half has its own operator, who can reach only that half.
         for other in others {
             hosts.network.part(OPERATOR, other)?;
         }

@@ -1,5 +1,6 @@
-//! Any faults on any hosts at once, while clients write and read: the cluster comes back whole, with all that was
-//! acknowledged but for what it declares as lost; or, where no data is left to go on from, it begins nothing.
+//! Random combinations of faults on any hosts, under load. The cluster must recover with every
+//! acknowledged write that it does not declare as lost. If no data survives, it must not start a
+//! new cluster.
 
 mod advice;
 mod faults;
@@ -20,23 +21,24 @@ use crate::harness::{
     note, soak, wait,
 };
 
-/// Recoveries begin soon and may be many. Logs are cut early, so that a lost key space cannot be made of them alone.
+/// Recoveries start quickly and may repeat. Logs are compacted early, so that a lost key space
+/// cannot be rebuilt from them alone.
 pub(super) const SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n\
     [recovery]\nmode = \"auto\"\nafter = \"2s\"\ncool-down = \"1s\"\nper-day = 24\n\
     [defaults.flags]\nsnapshot-count = 100\nexperimental-snapshot-catchup-entries = 10\n";
-/// How long a cluster may take to be whole again.
+/// How long a cluster may take to become healthy.
 const WHOLE: Duration = Duration::from_secs(150);
 
 /// The fault of each host.
 type Case = Vec<Option<Fault>>;
 
-/// Hosts whose logs are as they were: what they have acknowledged is not lost.
+/// The number of hosts whose WAL is intact, and so holds everything they acknowledged.
 fn whole_logs(case: &Case) -> usize {
     let lost = |fault: &Option<Fault>| matches!(fault, Some(Fault::Wiped | Fault::LogDamaged));
     case.iter().filter(|fault| !lost(fault)).count()
 }
 
-/// Whether some host has both a whole log and a whole key space.
+/// Whether some host has both an intact WAL and an intact key space.
 fn can_come_back(case: &Case) -> bool {
     let lost = |fault: &Option<Fault>| {
         matches!(fault, Some(Fault::Wiped | Fault::LogDamaged | Fault::StoreDamaged))
@@ -48,7 +50,7 @@ fn quorum(case: &Case) -> usize {
     case.len() / 2 + 1
 }
 
-/// What each recovery declared.
+/// The declared loss of each recovery.
 pub(super) fn declared(hosts: &Hosts) -> Result<Vec<Declared>> {
     let mut all = Vec::new();
     for id in 1.. {
@@ -84,8 +86,8 @@ pub(super) fn await_whole(hosts: &Hosts) -> Result<Value> {
     })
 }
 
-/// One case, on a cluster of its own. Transient faults are over after a time that the seed says. Returns the longest time without
-/// a write, if writes go on in the end.
+/// Runs one case on a new cluster. Transient faults last a random time. Returns the longest write
+/// gap, or `None` if writes never resume.
 fn walk(case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
     let mut hosts = Hosts::without_agents(u8::try_from(case.len())?, 0)?;
     let mut faults = Injected::prepare(&hosts, case)?;
@@ -126,7 +128,7 @@ fn walk(case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
     Ok(Some(gap))
 }
 
-/// Some time, at most so long.
+/// Waits for a random time below `most_ms`.
 pub(super) fn let_pass(random: &mut StdRng, most_ms: u64) -> Result<()> {
     let (begun, time) = (Instant::now(), Duration::from_millis(random.random_range(0..most_ms)));
     wait::until_blocking(SOON, "the time has passed", || {
@@ -135,7 +137,7 @@ pub(super) fn let_pass(random: &mut StdRng, most_ms: u64) -> Result<()> {
     })
 }
 
-/// No data is left: nothing is begun in its place, and it is said what would help.
+/// With no data left, checks that no new cluster starts and that `recover` asks for a backup.
 fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     let from = agent(hosts.numbers[0]);
     wait::until_blocking(SOON, "it says what would help", || {
@@ -150,7 +152,7 @@ fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Some of three or five hosts, each with any fault.
+/// Draws a case with three or five hosts, some of which have a random fault.
 fn draw(random: &mut StdRng) -> Case {
     let count = if random.random_range(0..3) == 0 { 5 } else { 3 };
     let mut case: Case = vec![None; count];
@@ -170,7 +172,7 @@ fn the_cluster_comes_back_from_any_faults_on_any_hosts() -> Result<()> {
     })
 }
 
-/// No vote is needed that is lost, so no new lineage begins; `walk` sees to that.
+/// A quorum survives, so no recovery is needed. `walk` checks that.
 #[test]
 fn two_members_of_five_that_lost_their_data_are_replaced() -> Result<()> {
     let (_, mut random) = soak::random();
@@ -178,7 +180,7 @@ fn two_members_of_five_that_lost_their_data_are_replaced() -> Result<()> {
     walk(&case, &mut random).map(drop)
 }
 
-/// What docs/recovery.md tells the times of.
+/// The scenarios whose times docs/recovery.md reports.
 const SCENARIOS: [(&str, [Option<Fault>; 3]); 4] = [
     ("two data dirs wiped", [None, Some(Fault::Wiped), Some(Fault::Wiped)]),
     ("two logs damaged", [None, Some(Fault::LogDamaged), Some(Fault::LogDamaged)]),
@@ -186,7 +188,7 @@ const SCENARIOS: [(&str, [Option<Fault>; 3]); 4] = [
     ("all nodes killed", [Some(Fault::Killed), Some(Fault::Killed), Some(Fault::Killed)]),
 ];
 
-/// Prints how long clients could not write. In a soak, ten times each.
+/// Prints how long clients could not write. A soak runs each scenario ten times.
 #[test]
 fn clients_write_again_after_each_scenario() -> Result<()> {
     let (_, mut random) = soak::random();

@@ -1,11 +1,12 @@
-//! Data dirs move among hosts while the agents that lead end in the middle.
+//! Moves data directories on several hosts while leader agents are killed.
 
 use anyhow::{Result, ensure};
 
 use super::{flags, killed};
 use crate::harness::hosts::Hosts;
 
-/// R17: wherever a leading agent ends, each node's data is in one place in the end, and nothing is lost.
+/// R17: wherever a leader agent is killed, each node's data ends up in exactly one location, and
+/// nothing is lost.
 #[test]
 fn data_dirs_move_to_their_end_wherever_leading_agents_end() -> Result<()> {
     let mut hosts = Hosts::with_killable_agents(3, 0, &flags(5000))?;

@@ -1,4 +1,5 @@
-//! Requests that one agent passes on to the one that leads: who is lost on the way interrupts nothing, who hangs up does.
+//! Requests that an agent forwards to the leader agent. Losing the forwarding agent does not
+//! interrupt them, but Ctrl-C does.
 
 use anyhow::{Context, Result, ensure};
 use nix::{
@@ -14,7 +15,8 @@ use crate::harness::{
     wait,
 };
 
-/// Three hosts with a cluster, a spec that wants all nodes restarted, the leading agent and another one.
+/// Forms a cluster and writes a spec that needs a rolling restart. Also returns the status, the
+/// leader agent and another one.
 fn before_a_roll() -> Result<(Hosts, Value, [u8; 2])> {
     let hosts = Hosts::new(3, &flags(5000))?;
     hosts.apply()?;
@@ -25,7 +27,7 @@ fn before_a_roll() -> Result<(Hosts, Value, [u8; 2])> {
     Ok((hosts, before, [leader, other]))
 }
 
-/// Waits until the first node was stopped or is another process.
+/// Waits until the first node was stopped or restarted.
 fn await_first_step(hosts: &Hosts, before: &Value, asked: u8) -> Result<()> {
     wait::until_blocking(SOON, "the first node is touched", || {
         let status = hosts.status_of(asked)?;

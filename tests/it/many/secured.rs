@@ -1,5 +1,5 @@
-//! Agents among each other, and the command line of another machine, by mutual TLS: who may do what, and what is said to
-//! those who may not.
+//! Mutual TLS between agents and remote CLIs: the permissions of each role, and the errors for
+//! rejected callers.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, sync::mpsc, time::Duration};
 
@@ -37,7 +37,7 @@ fn each_role_may_do_its_own_and_strangers_nothing() -> Result<()> {
     hosts.shows = None;
     let said = hosts.run(&STATUS)?;
     ensure!(said.code == 4 && said.err.contains("--cert"), "no plain text: {said:?}");
-    // Somebody with an authority of his own.
+    // A user with a certificate from another CA.
     let others = hosts.pki().with_file_name("others");
     for arguments in [&["pki", "init"][..], &["pki", "issue", "eve", "--for", "operator"]] {
         let said = hosts.run(&[arguments, &["--dir", &others.display().to_string()]].concat())?;
@@ -46,7 +46,7 @@ fn each_role_may_do_its_own_and_strangers_nothing() -> Result<()> {
     hosts.shows = Some(others.join("people/eve"));
     let said = hosts.run(&STATUS)?;
     ensure!(said.code == 4 && said.err.contains("certificate"), "he does not know us: {said:?}");
-    // Even if he takes our agents for what they are, they do not take him for anybody.
+    // Even if that user trusts the agents' CA, the agents reject the certificate.
     fs::copy(hosts.person("ann").join("ca.pem"), others.join("people/eve/ca.pem"))?;
     let said = hosts.run(&APPLY)?;
     ensure!(said.code == 4, "nor do we know him: {said:?}");
@@ -55,8 +55,8 @@ fn each_role_may_do_its_own_and_strangers_nothing() -> Result<()> {
     Ok(())
 }
 
-/// R14, after a power cut: the node of a host is started whatever its agent can show to others. What ended is renewed by one command,
-/// and taken without a restart.
+/// R14: after power loss, a node starts even if its agent has no valid certificate. One command
+/// renews an expired certificate, and the agent loads it without a restart.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses files")]
 fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
@@ -112,7 +112,8 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     Ok(())
 }
 
-/// Trust first, then new certificates, then the old authority goes: nodes and agents run on.
+/// Trusts the new CA, reissues the certificates and drops the old CA, while nodes and agents keep
+/// running.
 #[test]
 fn the_authority_is_replaced_under_running_agents_and_nodes() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, &flags(5000))?;
@@ -123,7 +124,7 @@ fn the_authority_is_replaced_under_running_agents_and_nodes() -> Result<()> {
     for file in ["client.pem", "client-key.pem", "ca.pem"] {
         fs::copy(hosts.person("ann").join(file), old.join(file))?;
     }
-    // A new process shakes hands with all others, which have been up since before.
+    // A restarted agent makes new handshakes with the agents that kept running.
     for (number, phase) in
         [(15, &["rotate", "trust"][..]), (16, &["rotate", "reissue", "--carried"])]
     {
@@ -155,8 +156,8 @@ fn the_authority_is_replaced_under_running_agents_and_nodes() -> Result<()> {
     Ok(())
 }
 
-/// Drops the old authority while somebody whom it vouched for is connected: who has been up since before closes what it was
-/// let in with.
+/// Drops the old CA while a client with an old certificate is connected. The running agent must
+/// close that connection.
 fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
     let (connected, is_connected) = mpsc::channel();
     let (release, released) = oneshot::channel::<()>();
@@ -164,7 +165,7 @@ fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
         let holding = scope.spawn(|| {
             hosts.call((held, "client"), 17, async move |to| {
                 let asked = greet(to.clone()).await;
-                // Greeting is for agents: to be refused so takes being let in.
+                // Only agents may greet, so a permission error proves that the handshake succeeded.
                 connected.send(format!("{asked:?}").contains("does not have permission"))?;
                 released.await.unwrap_or_default();
                 drop(to);
@@ -187,12 +188,12 @@ fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
     })
 }
 
-/// What a reader may see is what can be looked at: for a draft nothing is kept, made or started anywhere.
+/// Planning a draft spec is read-only: it stores, creates and starts nothing on any host.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator writes a file")]
 fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<()> {
     let mut hosts = Hosts::with_tls_and(3, &flags(5000), |root| {
-        // Says that it was run; its version is that of our node.
+        // A script that records being run, and reports etcd-node's version.
         let script = root.join("etcd");
         let ran = root.join("ran");
         let text = format!("#!/bin/sh\necho x >>{}\necho etcd Version: 3.5.21\n", ran.display());

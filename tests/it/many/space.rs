@@ -1,4 +1,4 @@
-//! Room that databases take over several hosts: whichever agent is asked, and whichever leads.
+//! Space maintenance on several hosts works through any agent and under any leader agent.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -6,13 +6,13 @@ use serde_json::Value;
 use super::{SOON, agent, etcdctl};
 use crate::harness::{hosts::Hosts, wait};
 
-/// Old revisions of one key, which take some megabytes.
+/// Overwrites one key to create a few megabytes of old revisions.
 fn overwrite(hosts: &Hosts) -> Result<()> {
     let value = "v".repeat(100_000);
     (0..60).try_for_each(|_| etcdctl(hosts, &["put", "k", &value]).map(drop))
 }
 
-/// What was defragmented, in this order.
+/// The nodes that were defragmented, in order.
 fn defragmented(hosts: &Hosts, asked: u8) -> Result<Vec<String>> {
     let said = hosts.run(&["events", "--output", "json", "--agent", &agent(asked)])?;
     ensure!(said.code == 0, "{said:?}");
@@ -50,7 +50,7 @@ fn members_are_defragmented_whoever_is_asked_and_by_themselves_whoever_leads() -
     let revision = etcdctl(&hosts, &["get", "k", "--write-out", "fields", "--keys-only"])?;
     let revision = revision.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
     etcdctl(&hosts, &["compaction", "--physical", revision.context("a revision")?])?;
-    // The node of a host without an agent is not known to be well, and is left alone.
+    // A node whose agent is down has unknown health, so it is skipped.
     let others =
         |order: &[String]| order.iter().skip(3).collect::<std::collections::BTreeSet<_>>().len();
     wait::until_blocking(SOON, "the two others", || {
@@ -66,7 +66,7 @@ fn members_are_defragmented_whoever_is_asked_and_by_themselves_whoever_leads() -
     })
 }
 
-/// The certificates of a host lie on that host alone.
+/// Each host has only its own certificates.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test hides files")]
 fn members_are_reached_without_the_files_of_their_hosts() -> Result<()> {

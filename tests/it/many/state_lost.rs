@@ -79,7 +79,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     Ok(())
 }
 
-/// The agents know that they lost something, and form no group for a new cluster.
+/// The agents detect that they lost their state, and do not form a group for a new cluster.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses a directory")]
 fn stock_etcd_with_tls_is_taken_back_after_the_control_logs_are_lost() -> Result<()> {

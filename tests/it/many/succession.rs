@@ -1,4 +1,4 @@
-//! Most agents are gone for good: one of those that are left begins another group.
+//! Most agents are lost permanently, and a surviving agent re-forms the control group.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{SOON, agent, flags, pids};
 use crate::harness::{hosts::Hosts, note, wait};
 
-/// Waits until the agent that is asked knows no leader.
+/// Waits until the given agent reports that there is no majority.
 pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
     let dry = ["control", "recover", "--dry-run", "--output", "json", "--agent", &agent(number)];
     wait::until_blocking(SOON, "the agents have no majority", || {
@@ -17,7 +17,8 @@ pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
     })
 }
 
-/// Waits until these agents do not lead any more either: one that does takes an apply into its log, from which the next group goes on.
+/// Waits until none of these agents is the leader. A leader would append an `apply` to its log, and
+/// the new group would inherit it.
 fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     for number in numbers {
         wait::until_blocking(SOON, "nobody leads", || {
@@ -29,7 +30,7 @@ fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Their system disks were exchanged, their data disks were not.
+/// The hosts' system disks were replaced, but their data disks were kept.
 #[test]
 fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
     let mut hosts = Hosts::new(5, &flags(5000))?;
@@ -68,7 +69,7 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     Ok(())
 }
 
-/// Two of three machines are gone for good: the third has the agents' records, and the whole cluster.
+/// Two of three machines are lost permanently. The third has the control state and all the data.
 #[test]
 fn one_host_of_three_that_is_left_goes_on_by_a_persons_word() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 1, "[supervise]\nbackoff-min = \"100ms\"\n")?;
@@ -103,7 +104,7 @@ fn one_host_of_three_that_is_left_goes_on_by_a_persons_word() -> Result<()> {
     an_old_machine_comes_back(&mut hosts)
 }
 
-/// Nothing waits for the host that is off for good as well.
+/// The move does not wait for the other lost host.
 fn another_machine_takes_a_place(hosts: &Hosts) -> Result<()> {
     let own = agent(15);
     let moved = ["member", "move", "n16", "--host", "10.0.34.18", "--agent", &own];
@@ -116,7 +117,8 @@ fn another_machine_takes_a_place(hosts: &Hosts) -> Result<()> {
     Ok(())
 }
 
-/// The promise is broken: both boot with what they had. One is in the spec, and is taken in; of the other somebody is told.
+/// Both lost machines boot with their old state. The one in the spec rejoins, and the other is
+/// reported.
 fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     for number in [17, 16] {
         hosts.network.heal(number)?;
@@ -138,7 +140,8 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     })
 }
 
-/// The same with certificates; the agent that is left is asked by whoever sits at an agent that has lost its state.
+/// The same with TLS. The command goes to an agent that lost its state, and reaches the surviving
+/// one.
 #[test]
 fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, "")?;

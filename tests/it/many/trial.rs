@@ -1,5 +1,5 @@
-//! A node on trial with something new: whoever leads goes on watching it and takes it back, and so it is of a host
-//! that was switched off meanwhile.
+//! Unconfirmed restarts (trials). Any leader agent continues to monitor the node and rolls it back
+//! on failure, even if its host was off meanwhile.
 
 use std::thread::JoinHandle;
 
@@ -17,12 +17,13 @@ fn update(canary: u8, count: u32, soak: &str) -> String {
     format!("[update]\ncanary = \"n{canary}\"\nsoak = \"{soak}\"\n{}", flags(count))
 }
 
-/// What the node of a host runs with now, by its own agent.
+/// The `snapshot-count` that a host's node currently runs with.
 fn runs_with(hosts: &Hosts, number: u8) -> Result<String> {
     hosts.variable(&hosts.status_of(number)?, &format!("n{number}"), "ETCD_SNAPSHOT_COUNT")
 }
 
-/// Ends the node if it does not run with what it had before. By one status: the next process may be the one that went back.
+/// Kills the node if it runs with the new setting. Uses a single status, because the next process
+/// may already be rolled back.
 fn kill_on_trial(hosts: &Hosts, number: u8) -> Result<()> {
     let status = hosts.status_of(number)?;
     if hosts.variable(&status, &format!("n{number}"), "ETCD_SNAPSHOT_COUNT")? == "5000" {
@@ -35,7 +36,8 @@ fn kill_on_trial(hosts: &Hosts, number: u8) -> Result<()> {
     Ok(())
 }
 
-/// It runs with what it had before, nobody else was touched, and nobody tries it again.
+/// Checks that the canary was rolled back, no other node was restarted, and the change is not
+/// retried.
 fn is_taken_back(hosts: &Hosts, canary: u8, before: &Value) -> Result<()> {
     let status = wait::until_blocking(SOON, "the change has failed", || {
         let status = hosts.status_of(canary)?;
@@ -47,7 +49,7 @@ fn is_taken_back(hosts: &Hosts, canary: u8, before: &Value) -> Result<()> {
     for ((number, old), new) in hosts.numbers.iter().zip(&old).zip(&new) {
         ensure!(*number == canary || new.is_null() || old == new, "{number}: {old} {new}");
     }
-    // The earlier spec finds nothing left to do for it.
+    // Applying the previous spec changes nothing more.
     hosts.write_spec(&update(canary, 5000, "20s"))?;
     hosts.apply()?;
     let after = pids(&hosts.await_converged(canary)?);
@@ -55,7 +57,7 @@ fn is_taken_back(hosts: &Hosts, canary: u8, before: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Three hosts, one of which is not the leader's and runs with something new.
+/// Three hosts, where the canary runs with a new setting and is not on the leader agent's host.
 struct OnTrial {
     hosts: Hosts,
     leader: u8,
@@ -87,7 +89,7 @@ impl OnTrial {
         Ok(Self { hosts, leader, canary, before, apply })
     }
 
-    /// The agent that leads ends, and the next one goes on with the trial.
+    /// Kills the leader agent, and waits until the next one resumes the trial.
     fn exchange_leader(&mut self) -> Result<()> {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next one goes on", || {

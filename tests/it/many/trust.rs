@@ -1,4 +1,4 @@
-//! Certificates that changed, expired, or are of the wrong kind: at the agents' port, and under nodes that are a real etcd.
+//! Changed, expired and unsuitable certificates, at the agents' port and on stock etcd nodes.
 
 use std::{fs, time::Duration};
 
@@ -19,7 +19,7 @@ use crate::harness::{
 
 const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378"];
 
-/// Another host's pair is carried here by mistake: nothing is cut off, and it is said loudly.
+/// Another host's key pair is installed by mistake. The agent keeps its old one and warns.
 #[test]
 fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
     let hosts = Hosts::with_tls(3, &flags(5000))?;
@@ -75,7 +75,7 @@ fn expired_certificates_and_plain_text_at_the_agents_port_are_told_by_name() -> 
     hosts.shows = Some(late);
     let said = hosts.run(&STATUS)?;
     ensure!(said.code == 4 && said.err.to_lowercase().contains("expired"), "{said:?}");
-    // By variables, as a shell has them.
+    // Pass the certificate in environment variables.
     hosts.shows = Some(hosts.person("bob"));
     hosts.shows_by_variables = true;
     let said = hosts.run(&STATUS)?;
@@ -99,7 +99,8 @@ fn tls_at_an_agent_without_it_is_told_by_name() -> Result<()> {
     Ok(())
 }
 
-/// Debian's etcd reads its bundles only when it starts: a changed one is a rolling restart, and the same one is none.
+/// Debian's etcd reads its CA bundles only at startup. A changed bundle needs a rolling restart,
+/// and an unchanged one does not.
 #[test]
 fn changed_authorities_roll_a_real_etcd_one_node_at_a_time() -> Result<()> {
     let hosts = Hosts::with_tls_of(oracle::server(Kind::Real34)?, 3, &flags(5000))?;

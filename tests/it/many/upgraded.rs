@@ -1,5 +1,5 @@
-//! The leading agent is exchanged for one of the other build while a change of each kind is under way: the change ends as if
-//! nothing had happened.
+//! The leader agent is replaced by another build during each kind of change. The change completes
+//! normally.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::harness::{
     wait,
 };
 
-/// What an operator does; the rest is `apply`.
+/// Edits the test's settings, and returns the command to run.
 type Edit = fn(&mut Hosts) -> &'static [&'static str];
 
 const APPLY: &[&str] = &["apply", "cluster.toml"];
 
-/// In an order in which each begins with what the one before has left.
+/// Each change starts from the result of the previous one.
 const CHANGES: [(&str, Edit); 8] = [
     ("other flags", |_| APPLY),
     ("a host joins", |hosts| {
@@ -36,20 +36,22 @@ const CHANGES: [(&str, Edit); 8] = [
     ("a node is restarted", |_| &["restart", "n18"]),
     ("a node is stopped", |_| &["stop", "n18"]),
     ("a node is started", |_| &["start", "n18"]),
-    // The last one: it edits the spec, which the test writes anew for all others.
+    // This must come last: it edits the spec, which the test rewrites for all other changes.
     ("a member is replaced", |_| &["member", "replace", "n16"]),
 ];
 
-/// How many lines about steps the cluster's journal has, as this host's agent tells it.
+/// The number of step events that a host's agent reports.
 fn steps(hosts: &Hosts, number: u8) -> Result<usize> {
     let said = hosts.run(&["events", "--agent", &agent(number)])?;
     ensure!(said.code == 0, "{said:?}");
     Ok(said.out.lines().filter(|line| line.contains("  step  ")).count())
 }
 
-/// All members serve, but for those that the operator has stopped. One of these may run again: an agent of the oldest release may
-/// repeat the last order that it had before its restart. After an apply (`applied`) the cluster is also what the spec says; after other
-/// commands it need not be, for the exchange has replaced the node's program too, which the next apply starts.
+/// Waits until all members serve, except the `stopped` ones. One of those may run again, because an
+/// agent of the oldest release may repeat its last task after a restart.
+///
+/// If `applied`, the cluster must also have converged. After other commands it may not have,
+/// because the upgrade also replaced the node's program, which only the next `apply` starts.
 fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
     let number = hosts.numbers[0];
     wait::until_blocking(SOON, "all is well", || {

@@ -1,4 +1,4 @@
-//! A cluster of several hosts whose authentication is on.
+//! A multi-host cluster with authentication enabled.
 
 use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt};
 
@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::{SOON, etcdctl, flags};
 use crate::harness::{hosts::Hosts, wait};
 
-/// A learner lets nobody log in, and the agent of a new host has no token yet.
+/// A learner accepts no logins, and the agent of a new host has no token yet.
 #[test]
 fn a_new_host_joins_while_authentication_is_on_if_it_has_the_password() -> Result<()> {
     let mut hosts = Hosts::apart(3, 1)?;

@@ -1,4 +1,4 @@
-//! The Cluster service, call by call: ours answers what a real etcd 3.5 answers, codes and texts.
+//! Compares each call of the Cluster service with stock etcd 3.5, including error codes and texts.
 
 use anyhow::{Context, Result};
 use tonic::{Response, Status};
@@ -15,13 +15,13 @@ use crate::harness::{
     wait,
 };
 
-/// Where nobody listens; the same for both clusters.
+/// URLs with no listener, shared by both clusters.
 const NOBODY: &str = "http://127.0.0.1:1";
 const NOBODY_ELSE: &str = "http://127.0.0.1:2";
 /// No member has this id.
 const UNKNOWN: u64 = 0x1234;
 
-/// Asks one cluster and notes the answers.
+/// Calls one cluster and records the responses.
 struct Asker<'a> {
     cluster: &'a Cluster,
     api: Api,
@@ -46,7 +46,7 @@ impl<'a> Asker<'a> {
         self.answers.push(format!("{call}: {answer}"));
     }
 
-    /// Members without what differs between two clusters, in an order that does not.
+    /// Formats members in a stable order, without the details that differ between clusters.
     fn shown(&self, members: &[Member]) -> Vec<String> {
         let url = |url: &String| {
             let mut url = url.clone();
@@ -69,15 +69,15 @@ impl<'a> Asker<'a> {
         shown
     }
 
-    /// The id of whoever has this peer URL.
+    /// The ID of the member with this peer URL.
     async fn id(&mut self, url: &str) -> Result<u64> {
         let members = self.api.members().await?;
         let found = members.iter().find(|member| member.peer_ur_ls.iter().any(|u| u == url));
         Ok(found.with_context(|| format!("nobody has {url}"))?.id)
     }
 
-    /// A leader of etcd loses a change that comes while it has not quite finished the one before; it answers a
-    /// linearizable read only afterwards.
+    /// An etcd leader drops a change that arrives before it has finished the previous one. A
+    /// linearizable read waits for that.
     async fn settle(&mut self) {
         if self.has_quorum {
             drop(self.api.members().await);
@@ -126,7 +126,7 @@ impl<'a> Asker<'a> {
     }
 }
 
-/// Everything that one member alone can be asked.
+/// Every call that a single-member cluster can serve.
 async fn alone(kind: Kind) -> Result<Vec<String>> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let own_url = cluster.nodes[0].peer_url();
@@ -161,7 +161,7 @@ async fn alone(kind: Kind) -> Result<Vec<String>> {
     asker.promote("the removed", learner).await;
     asker.update("the removed", learner, &[NOBODY]).await;
     asker.remove("the last voter", own).await;
-    // A second voter that never starts: from here on nothing is committed.
+    // A second voter that never starts, so nothing commits from here on.
     asker.add(&[NOBODY], false).await;
     asker.has_quorum = false;
     asker.list(false).await;
@@ -194,7 +194,7 @@ async fn with_one_down(kind: Kind) -> Result<Vec<String>> {
     asker.add(&[NOBODY], false).await;
     asker.add(&[NOBODY], true).await;
     asker.remove("a healthy one", healthy).await;
-    // As soon as its loss is noticed, the one that is down may go.
+    // The stopped member can be removed once its loss is noticed.
     let api = asker.api.clone();
     let removed = wait::until(READY, "the member that is down may be removed", || {
         let mut api = api.clone();
@@ -205,7 +205,7 @@ async fn with_one_down(kind: Kind) -> Result<Vec<String>> {
     asker.note("remove the one that is down", Ok((removed.header, removed.members)));
     asker.remove("the one that is down", down).await;
     asker.list(true).await;
-    // One of them leads, and the other passes it on.
+    // One of them is the leader, and the other forwards the request.
     for at in [0, 1] {
         asker.api = cluster.nodes[at].api()?;
         asker.promote("a voter", healthy).await;
@@ -222,7 +222,7 @@ async fn three_members_protect_their_quorum_as_the_real_ones() -> Result<()> {
     Ok(())
 }
 
-/// What other members ask a leader on its peer port when a client wants a promotion of them.
+/// The promotion requests that followers forward to the leader's peer port.
 async fn on_the_peer_port(kind: Kind) -> Result<Vec<String>> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let url = cluster.nodes[0].peer_url();

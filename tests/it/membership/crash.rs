@@ -1,5 +1,5 @@
-//! SIGKILL round changes of the membership: what was acknowledged holds, all members agree, and a member that joins may
-//! die at any moment of it.
+//! SIGKILL during membership changes. Acknowledged changes persist, all members agree, and a
+//! joining member may be killed at any moment.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// What is asked in a round; the learner never runs.
+/// The change of one round. The learner never runs.
 #[derive(Debug, Clone)]
 enum Change {
     Add(String),
@@ -32,7 +32,8 @@ enum Change {
 }
 
 impl Change {
-    /// URLs are not used twice, so that a change that comes late is known from one that was acknowledged.
+    /// URLs are never reused, so that a delayed change can be distinguished from an acknowledged
+    /// one.
     fn draw(random: &mut StdRng, members: &[Member], round: usize) -> Self {
         let url = format!("http://127.0.0.1:{}", 1000 + round);
         match members.iter().find(|member| member.is_learner) {
@@ -59,7 +60,7 @@ impl Change {
     }
 }
 
-/// The members as every running node lists them, once all say the same.
+/// Waits until all running nodes list the same members, and returns them.
 async fn agreed_members(cluster: &Cluster) -> Result<Vec<Member>> {
     wait::until(READY, "all list the same members", async || {
         let mut lists = Vec::new();
@@ -124,7 +125,7 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
     same_hash_everywhere(&cluster).await
 }
 
-/// The lines of its log at which a joining member is killed.
+/// The log messages at which a joining member is killed.
 const MOMENTS: [&str; 5] = [
     "starting an etcd-node",
     "joining a cluster",

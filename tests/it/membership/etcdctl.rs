@@ -1,4 +1,4 @@
-//! `member …` of the real etcdctl 3.4 and 3.5 prints against ours what it prints against a real etcd 3.5.
+//! `etcdctl member` (3.4 and 3.5) prints the same output for etcd-node and stock etcd 3.5.
 
 use anyhow::{Context, Result};
 
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-/// The id (hex) of whoever has this peer URL.
+/// The hex ID of the member with this peer URL.
 fn id_of(version: Version, endpoint: &str, url: &str) -> Result<String> {
     let listed = ctl::ok(version, endpoint, &["member", "list"])?;
     let row = listed.lines().find(|line| line.contains(url));
@@ -19,14 +19,14 @@ fn id_of(version: Version, endpoint: &str, url: &str) -> Result<String> {
     Ok(row.split(',').next().context("an id")?.to_owned())
 }
 
-/// Members come and go in each format; the last commands are refused.
+/// Adds and removes members in each output format. The last commands fail.
 fn script(version: Version, cluster: &Cluster) -> Result<Vec<(String, Said)>> {
     let endpoint = cluster.nodes[0].url();
     let own = id_of(version, &endpoint, &cluster.nodes[0].peer_url())?;
     let mut answers = Vec::new();
     let mut run = |arguments: &[&str], id: &str| -> Result<()> {
-        // A leader of etcd loses a change that comes before it has quite finished the one before; it answers a
-        // linearizable read only afterwards.
+        // An etcd leader drops a change that arrives before it has finished the previous one. A
+        // linearizable read waits for that.
         ctl::ok(version, &endpoint, &["get", "k"])?;
         let said = ctl::run(version, &endpoint, arguments)?;
         let said = Said {
@@ -37,7 +37,7 @@ fn script(version: Version, cluster: &Cluster) -> Result<Vec<(String, Said)>> {
         answers.push((arguments.join(" ").replace(id, "LEARNER"), said));
         Ok(())
     };
-    // The same URLs in the same second would be the same, removed, member.
+    // The same URL within one second would produce the ID of the removed member.
     for (format, nobody) in [
         ("simple", "http://127.0.0.1:41"),
         ("json", "http://127.0.0.1:42"),
@@ -67,7 +67,7 @@ fn script(version: Version, cluster: &Cluster) -> Result<Vec<(String, Said)>> {
     Ok(answers)
 }
 
-/// Members are listed by id, which differs between two clusters.
+/// Sorts the output, because members are listed by ID and IDs differ between clusters.
 fn unordered(said: Said) -> Said {
     let pairs = |line: &str| match line.strip_prefix("ETCD_INITIAL_CLUSTER=") {
         Some(pairs) => {

@@ -1,5 +1,5 @@
-//! Clusters grow and shrink under writers, with Go members among ours: no acknowledged write is lost, whoever joins has
-//! all, and whoever is removed ends by itself.
+//! Mixed clusters grow and shrink under write load. No acknowledged write is lost, new members get
+//! all the data, and removed members exit.
 
 use anyhow::{Context, Result, ensure};
 use tonic::Code;
@@ -29,7 +29,7 @@ async fn restart_each(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What a learner answers, and what it refuses.
+/// Checks which requests a learner serves and which it rejects.
 async fn behaves_as_learner(node: &Node) -> Result<()> {
     let mut api = node.api()?;
     let texts = [
@@ -48,7 +48,7 @@ async fn behaves_as_learner(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// From one of ours to three with a Go member, and to two others.
+/// Grows from one etcd-node member to a mixed cluster, and then shrinks to two other members.
 async fn come_and_go(go: Kind) -> Result<()> {
     // The strict check would wait five seconds before each change.
     let flags = ["--snapshot-count=200", "--strict-reconfig-check=false"];
@@ -63,25 +63,25 @@ async fn come_and_go(go: Kind) -> Result<()> {
     cluster.ready().await?;
     let urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
     let writers = Writers::start(&urls[..4], 4)?;
-    // So many that whoever joins needs a snapshot.
+    // Write enough that a new member needs a snapshot.
     writers.acknowledged_more(400).await?;
     cluster.join(0, 1, Standing::Learner).await?;
     behaves_as_learner(&cluster.nodes[1]).await?;
     cluster.promote(0, 1).await?;
     writers.acknowledged_more(20).await?;
-    // The Go member passes a promotion on to our leader.
+    // The stock member forwards a promotion to an etcd-node leader.
     cluster.join(1, 2, Standing::Learner).await?;
     cluster.lead(0).await?;
     cluster.promote(1, 2).await?;
     writers.acknowledged_more(20).await?;
     restart_each(&mut cluster).await?;
-    // The leader goes, which is ours, then the Go member, by way of a follower each time.
+    // Remove the etcd-node leader, and later the stock member, each through a follower.
     cluster.lead(0).await?;
     cluster.leave(1, 0).await?;
     writers.acknowledged_more(20).await?;
     cluster.join(1, 3, Standing::Voter).await?;
     writers.acknowledged_more(20).await?;
-    // Ours passes a promotion on to a Go leader.
+    // etcd-node forwards a promotion to a stock leader.
     cluster.join(1, 4, Standing::Learner).await?;
     behaves_as_learner(&cluster.nodes[4]).await?;
     cluster.lead(1).await?;
@@ -94,7 +94,7 @@ async fn come_and_go(go: Kind) -> Result<()> {
     let acknowledged = writers.stop().await?;
     writers::all_there(&urls[2..4], &acknowledged).await?;
     same_hash_everywhere(&cluster).await?;
-    // A removed member that is started again learns it and ends.
+    // A removed member that restarts learns of its removal and exits.
     for place in [0, 1] {
         cluster.nodes[place].start()?;
         cluster.ends_as_removed(place)?;
@@ -107,7 +107,8 @@ async fn members_of_ours_and_of_3_5_come_and_go() -> Result<()> {
     come_and_go(Kind::Real35).await
 }
 
-/// The last of three is removed while it is down; started again, it learns it from the others and ends.
+/// The third member is removed while it is down. On restart it learns this from the others and
+/// exits.
 async fn removed_while_down(kinds: [Kind; 3]) -> Result<()> {
     let mut cluster = Cluster::start_mixed(&kinds, &["--pre-vote=true"]).await?;
     let id = cluster.id_of(0, 2).await?;
@@ -125,7 +126,7 @@ async fn members_of_the_other_kind_tell_a_member_that_it_was_removed() -> Result
     removed_while_down([Kind::Ours, Kind::Ours, Kind::Real34]).await
 }
 
-/// A Go cluster of one is taken over by ours, by the log alone.
+/// etcd-node takes over a one-member stock cluster, using only the log.
 async fn take_over(go: Kind) -> Result<()> {
     let mut cluster = Cluster::start(go, 1, &[]).await?;
     let place = cluster.reserve(Kind::Ours)?;
@@ -134,7 +135,7 @@ async fn take_over(go: Kind) -> Result<()> {
     writers.acknowledged_more(50).await?;
     cluster.join(0, place, Standing::Learner).await?;
     behaves_as_learner(&cluster.nodes[place]).await?;
-    // The member to be promoted refuses to answer for itself: the leader is asked.
+    // A learner does not serve its own promotion, so ask the leader.
     cluster.promote(0, place).await?;
     cluster.lead(place).await?;
     cluster.leave(place, 0).await?;

@@ -1,4 +1,5 @@
-//! Changes by API v2, as old runbooks make them with curl: codes and bodies of a real etcd 3.5.
+//! Membership changes through the v2 API, as old runbooks make them with curl. Status codes and
+//! bodies match stock etcd 3.5.
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -12,7 +13,7 @@ use crate::harness::{
 const JSON: &str = "Content-Type: application/json";
 const NEW: &str = r#"{"peerURLs":["http://127.0.0.1:1"]}"#;
 
-/// What a client sees, without what differs between two clusters.
+/// Formats a response without the details that differ between clusters.
 fn shown(answer: &Answer, cluster: &Cluster) -> String {
     let mut text = answer.body.clone();
     for node in &cluster.nodes {
@@ -29,8 +30,8 @@ fn shown(answer: &Answer, cluster: &Cluster) -> String {
     format!("{} {headers:?} {cluster_id} {text:?}", answer.code)
 }
 
-/// A leader of etcd loses a change that comes before it has quite finished the one before; it answers a linearizable
-/// read only afterwards, as /health is one.
+/// An etcd leader drops a change that arrives before it has finished the previous one. /health
+/// makes a linearizable read, which waits for that.
 fn settled_request(method: &str, url: &str, path: &str, rest: &str) -> Result<Answer> {
     request_with("GET", url, "/health", "")?;
     request_with(method, url, path, rest)
@@ -74,7 +75,7 @@ fn script(cluster: &Cluster) -> Result<Vec<String>> {
         ("DELETE", "/v2/members/", String::new()),
         ("DELETE", "/v2/members/xyz", String::new()),
         ("DELETE", "/v2/members/abc", String::new()),
-        // The last one.
+        // Removes the last member.
         ("DELETE", one.as_str(), String::new()),
         ("PATCH", "/v2/members", String::new()),
         ("GET", "/v2/members/leader", String::new()),
@@ -96,10 +97,10 @@ async fn a_member_alone_answers_api_v2_as_the_real_one() -> Result<()> {
     Ok(())
 }
 
-/// Two running members, so that a third that never starts can come and go. The check of the last five seconds would
-/// only make it longer.
+/// Uses two running members, so that a third that never starts can be added and removed. The strict
+/// check is off to avoid its five-second wait.
 async fn come_and_go(kind: Kind) -> Result<Vec<String>> {
-    // Ours needs no flag for this.
+    // etcd-node needs no flag for this.
     let flags = ["--strict-reconfig-check=false", "--enable-v2=true"];
     let flags = if kind == Kind::Ours { &flags[..1] } else { &flags[..] };
     let cluster = Cluster::start(kind, 2, flags).await?;
@@ -115,7 +116,7 @@ async fn come_and_go(kind: Kind) -> Result<Vec<String>> {
     let added: Value = serde_json::from_str(&added.body)?;
     let id = added.get("id").and_then(Value::as_str).context("the new member's id")?;
     let one = format!("/v2/members/{id}");
-    // With one more URL it has another id, whatever the time.
+    // An extra URL gives it a different ID, regardless of the time.
     ask("POST", "/v2/members", r#"{"peerURLs":["http://127.0.0.1:1","http://127.0.0.1:9"]}"#)?;
     ask("PUT", &one, r#"{"peerURLs":["http://127.0.0.1:2"]}"#)?;
     ask("PUT", &one, &format!("{{\"peerURLs\":[\"{}\"]}}", cluster.nodes[1].peer_url()))?;

@@ -1,4 +1,5 @@
-//! Our log and `.snap` files are etcd's: a real etcd that finds them, without our store and guard, serves the same keys.
+//! etcd-node's WAL and `.snap` files use etcd's format. Stock etcd serves the same keys from them,
+//! without etcd-node's store and guard file.
 
 use std::{fs, ops::Bound, ops::ControlFlow, path::Path, sync::Arc};
 
@@ -19,7 +20,7 @@ use crate::{
     },
 };
 
-/// Every kind of write this build puts into the log.
+/// Makes every kind of write that this build logs.
 async fn write_all_kinds(api: &mut Api) -> Result<()> {
     for number in 0..300 {
         api.put(&format!("k/{}", number % 40), &number.to_string()).await?;
@@ -44,7 +45,7 @@ async fn write_all_kinds(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Everything there is.
+/// Reads all keys.
 async fn all(api: &mut Api) -> Result<RangeResponse> {
     let request =
         RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
@@ -55,7 +56,7 @@ async fn all(api: &mut Api) -> Result<RangeResponse> {
     Ok(answer)
 }
 
-/// A copy of a stopped member's dir with nothing in it that only ours reads.
+/// Copies a stopped member's directory, without the files that only etcd-node reads.
 fn copy_for_go(node: &mut Node) -> Result<()> {
     let (from, to) = (node.data_dir(), node.root().join("copy"));
     for folder in ["member/wal", "member/snap"] {
@@ -70,7 +71,7 @@ fn copy_for_go(node: &mut Node) -> Result<()> {
     Ok(())
 }
 
-/// Our store as the bbolt file that a Go member has in its place.
+/// Exports the store as the bbolt file that a stock member expects.
 fn export_store(node: &Node) -> Result<()> {
     let disk: Arc<dyn disk::Disk> = Arc::new(RealDisk);
     let store = node.data_dir().join("member/kv/state.redb");
@@ -124,7 +125,7 @@ async fn a_3_5_goes_on_from_our_snapshot_and_exported_store() -> Result<()> {
     served_by_3_5(&mut cluster, keys, hash).await
 }
 
-/// The Go member serves the same, writes, and finds it all again.
+/// Checks that stock 3.5 serves the same data, takes a write, and keeps it across a restart.
 async fn served_by_3_5(cluster: &mut Cluster, keys: RangeResponse, hash: (u32, i64)) -> Result<()> {
     cluster.nodes[0].kind = Kind::Real35;
     cluster.nodes[0].start()?;
@@ -140,7 +141,8 @@ async fn served_by_3_5(cluster: &mut Cluster, keys: RangeResponse, hash: (u32, i
     Ok(())
 }
 
-/// A lone 3.4 may not run in a cluster of version 3.5, so its log is one of a cluster with 3.4 members.
+/// A lone 3.4 member cannot run at cluster version 3.5, so the log comes from a cluster with 3.4
+/// members.
 #[tokio::test]
 async fn a_3_4_replays_our_log_in_the_place_of_our_member() -> Result<()> {
     let kinds = [Kind::Ours, Kind::Real34, Kind::Real34];

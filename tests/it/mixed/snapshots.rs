@@ -1,5 +1,4 @@
-//! Followers that fell behind are caught up by snapshots across programs: our leader's file is read by a Go member, a Go
-//! leader's by ours.
+//! Lagging followers catch up by snapshot across implementations, in both directions.
 
 use anyhow::{Result, ensure};
 
@@ -11,7 +10,7 @@ use crate::{
     },
 };
 
-/// Starts three members, the last of which stops, misses `entries` writes, and comes back twice.
+/// Starts three members. The last one stops, misses `entries` writes, and is restarted twice.
 async fn lags_behind(kinds: [Kind; 3], entries: usize) -> Result<()> {
     let mut cluster = Cluster::prepare(&kinds, &["--snapshot-count=200", "--enable-pprof=false"])?;
     for node in cluster.nodes.iter_mut().filter(|node| node.kind == Kind::Ours) {
@@ -20,7 +19,7 @@ async fn lags_behind(kinds: [Kind; 3], entries: usize) -> Result<()> {
     lags_behind_in(&mut cluster, entries).await
 }
 
-/// The same with a prepared cluster.
+/// Like [`lags_behind`], with a prepared cluster.
 pub(crate) async fn lags_behind_in(cluster: &mut Cluster, entries: usize) -> Result<()> {
     for node in &mut cluster.nodes {
         node.start()?;
@@ -34,7 +33,7 @@ pub(crate) async fn lags_behind_in(cluster: &mut Cluster, entries: usize) -> Res
     cluster.ready().await?;
     same_hash_everywhere(cluster).await?;
     ensure!(cluster.nodes[2].snapshots_received()? > 0, "it caught up without a snapshot");
-    // It goes on from there, also after a crash, and as one of two.
+    // It keeps working after a crash, and when the quorum depends on it.
     write(&cluster.nodes[2], "after", 50).await?;
     cluster.nodes[2].kill();
     cluster.nodes[2].start()?;
@@ -47,7 +46,7 @@ pub(crate) async fn lags_behind_in(cluster: &mut Cluster, entries: usize) -> Res
     same_hash_everywhere(cluster).await
 }
 
-/// Many clients at once: each key has its writer.
+/// Writes from many concurrent clients, each to its own keys.
 async fn write(node: &Node, prefix: &str, entries: usize) -> Result<()> {
     const CLIENTS: usize = 50;
     let mut clients = Vec::new();
@@ -77,7 +76,7 @@ async fn a_follower_of_3_4_takes_our_snapshot() -> Result<()> {
     lags_behind([Kind::Ours, Kind::Ours, Kind::Real34], 1500).await
 }
 
-/// Both versions keep 5000 entries for those who come late, and no flag of theirs changes it.
+/// Both versions keep 5000 entries for slow followers, and have no flag to change that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ours_takes_a_snapshot_of_3_5() -> Result<()> {
     lags_behind([Kind::Real35, Kind::Real35, Kind::Ours], 6000).await

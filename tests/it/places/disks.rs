@@ -1,4 +1,4 @@
-//! Data where hosts have it: on disks of its own, behind links, and on a disk that is full for a while.
+//! Data on dedicated disks, behind symlinks, and on a disk that is temporarily full.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::harness::{
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A disk as mkfs leaves it.
+/// Mounts a disk with only `lost+found`, as mkfs leaves it.
 fn fresh_disk(path: &Path) -> Result<SmallDisk> {
     let disk = SmallDisk::mount(path, "1g")?;
     fs::create_dir_all(path.join("lost+found"))?;
@@ -30,7 +30,8 @@ fn all_vote(managed: &Managed, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Its disks cannot be renamed: the member is given up for a new one all the same, and so is one whose disk was lost.
+/// A member is replaced even though its mount points cannot be renamed, and also after its disk is
+/// lost.
 fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(3, &spec(kind)?)?;
@@ -50,7 +51,7 @@ fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     ensure!(kind != Kind::Ours || log.join("archive").is_dir(), "the log too");
     let name = list.split_whitespace().find(|word| word.starts_with("n2-")).context("a name")?;
     managed.ended(&["archives", "purge", name, "--yes"], 0)?;
-    // A broken disk, and a new one in its place.
+    // Replace a failed disk with a new one.
     managed.ended(&["stop", "n2"], 0)?;
     drop(data_disk);
     let _data_disk = fresh_disk(&home)?;
@@ -58,7 +59,7 @@ fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     all_vote(&managed, 3)?;
     let found = ctl::ok(Version::V35, &managed.ports[1].0.url(), &["get", "key"])?;
     ensure!(found == "key\nvalue\n", "{found}");
-    // And out of the spec, with nothing left to do.
+    // Then remove the node from the spec.
     managed.write_spec_of(&[0, 2], &spec(kind)?)?;
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 2)?;
@@ -77,7 +78,8 @@ fn a_member_of_real_etcd_on_a_disk_of_its_own_is_replaced() -> Result<()> {
     is_replaced_on_its_disks(Kind::Real34)
 }
 
-/// R4: it would delete what is in there, and then fail to rename another folder to its place.
+/// R4: stock etcd would delete the directory's contents, and then fail to rename another directory
+/// over it.
 #[test]
 fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     skip::unless_root()?;
@@ -97,7 +99,7 @@ fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     Ok(())
 }
 
-/// The disk would go along into the archive, and be mounted under the next member at the next boot.
+/// The disk would move into the archive, and be mounted under the new member at the next boot.
 #[test]
 fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Result<()> {
     skip::unless_root()?;
@@ -110,7 +112,7 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
     ensure!(said.contains("is mounted inside it") && said.contains("`wal-dir`"), "{said}");
     all_vote(&managed, 3)?;
     managed.ended(&["stop", "n2"], 0)?;
-    // It is mounted elsewhere, with what is on it.
+    // Simulate remounting the disk elsewhere, with its contents.
     fs::create_dir_all(&outside)?;
     for entry in fs::read_dir(&inside)? {
         let entry = entry?;
@@ -124,7 +126,7 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
     Ok(())
 }
 
-/// Its disk is not mounted: nothing is begun on the wrong one.
+/// The disk is not mounted, and no data may be created on the wrong one.
 #[test]
 fn no_cluster_is_formed_on_a_link_that_leads_nowhere() -> Result<()> {
     let managed = Managed::new(2, "")?;
@@ -139,7 +141,7 @@ fn no_cluster_is_formed_on_a_link_that_leads_nowhere() -> Result<()> {
     all_vote(&managed, 2)
 }
 
-/// Its log lies on the disk that is full, and standard error too.
+/// Its standard output and standard error are on a full disk.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
 fn an_agent_that_can_write_no_line_goes_on() -> Result<()> {
@@ -151,7 +153,7 @@ fn an_agent_that_can_write_no_line_goes_on() -> Result<()> {
         .stdout(full()?)
         .stderr(full()?)
         .spawn()?;
-    // An apply that finds no agent would start one of its own.
+    // Wait for this agent, because `apply` would otherwise start its own.
     wait::until_blocking(SOON, "it answers", || {
         let status = managed.status()?;
         ensure!(status["agent"]["pid"] == agent.id(), "{status}");
@@ -171,7 +173,7 @@ fn an_agent_that_can_write_no_line_goes_on() -> Result<()> {
     Ok(())
 }
 
-/// Nobody leaves whose data could not: all votes stay.
+/// A member is not removed if its data cannot be archived.
 #[test]
 fn a_member_whose_data_cannot_be_put_away_stays() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
@@ -196,7 +198,7 @@ fn a_member_whose_data_cannot_be_put_away_stays() -> Result<()> {
     all_vote(&managed, 3)
 }
 
-/// An edit that was written and not carried out is the operator's to keep or to take back.
+/// The edit stays in the file, and the operator decides whether to keep it.
 #[test]
 fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
@@ -207,7 +209,8 @@ fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
     all_vote(&managed, 3)
 }
 
-/// Another disk is mounted over the data of a running node: it is told at once, and nothing is done to the node.
+/// Another disk is mounted over a running node's data. This is reported immediately, and the node
+/// is left alone.
 #[test]
 fn a_disk_exchanged_under_a_running_node_is_told() -> Result<()> {
     skip::unless_root()?;
@@ -223,7 +226,7 @@ fn a_disk_exchanged_under_a_running_node_is_told() -> Result<()> {
     Ok(())
 }
 
-/// The link goes on leading to the other disk, where the new member's data is then.
+/// The symlink is kept, and the new member's data is created at its target.
 #[test]
 fn a_member_whose_data_dir_is_a_link_is_replaced_behind_it() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
@@ -240,7 +243,7 @@ fn a_member_whose_data_dir_is_a_link_is_replaced_behind_it() -> Result<()> {
     Ok(())
 }
 
-/// All that the manager has is on the disk that fills up, as by default.
+/// As by default, the manager's own state is on the disk that fills up.
 #[test]
 fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Result<()> {
     skip::unless_root()?;
@@ -271,7 +274,7 @@ fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Res
     Ok(())
 }
 
-/// Somebody runs etcd by hand on the data dir, and ends it again.
+/// Simulates an operator who runs etcd manually on the data directory, and then stops it.
 #[test]
 fn a_node_starts_by_itself_when_the_process_on_its_data_dir_has_ended() -> Result<()> {
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"100ms\"\nbackoff-max = \"2s\"\n")?;

@@ -1,4 +1,4 @@
-//! Who is let in by ours and by the real etcd, with the real etcdctl.
+//! Compares which etcdctl clients etcd-node and stock etcd accept.
 
 use std::io::{Read, Write};
 
@@ -11,13 +11,13 @@ use crate::harness::{
     oracle::{Kind, Version},
 };
 
-/// What a client shows and trusts.
+/// A client's certificate and trust settings.
 pub(super) struct Caller {
     what: &'static str,
     arguments: Vec<String>,
     /// `https` or `http`.
     scheme: &'static str,
-    /// Whether it is let in.
+    /// Whether the client must be accepted.
     good: bool,
 }
 
@@ -50,7 +50,7 @@ fn try_all(
         arguments.extend(["put", "k", "v"]);
         ctl::run(version, &url, &arguments).map(|said| (caller.what, said.code == 0))
     };
-    // etcdctl waits for its timeout where it is refused: all at once.
+    // Run them concurrently, because a rejected etcdctl waits for its timeout.
     std::thread::scope(|scope| {
         let asked: Vec<_> = callers.iter().map(|caller| scope.spawn(|| ask(caller))).collect();
         asked.into_iter().map(|asked| asked.join().expect("no panic")).collect()
@@ -134,8 +134,8 @@ async fn real_3_5_lets_in_only_the_allowed_host_name() -> Result<()> {
     host_names_decide(Kind::Real35).await
 }
 
-/// One TLS port: gRPC, and HTTP/1.1 beside it; never anything in plain text. And one that never shakes hands holds up
-/// nobody.
+/// One TLS port serves gRPC and HTTP/1.1, and never plain text. Clients that never start a
+/// handshake block no others.
 #[tokio::test]
 async fn one_port_serves_grpc_and_http_and_no_plain_text() -> Result<()> {
     let pki = Pki::new("ours")?;
@@ -170,7 +170,7 @@ async fn one_port_serves_grpc_and_http_and_no_plain_text() -> Result<()> {
     // The connection may end with an alert or a reset.
     plain.read_to_end(&mut answer).ok();
     assert!(!String::from_utf8_lossy(&answer).contains("HTTP"), "{answer:?}");
-    // Its end may be seen before the line is written.
+    // The client may see the close before the log line is written.
     let process = node.process.as_ref().context("runs")?;
     wait::until_blocking(Duration::from_secs(10), "the refusal is logged", || {
         let log = process.log();

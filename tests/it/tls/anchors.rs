@@ -1,4 +1,5 @@
-//! Which certificates of the trusted CA file may issue others, in ours and in the real etcd.
+//! Compares which certificates in the trusted CA file may issue others, in etcd-node and stock
+//! etcd.
 
 use std::time::SystemTime;
 
@@ -14,7 +15,7 @@ use crate::harness::oracle::Kind;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A certificate to be made, valid from two days ago until tomorrow.
+/// Parameters of a certificate that is valid from two days ago until tomorrow.
 fn draft(name: &str, is_ca: IsCa, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -23,7 +24,8 @@ fn draft(name: &str, is_ca: IsCa, now: SystemTime) -> CertificateParams {
     params
 }
 
-/// Self-signed certificates with one key for each list, and whether what that key signs is let in.
+/// Lists of self-signed certificates that share a key, and whether certificates signed by that key
+/// are accepted.
 fn issuers(now: SystemTime) -> Vec<(&'static str, Vec<CertificateParams>, bool)> {
     let changed = |name, change: &dyn Fn(&mut CertificateParams)| {
         let mut params = draft(name, IsCa::Ca(BasicConstraints::Unconstrained), now);

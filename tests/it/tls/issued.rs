@@ -1,5 +1,5 @@
-//! `etcd-manager pki` and `[tls] mode = "managed"`: a cluster whose certificates the product made, used by the real etcdctl,
-//! and its authority changed under a writer.
+//! `etcd-manager pki` and `[tls] mode = "managed"`: stock etcdctl works with the generated
+//! certificates, and the CA is rotated under write load.
 
 use std::{
     path::PathBuf,
@@ -83,7 +83,8 @@ async fn a_managed_cluster_changes_its_authority_under_a_writer() -> Result<()> 
     let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let endpoints = managed.endpoints().replace("http://", "https://");
     let urls = endpoints.split(',').map(str::to_owned).collect();
-    // The writer's own pair is its own copy: a pair that is half replaced is for servers to get over.
+    // The writer uses a copy of its key pair, because only servers must tolerate a half-replaced
+    // pair.
     let own = managed.root().join("writer-pair");
     std::fs::create_dir_all(&own)?;
     let copy = |to: &str| -> Result<CertificateFiles> {
@@ -122,7 +123,7 @@ async fn a_managed_cluster_changes_its_authority_under_a_writer() -> Result<()> 
     Ok(())
 }
 
-/// The certificates are good for the real etcd as well.
+/// The certificates also work with stock etcd.
 #[test]
 fn a_real_etcd_runs_with_managed_certificates() -> Result<()> {
     let binary = oracle::tool(Version::V35, "etcd")?;
@@ -135,7 +136,7 @@ fn a_real_etcd_runs_with_managed_certificates() -> Result<()> {
     Ok(())
 }
 
-/// Then nothing but a login shows that authentication is on.
+/// With certificate users, only a login attempt reveals that authentication is enabled.
 #[test]
 fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() -> Result<()> {
     let spec = |version| -> Result<String> {

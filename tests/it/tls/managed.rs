@@ -1,4 +1,4 @@
-//! The manager with `[tls] mode = "files"`: its nodes speak TLS alone, and it reaches them.
+//! With `[tls] mode = "files"`, the nodes serve only TLS and the manager can reach them.
 
 use anyhow::ensure;
 use base::{Clock, SystemClock};
@@ -48,13 +48,14 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
         ctl::ok(Version::V35, &endpoints, &all.iter().map(String::as_str).collect::<Vec<_>>())
     };
     run(&["put", "k", "v"])?;
-    // One of them leads: leadership is moved over TLS, and each is seen healthy before the next.
+    // One of them is the leader, so this also transfers leadership over TLS. Each must be healthy
+    // before the next.
     for node in ["n1", "n2", "n3"] {
         let said = managed.run(&["restart", node])?;
         ensure!(said.code == 0, "{said:?}");
     }
     ensure!(run(&["get", "k"])?.contains('v'), "the key is gone");
-    // The manager, too, takes a new authority without a restart of anything.
+    // The manager also loads a new CA without any restart.
     let before = managed.status()?;
     pki.authority = pki.authority.succeed("next", SystemClock.wall())?;
     put(&pki.bundle(), &pki.authority.bundle())?;
@@ -65,7 +66,8 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
     Ok(())
 }
 
-/// The node whose files are gone runs on with what it has read. The others change, and it can be taken out.
+/// A node whose files are deleted keeps running with the loaded ones. The other nodes can change,
+/// and it can be removed.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses a file")]
 fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
@@ -90,7 +92,7 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
     let after = pids(&managed.status()?)?;
     let is_same = |at: usize| before[at] == after[at];
     ensure!([0, 1, 2].map(is_same) == [false, true, false], "{before:?} {after:?}");
-    // A spec that names files which are not there is another matter: nothing of it is begun.
+    // A spec that names missing files is rejected before any change.
     managed.write_spec(&tls.replace("{node}.pem", "none-{node}.pem"))?;
     let said = managed.ended(&["apply"], 5)?;
     ensure!(said.contains("none-n1.pem"), "{said}");
@@ -100,7 +102,8 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
     Ok(())
 }
 
-/// Who is connected is served still, and nobody else: so it is ill, is given no leadership, and the others wait for it.
+/// The node serves existing connections but accepts no new ones. So it counts as unhealthy, gets no
+/// leadership, and blocks restarts of the others.
 #[test]
 fn a_node_whose_certificate_has_expired_is_ill_until_it_is_renewed() -> Result<()> {
     let pki = Pki::new("cluster")?;

@@ -1,4 +1,4 @@
-//! Members of both programs among themselves.
+//! Peer TLS between etcd-node and stock members.
 
 use std::fs;
 
@@ -40,7 +40,7 @@ async fn we_take_a_go_leader_s_snapshot_over_mutual_tls() -> Result<()> {
     caught_up_by_snapshot([Kind::Real35, Kind::Real35, Kind::Ours], 7000).await
 }
 
-/// A member whose certificate has another common name than the allowed one stays out, at ours as at the real one.
+/// Both implementations reject a peer whose certificate has a common name that is not allowed.
 async fn keeps_out_a_peer_of_another_name(kind: Kind) -> Result<()> {
     let (mut cluster, pki) = over_mutual_tls(&[kind, kind, Kind::Ours], &[])?;
     let other = pki.member("intruder")?;
@@ -77,8 +77,9 @@ async fn real_3_5_keeps_out_a_peer_of_another_name() -> Result<()> {
     keeps_out_a_peer_of_another_name(Kind::Real35).await
 }
 
-/// `--auto-tls` and `--peer-auto-tls`: members of both programs form a cluster, a client pins what was generated, and a
-/// restart finds it again. What the real etcd generated (P-521) is shown by ours.
+/// `--auto-tls` and `--peer-auto-tls`: a mixed cluster forms, a client can pin the generated
+/// certificate, and a restart reuses it. etcd-node can also serve the P-521 certificate that stock
+/// etcd generated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_certificates_serve_clients_and_peers_of_both_programs() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours, Kind::Real35, Kind::Ours], &[])?;
@@ -91,7 +92,7 @@ async fn generated_certificates_serve_clients_and_peers_of_both_programs() -> Re
     let pinned = |node: &Node| node.data_dir().join("fixtures/client/cert.pem");
     for node in &cluster.nodes {
         wait::until(READY, "the certificate is made", async || fs::metadata(pinned(node))).await?;
-        // The real one writes the file in steps.
+        // Stock etcd does not write the file atomically.
         let client =
             wait::until(READY, "it can be read", async || connect(node, &pinned(node), None));
         serving(node, &client.await?).await?;
@@ -123,7 +124,7 @@ async fn generated_certificates_serve_clients_and_peers_of_both_programs() -> Re
     serving(&cluster.nodes[2], &client).await
 }
 
-/// Members without TLS towards clients, all of ours, over mutual TLS: they agree.
+/// Mutual TLS between peers only. Clients use plain text.
 #[tokio::test]
 async fn ours_agree_with_go_members_over_mutual_tls() -> Result<()> {
     let (mut cluster, _pki) =

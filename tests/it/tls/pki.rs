@@ -1,4 +1,4 @@
-//! Certificates for tests, from the manager's own authority.
+//! Test certificates, issued with the manager's own CA code.
 
 use std::{
     fs,
@@ -16,13 +16,13 @@ use tls::{
     authority::{Authority, KEY_FILE, Purpose, Request},
 };
 
-/// An authority and a folder of what it issued.
+/// A CA and a directory of the certificates that it issued.
 pub(super) struct Pki {
     folder: TempDir,
     pub(super) authority: Authority,
 }
 
-/// Writes a file as tools do: a new one, renamed over the old.
+/// Replaces a file by renaming a new one over it, as tools do.
 #[expect(clippy::disallowed_methods, reason = "a test's file need not be durable")]
 pub(super) fn put(file: &Path, text: &str) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
@@ -48,17 +48,17 @@ impl Pki {
         self.path("ca.pem")
     }
 
-    /// For clients: no names but the common one.
+    /// A client certificate with only a common name.
     pub(super) fn client(&self, name: &str) -> Result<CertificateFiles> {
         self.issue(name, (name, &[]), Purpose::Client, SystemClock.wall())
     }
 
-    /// For members on loopback.
+    /// A member certificate for loopback.
     pub(super) fn member(&self, name: &str) -> Result<CertificateFiles> {
         self.issue(name, (name, &["127.0.0.1", "localhost"]), Purpose::Peer, SystemClock.wall())
     }
 
-    /// Signed a day ago for an hour.
+    /// A client certificate that expired yesterday.
     pub(super) fn expired(&self, name: &str) -> Result<CertificateFiles> {
         let yesterday = SystemClock.wall() - Duration::from_secs(24 * 3600);
         self.issue(name, (name, &[]), Purpose::Client, yesterday)
@@ -82,7 +82,7 @@ impl Pki {
         self.save(file, &issued.certificate, &issued.key)
     }
 
-    /// For a client whose subject has two common names.
+    /// A client certificate whose subject has two common names.
     pub(super) fn two_names(&self, first: &str, last: &str) -> Result<CertificateFiles> {
         let folder = self.path("authority");
         self.authority.save(&RealDisk, &folder)?;
@@ -112,7 +112,7 @@ impl Pki {
         Ok(files)
     }
 
-    /// Flags of mutual TLS for one side; `prefix` is empty or `peer-`.
+    /// The mutual TLS flags for one side. `prefix` is empty or `peer-`.
     pub(super) fn mutual(
         &self,
         prefix: &str,

@@ -1,4 +1,5 @@
-//! A change of the authority under load: no restart, no failed write, and in the end the old one is trusted no more.
+//! CA rotation under load needs no restart and fails no write. Afterwards the old CA is not
+//! trusted.
 
 use std::sync::{
     Arc,
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::harness::oracle::Kind;
 
-/// Writes over a new connection each time, so that each write is a handshake with the files of that moment.
+/// Uses a new connection per write, so that each handshake uses the current files.
 pub(super) async fn write_on(
     urls: Vec<String>,
     bundle: std::path::PathBuf,
@@ -69,11 +70,11 @@ async fn the_authority_is_changed_under_load_without_a_restart_or_a_failed_write
         })
     };
     goes_on().await?;
-    // 1. The bundle of both. 2. Certificates of the new one. 3. The bundle without the old one.
+    // Trust both CAs, then reissue the certificates, then drop the old CA.
     pki.authority = pki.authority.succeed("second", SystemClock.wall())?;
     put(&pki.bundle(), &pki.authority.bundle())?;
     goes_on().await?;
-    // Half a pair for a moment: key first, then certificate.
+    // The pair is briefly mismatched, because the key is replaced before the certificate.
     pki.member("member")?;
     goes_on().await?;
     let fresh = pki.client("fresh")?;
@@ -89,7 +90,7 @@ async fn the_authority_is_changed_under_load_without_a_restart_or_a_failed_write
         let refused = connect(node, &pki.bundle(), Some(old.clone()))?.health().await;
         assert!(refused.is_err(), "{}: the old authority is still trusted", node.name);
     }
-    // Peers dial each other anew, with the new authority only.
+    // Peers reconnect, trusting only the new CA.
     cluster.nodes[1].kill();
     cluster.nodes[1].start()?;
     let node = &cluster.nodes[1];

@@ -1,4 +1,4 @@
-//! Client certificates name users: the same commands with the same certificates, against ours and the real 3.5.
+//! Client certificates identify users in the same way in etcd-node and stock 3.5.
 
 use base::Clock;
 use tls::authority::Purpose;
@@ -9,7 +9,7 @@ use crate::harness::{
     oracle::{Kind, Version},
 };
 
-/// Who shows a certificate, and what is asked. Of two common names the last counts.
+/// The certificate's common names, and the command to run. With two names, the last one counts.
 const COMMANDS: &[(&str, &[&str])] = &[
     ("ann", &["user", "add", "root", "--no-password"]),
     ("ann", &["user", "add", "ann", "--no-password"]),

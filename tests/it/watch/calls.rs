@@ -1,5 +1,5 @@
-//! The same requests to ours and to real ones: the replies of every watcher must be equal, one by one, save ids, terms,
-//! and how events are put together into messages.
+//! Sends the same watch requests to etcd-node and stock etcd. Each watcher's responses must match,
+//! except for IDs, terms and the batching of events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ enum Step {
     Delete(&'static str, &'static str),
     Txn(Vec<(&'static str, bool)>),
     Compact(i64),
-    /// With a start so far behind the current revision; zero is none.
+    /// The start revision is relative to the current one. Zero means none.
     Watch(WatchCreateRequest),
     Cancel(i64),
 }
@@ -58,7 +58,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a watcher was told, without how events were put into messages.
+/// One item that a watcher received, independent of batching.
 #[derive(Debug, PartialEq, Clone)]
 enum Told {
     Control { created: bool, canceled: bool, compacted: i64, reason: String, revision: i64 },
@@ -105,7 +105,7 @@ impl Side {
         let stream = Watching::open(&api, false);
         let url = cluster.nodes[0].url();
         let mut side = Self { api, url, stream, revision, creates: 0, compacted: BTreeSet::new() };
-        // This one sees that everything has arrived.
+        // This watcher on all keys shows when every event has arrived.
         let all = WatchCreateRequest { watch_id: 100, prev_kv: true, ..on("", "\0") };
         side.watch(all).await?;
         Ok(side)
@@ -147,7 +147,7 @@ impl Side {
             Step::Compact(behind) => {
                 let revision = self.revision - behind;
                 let request = CompactionRequest { revision, physical: true };
-                // Refused if it is compacted already: by both.
+                // Both servers reject a revision that is already compacted.
                 if self.api.kv.compact(request).await.is_ok() {
                     self.compacted.insert(revision);
                 }
@@ -163,8 +163,8 @@ impl Side {
             Step::Cancel(watch_id) => {
                 let cancel = WatchCancelRequest { watch_id: *watch_id };
                 self.stream.send(RequestUnion::CancelRequest(cancel)).await?;
-                // Its answer names the revision of that moment, and there is none for an unknown watcher. Requests of a stream
-                // are answered in their order.
+                // A cancel response carries the current revision, and an unknown watcher gets none.
+                // Responses are ordered, so wait for a later create instead.
                 return self.watch(on("never", "")).await;
             }
         };
@@ -183,7 +183,7 @@ fn op(key: &str, puts: bool) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Waits until both sides have told the same.
+/// Waits until both sides have delivered the same responses.
 async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
     wait::until(Duration::from_secs(5), "both have told the same", async || {
         for side in [ours, real] {
@@ -212,7 +212,8 @@ async fn compare(clusters: &[Cluster; 2], steps: &[Step]) -> Result<()> {
     ensure!(ours.revision == real.revision, "revisions before");
     let start = real.revision;
     for step in steps {
-        // What is on its way when a watcher is ended, and old values when they go, is left to chance by both.
+        // On both servers, in-flight events race with a cancel, and previous values race with a
+        // compaction.
         if matches!(step, Step::Compact(_) | Step::Cancel(_)) {
             settled(&ours, &real, start).await?;
         }
@@ -248,7 +249,7 @@ fn every_watcher_is_told_what_the_real_one_tells() {
     }
 }
 
-/// Requests that random ones seldom are, one after the other.
+/// Edge cases that random requests rarely produce.
 fn odd_requests() -> Vec<RequestUnion> {
     let create = RequestUnion::CreateRequest;
     let from = |start_revision, key, end| WatchCreateRequest { start_revision, ..on(key, end) };
@@ -320,7 +321,7 @@ async fn odd_requests_are_answered_as_by_both_versions() -> Result<()> {
             side.step(&Step::Compact(1)).await?;
         }
     }
-    // The client has no more to say, but still listens.
+    // The client closes its side of the stream, but keeps reading.
     for side in &mut sides {
         side.stream.half_close();
         side.step(&Step::Put("b", 5)).await?;
@@ -381,7 +382,7 @@ async fn a_large_revision_comes_in_the_same_fragments() -> Result<()> {
                 events.filter(|event| event.r#type() == kind).count() == count
             })
         };
-        // A watcher that is behind may be told of several revisions in one message.
+        // A lagging watcher may get several revisions in one message.
         stream.until("all is put", |replies| both_know(replies, EventType::Put, 130)).await?;
         let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         api.kv.delete_range(delete).await?;

@@ -1,4 +1,4 @@
-//! The real etcdctl's `watch` with its options, against ours and a real etcd: what it prints must be equal.
+//! `etcdctl watch` prints the same output for etcd-node and stock etcd, with each of its options.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::harness::{
     wait,
 };
 
-/// Without what may differ between clusters.
+/// Masks the values that may differ between clusters.
 fn masked(printed: &str) -> String {
     let line = |line: &str| {
         if let Ok(Value::Object(mut object)) = serde_json::from_str::<Value>(line) {
@@ -32,7 +32,7 @@ fn masked(printed: &str) -> String {
     lines.unwrap_or_else(|error| vec![error.to_string()]).join("\n")
 }
 
-/// Of the past: options, and what is printed last.
+/// Watches from past revisions: their options, and the last text that each prints.
 const HISTORIES: &[(&[&str], &str)] = &[
     (&["k1", "--rev", "2"], "end"),
     (&["k", "--prefix", "--rev", "3"], "end"),
@@ -61,7 +61,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
         let tool = watch(arguments)?;
         printed.push(masked(&tool.until(last).await?));
     }
-    // As it happens.
+    // Live events.
     let watchers = "etcd_debugging_mvcc_watcher_total";
     wait::until(Duration::from_secs(20), "earlier watchers are gone", async || {
         let left = metric(&url, watchers)?;
@@ -81,7 +81,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
     run(&["put", "k9", "last"])?;
     printed.push(masked(&tool.until("last").await?));
     drop(tool);
-    // Several watchers, and their progress, by what is typed.
+    // Interactive mode, with several watchers and a progress request.
     let mut tool = watch(&["-i"])?;
     tool.say("watch k2 --rev 2")?;
     printed.push(tool.until("two").await?);
@@ -90,7 +90,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
     printed.push(tool.until("progress notify: 10").await?);
     drop(tool);
     run(&["compaction", "9"])?;
-    // This one ends by itself.
+    // This watch exits without being interrupted.
     let canceled = ctl::run(version, &url, &["watch", "k1", "--rev", "3"])?.err;
     ensure!(canceled.contains("watch was canceled"), "{canceled}");
     printed.push(canceled);

@@ -1,5 +1,5 @@
-//! Members crash, lead no more, and fall behind: a client that resumes after the last revision it saw gets every event
-//! once.
+//! A client that resumes after its last revision gets every event exactly once, while members
+//! crash, lose leadership and lag.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Watches a prefix for ever, at one member after the other, as a client library does.
+/// Watches a prefix and fails over between members, like a client library.
 struct Resuming {
     urls: Vec<String>,
     at: usize,
@@ -43,10 +43,10 @@ impl Resuming {
         self.got.last().map_or(1, revision) + 1
     }
 
-    /// Takes what has come, and goes to the next member where a stream has ended.
+    /// Collects new events, and moves to the next member if the stream has closed.
     async fn look(&mut self) -> Result<()> {
         if let Some(stream) = &self.stream {
-            // The end first: whatever came before it is there by then.
+            // Check for the close first, so that no earlier event is missed.
             let ended = stream.end().is_some();
             let came = events(&stream.replies());
             let next = self.next();
@@ -60,7 +60,7 @@ impl Resuming {
         let api = Api::with_timeout(&self.urls[self.at], Duration::from_secs(2))?;
         let stream = Watching::open(&api, true);
         let request = WatchCreateRequest { start_revision: self.next(), ..on("w/", "w0") };
-        // A member that is gone ends the stream, which the next look sees.
+        // If the member is down, the stream closes and the next call notices.
         drop(stream.create(request).await);
         self.stream = Some(stream);
         Ok(())
@@ -78,7 +78,7 @@ impl Resuming {
     }
 }
 
-/// Writes until acknowledged; whatever was written twice is an event of its own.
+/// Retries each write until it is acknowledged. A duplicate write is a separate event.
 async fn write(cluster: &Cluster, from: u32, count: u32) -> Result<i64> {
     let mut last = 0;
     for number in from..from + count {
@@ -99,7 +99,7 @@ async fn write(cluster: &Cluster, from: u32, count: u32) -> Result<i64> {
     Ok(last)
 }
 
-/// The whole history as one member tells it to one who begins anew.
+/// The full history, as one member sends it to a new watcher.
 async fn history(node: &Node, last: i64) -> Result<Vec<Event>> {
     let stream = Watching::open(&node.api()?, false);
     stream.create(WatchCreateRequest { start_revision: 1, ..on("w/", "w0") }).await?;
@@ -141,7 +141,7 @@ async fn no_event_is_lost_or_doubled_when_leaders_crash() -> Result<()> {
     Ok(())
 }
 
-/// The state of a follower is replaced under its watchers.
+/// A snapshot replaces a follower's state while it has watchers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_of_a_follower_that_takes_a_snapshot_go_on() -> Result<()> {
     let flags = ["--snapshot-count=100", "--experimental-snapshot-catchup-entries=10"];

@@ -1,4 +1,4 @@
-//! A watch stream as a test sees it: requests go in, replies are collected.
+//! A test client for a watch stream, which sends requests and collects the responses.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::harness::{api::Api, wait};
 /// How long a reply may take.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// One stream. Dropping it ends it.
+/// One stream. Dropping this closes it.
 #[derive(Debug)]
 pub(super) struct Watching {
     requests: Option<mpsc::Sender<WatchRequest>>,
@@ -64,7 +64,7 @@ impl Watching {
         self.send(RequestUnion::CreateRequest(request)).await
     }
 
-    /// Says that no more requests will come.
+    /// Closes the request side of the stream.
     pub(super) fn half_close(&mut self) {
         self.requests = None;
     }
@@ -77,7 +77,7 @@ impl Watching {
         self.seen.lock().end.clone()
     }
 
-    /// Waits until the replies are as wanted.
+    /// Waits until the replies satisfy `wanted`.
     pub(super) async fn until(
         &self,
         what: &str,
@@ -95,7 +95,7 @@ impl Watching {
         .await
     }
 
-    /// Waits for the end.
+    /// Waits until the stream closes, and returns its status.
     pub(super) async fn ended(&self) -> Result<Status> {
         wait::until(LIMIT, "the stream ends", async || self.end().context("it goes on")).await
     }

@@ -1,4 +1,5 @@
-//! Between the C functions and `lossy`: system calls, file handles and `errno`.
+//! Glue between the intercepted C functions and `lossy`: system calls, file descriptors and
+//! `errno`.
 
 use std::{
     ffi::c_int,
@@ -14,31 +15,31 @@ use std::{
 
 use lossy::UndoLog;
 
-/// What a sync of a good disk takes. In this time a process may be killed.
+/// The duration of a sync on a fast disk. A process may be killed during it.
 const SYNC_TAKES: Duration = Duration::from_millis(1);
 
-/// A system call, past the functions that this library stands in front of.
+/// Makes a raw system call, bypassing the intercepted functions.
 macro_rules! kernel {
     ($number:expr, $($argument:expr),+) => {
-        // SAFETY: number and arguments are those of the C function we stand in for, whose caller
-        // keeps its promises.
+        // SAFETY: the number and arguments are those of the intercepted C function, whose caller
+        // upholds its contract.
         $crate::door::outcome(unsafe { libc::syscall($number, $($argument),+) })
     };
 }
 pub(crate) use kernel;
 
-/// What a system call returned, with `errno` in the error.
+/// Converts a system call's return value, taking the error from `errno`.
 pub(crate) fn outcome(returned: i64) -> io::Result<i64> {
     if returned < 0 { Err(io::Error::last_os_error()) } else { Ok(returned) }
 }
 
-/// What the C function returns, with `errno` as the call had left it.
+/// Converts a result to a C return value, setting `errno` on failure.
 pub(crate) fn answer<T: TryFrom<i64>>(outcome: io::Result<i64>) -> T {
     let returned = outcome.unwrap_or_else(|error| {
         let number = error.raw_os_error().unwrap_or(libc::EIO);
-        // SAFETY: it has no conditions.
+        // SAFETY: the function has no preconditions.
         let errno = unsafe { libc::__errno_location() };
-        // SAFETY: the C library's pointer to this thread's own errno is good.
+        // SAFETY: the C library's pointer to this thread's errno is valid.
         unsafe { *errno = number };
         -1
     });
@@ -54,7 +55,7 @@ pub(crate) fn clock_ahead() -> i64 {
     })
 }
 
-/// Counts a change or sync in the tree; the process ends here if it is the one it was told.
+/// Counts a change or sync in the tree, and kills the process if the configured count is reached.
 pub(crate) fn count() {
     static LEFT: OnceLock<AtomicI64> = OnceLock::new();
     let left = LEFT.get_or_init(|| {
@@ -63,14 +64,14 @@ pub(crate) fn count() {
         AtomicI64::new(number.unwrap_or(i64::MAX))
     });
     if left.fetch_sub(1, Ordering::Relaxed) == 1 || is_ordered() {
-        // SAFETY: it has no conditions.
+        // SAFETY: the function has no preconditions.
         let own = unsafe { libc::getpid() };
-        // SAFETY: it has no conditions.
+        // SAFETY: the function has no preconditions.
         unsafe { libc::kill(own, libc::SIGKILL) };
     }
 }
 
-/// Whether this is the change at which the file of [`lossy::KILL_ORDER`] wants the process to end.
+/// Whether the count in the [`lossy::KILL_ORDER`] file is reached.
 fn is_ordered() -> bool {
     static ORDER: OnceLock<Option<PathBuf>> = OnceLock::new();
     static DONE: AtomicI64 = AtomicI64::new(0);
@@ -94,7 +95,7 @@ pub(crate) fn delay_if_slow() {
     }
 }
 
-/// Stands for the sync of a file or folder.
+/// Simulates the duration of a file or directory sync.
 #[expect(clippy::disallowed_methods, reason = "a disk takes real time")]
 #[expect(clippy::unnecessary_wraps, reason = "as a system call")]
 pub(crate) fn sync_takes_its_time() -> io::Result<i64> {
@@ -116,7 +117,7 @@ fn handle(fd: c_int) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{fd}"))
 }
 
-/// The open file again, for reading, if it is a plain one of the watched tree.
+/// Reopens `fd` for reading, if it is a regular file in the watched tree.
 pub(crate) fn watched_file(fd: c_int) -> Option<File> {
     let handle = handle(fd);
     if !tree()?.holds(&fs::read_link(&handle).ok()?) || !fs::metadata(&handle).ok()?.is_file() {
@@ -126,7 +127,7 @@ pub(crate) fn watched_file(fd: c_int) -> Option<File> {
     Some(File::open(&handle).expect("a file of the watched tree can be read"))
 }
 
-/// The path of an open folder of the watched tree.
+/// The path of `fd`, if it is a directory in the watched tree.
 pub(crate) fn folder_of_watched(fd: c_int) -> Option<PathBuf> {
     let handle = handle(fd);
     let path = fs::read_link(&handle).ok()?;
@@ -138,19 +139,18 @@ pub(crate) fn folder_of_watched(fd: c_int) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Where the next write goes; absent for the end of the file.
+/// The offset of the next write, or `None` in append mode.
 pub(crate) fn position(fd: c_int) -> Option<u64> {
-    // SAFETY: it only asks for the handle's flags.
+    // SAFETY: it only reads the descriptor's flags.
     let flags = unsafe { libc::fcntl(fd, libc::F_GETFL) };
     if flags & libc::O_APPEND != 0 {
         return None;
     }
-    // SAFETY: it moves nothing.
+    // SAFETY: it only reads the current offset.
     let position = unsafe { libc::lseek64(fd, 0, libc::SEEK_CUR) };
     u64::try_from(position).ok()
 }
 
-/// A length as `lossy` counts it.
 pub(crate) fn len(count: usize) -> u64 {
     u64::try_from(count).expect("lengths fit in 64 bits")
 }

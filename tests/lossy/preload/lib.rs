@@ -1,8 +1,9 @@
-//! Loaded into a process under test (`LD_PRELOAD`) in front of the C library: calls that change or
-//! sync what lies in the watched tree are noted by `lossy` and then done; all others only done.
+//! An `LD_PRELOAD` library that intercepts C file functions. Calls that change or sync the watched
+//! tree are recorded by `lossy` first. All others pass through.
 //!
-//! Only what Rust's standard library uses is caught: what comes another way would be kept by a cut,
-//! which makes the tests weaker, and the tests that must lose something say so.
+//! Only the functions that Rust's standard library uses are intercepted. A change made another way
+//! would always survive a cut. That would weaken the tests, and those that require a loss would
+//! fail.
 #![expect(unsafe_code, reason = "it takes the place of C functions")]
 
 mod door;
@@ -28,7 +29,7 @@ unsafe fn path_of<'a>(path: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(path.to_bytes()))
 }
 
-/// Where in the watched tree a name is made, changed or removed, if it is there.
+/// Resolves `path` and counts the change, if the path is in the watched tree.
 fn watched(path: &Path) -> Option<PathBuf> {
     let place = tree()?.watched(path)?;
     door::count();
@@ -45,7 +46,7 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
     if flags & (libc::O_CREAT | libc::O_TRUNC) == 0 {
         return answer(call());
     }
-    // SAFETY: as promised to us.
+    // SAFETY: the caller passes a C string.
     let name = unsafe { path_of(path) };
     let (Some(tree), Some(place)) = (tree(), watched(name)) else { return answer(call()) };
     let truncated = std::fs::File::open(&place).ok().filter(|_| flags & libc::O_TRUNC != 0);
@@ -61,7 +62,7 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
 /// As in C.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    // SAFETY: the same promises.
+    // SAFETY: the contract is the same.
     unsafe { open64(path, flags, mode) }
 }
 
@@ -87,7 +88,7 @@ pub unsafe extern "C" fn writev(fd: c_int, parts: *const libc::iovec, count: c_i
     let call = || kernel!(libc::SYS_writev, fd, parts, count);
     let (Some(tree), Some(file)) = (tree(), watched_file(fd)) else { return answer(call()) };
     let parts_len = usize::try_from(count).unwrap_or_default();
-    // SAFETY: the caller of the C function handed in so many parts.
+    // SAFETY: the caller passes `count` valid parts.
     let listed = unsafe { std::slice::from_raw_parts(parts, parts_len) };
     let bytes = listed.iter().map(|part| door::len(part.iov_len)).sum();
     answer(tree.write(&file, door::position(fd), bytes, call))
@@ -126,8 +127,8 @@ pub unsafe extern "C" fn ftruncate64(fd: c_int, bytes: off64_t) -> c_int {
     })
 }
 
-/// In the watched tree a sync takes its time and does nothing else: whatever the kernel holds is as
-/// good as on the disk, until a cut says otherwise. So tests share one real disk without queueing for it.
+/// In the watched tree, a sync only updates the undo log and sleeps briefly. The page cache counts
+/// as the disk until a cut, so tests do not compete for real syncs.
 fn sync(fd: c_int, call: impl FnOnce() -> io::Result<i64>) -> c_int {
     door::delay_if_slow();
     let Some(tree) = tree() else { return answer(call()) };
@@ -165,9 +166,9 @@ pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let call = || kernel!(libc::SYS_renameat, AT_FDCWD, from, AT_FDCWD, to);
-    // SAFETY: as promised to us.
+    // SAFETY: the caller passes a C string.
     let old = watched(unsafe { path_of(from) });
-    // SAFETY: as promised to us.
+    // SAFETY: the caller passes a C string.
     let new = watched(unsafe { path_of(to) });
     answer(match (tree(), old, new) {
         (Some(tree), Some(old), Some(new)) => tree.rename(&old, &new, call),
@@ -183,7 +184,7 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
     let call = || kernel!(libc::SYS_unlinkat, AT_FDCWD, path, 0);
-    // SAFETY: as promised to us.
+    // SAFETY: the caller passes a C string.
     let place = watched(unsafe { path_of(path) });
     answer(match (tree(), place) {
         (Some(tree), Some(place)) => tree.remove(&place, call),
@@ -198,7 +199,7 @@ pub unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
     let call = || kernel!(libc::SYS_mkdirat, AT_FDCWD, path, mode);
-    // SAFETY: as promised to us.
+    // SAFETY: the caller passes a C string.
     let place = watched(unsafe { path_of(path) });
     answer(match (tree(), place) {
         (Some(tree), Some(place)) => tree.make_folder(&place, call),
@@ -206,7 +207,7 @@ pub unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
     })
 }
 
-/// `clock_gettime(2)`: the wall clock of a host that is wrong.
+/// `clock_gettime(2)`, with the configured offset applied to the wall clock.
 ///
 /// # Safety
 /// As in C.

@@ -1,5 +1,6 @@
-//! Changes files in a folder and is killed: by the doors of the `disk` crate (`durable`), whose work
-//! no power cut may take, or with the standard library and no sync (`careless`).
+//! A test program that changes files in a directory and then kills itself. `durable` uses the
+//! `disk` crate, whose changes must survive any cut. `careless` uses the standard library without
+//! syncs.
 
 use std::{
     fs::{self, File},

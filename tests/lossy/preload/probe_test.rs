@@ -1,5 +1,5 @@
-//! The library below a real process: what the `disk` crate made durable survives every cut, and what
-//! the standard library did without a sync does not.
+//! Tests the preload library with a real process. Changes made through the `disk` crate survive
+//! every cut, and unsynced changes do not.
 #![expect(clippy::tests_outside_test_module, reason = "a test program holds nothing else")]
 
 use std::{
@@ -14,7 +14,7 @@ use lossy::{Loss, UndoLog, cut};
 
 const SEEDS: u64 = 24;
 
-/// Runs the probe in a new folder, cuts its power, and reads what is left.
+/// Runs the probe in a new directory, cuts the power, and lists the surviving files.
 fn after_a_cut(way: &str, seed: u64, prepare: fn(&Path)) -> (BTreeSet<String>, Loss) {
     let folder = tempfile::tempdir().expect("the test has its folder and its probe");
     let top = folder.path().canonicalize().expect("the test has its folder and its probe");

@@ -1,4 +1,5 @@
-//! The rules. The history of one register with one writer is linearizable if no read and no revision goes back.
+//! The history checker. With a single writer, a register's history is linearizable if no read and
+//! no revision goes backwards.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use super::{Account, Call, Declared, History, Key, Outcome, What};
 use crate::harness::promise::broken;
 
 impl History {
-    /// Checks it against what the recoveries declared, in their order.
+    /// Checks the history against the declared loss of each recovery, in order.
     ///
     /// # Errors
-    /// The promise that was broken.
+    /// The safety violation.
     pub(crate) fn check(&self, declared: &[Declared]) -> Result<Outcome> {
         self.outcome(declared).map_err(|error| broken(&error.to_string()))
     }
@@ -32,7 +33,7 @@ impl History {
             );
         }
         never_back(&self.calls, |call| Some(call.revision), |call| Some(call.revision))?;
-        // What a recovery may lose, the register may lose: it is a history of its own from there on.
+        // A lossy recovery may roll the register back, so a new history starts there.
         let mut parts: Vec<Vec<Call>> = vec![Vec::new()];
         for (at, (id, _)) in openings.iter().enumerate() {
             if at > 0 && declared[at - 1] != Declared::Nothing {
@@ -58,7 +59,7 @@ impl History {
         Ok(Outcome { written: written.count(), lost, recoveries })
     }
 
-    /// How many writes of one lineage are gone. Only its end may be: a log loses nothing from its middle.
+    /// Counts the lost writes of one cluster generation. Only a suffix of them may be lost.
     fn lost<'a>(
         &self,
         calls: impl Iterator<Item = &'a Call>,
@@ -96,7 +97,7 @@ impl History {
 }
 
 impl Account {
-    /// Checks the parts that name revisions, and returns how many of these writes may be missing in all.
+    /// Checks the reported revisions, and returns how many of these writes may be missing.
     fn allowance(self, added: &BTreeMap<i64, Key>, found: &BTreeMap<Key, i64>) -> Result<usize> {
         ensure!(self.recovered >= self.restorable, "backups and deltas reached further: {self:?}");
         let mut known_lost = 0_usize;
@@ -116,7 +117,7 @@ impl Account {
     }
 }
 
-/// Each cluster id with the end of the first call that it answered, in this order.
+/// Each cluster ID with the time of its first response, in time order.
 fn openings(calls: &[Call]) -> Vec<(u64, u64)> {
     let mut first: BTreeMap<u64, u64> = BTreeMap::new();
     for call in calls {
@@ -136,7 +137,7 @@ fn register(call: &Call) -> Option<i64> {
     }
 }
 
-/// No call tells less than one told that had ended when it began.
+/// Checks that no call returns a lower value than a call that finished before it started.
 fn never_back(
     calls: &[Call],
     told: impl Fn(&Call) -> Option<i64>,
@@ -174,7 +175,7 @@ mod tests {
         What::Got { written, number: 4, begun: 100 }
     }
 
-    /// Two writes and a read of each lineage; the second of the first one is in doubt.
+    /// A history across one recovery. The second write before the recovery may be lost.
     fn history(found: &[(Key, i64)], more: &[Call]) -> History {
         let mut calls = vec![
             call(1, 1, 10, What::Added((0, 1))),

@@ -1,5 +1,5 @@
-//! The clients: writers that add keys, and a register with one writer and two readers. They run on the operator's machine and
-//! try all members in turn.
+//! The clients that produce a history: writers that add keys, and a register with one writer and
+//! two readers. They run on the operator's machine and rotate through all members.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ use crate::harness::{
 
 const WRITERS: u8 = 2;
 const READERS: usize = 2;
-/// Of one client, between two calls.
+/// Pause between a client's calls.
 const PAUSE: Duration = Duration::from_millis(15);
-/// A member that is frozen or cut off holds up a client for so long.
+/// Call timeout, which bounds the wait for a frozen or partitioned member.
 const CALL_LIMIT: Duration = Duration::from_millis(1500);
 const REGISTER: &str = "register";
 
-/// Clients under way.
+/// Running clients.
 #[derive(Debug)]
 pub(crate) struct Clients {
     shared: Arc<Shared>,
@@ -41,10 +41,10 @@ pub(crate) struct Clients {
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
-    /// Whether members can be asked in the end for what they have.
+    /// Set if no member can be read at the end.
     is_lost: AtomicBool,
     time: AtomicU64,
-    /// The greatest number that the register's writer has begun with.
+    /// The highest register number whose write has started.
     begun: AtomicU64,
     calls: Mutex<Vec<Call>>,
     /// When writes were acknowledged.
@@ -52,7 +52,7 @@ struct Shared {
 }
 
 impl Hosts {
-    /// Clients of all members, until told to end.
+    /// Starts clients of all members, which run until they are stopped.
     pub(crate) fn clients(&self) -> Clients {
         let shared = Arc::new(Shared::default());
         let (seen, urls) = (Arc::clone(&shared), self.urls());
@@ -65,15 +65,12 @@ impl Hosts {
 }
 
 impl Clients {
-    /// How many writes were acknowledged up to now.
+    /// Number of writes acknowledged so far.
     pub(crate) fn written(&self) -> usize {
         self.shared.writes.lock().len()
     }
 
-    /// Waits for so many more.
-    ///
-    /// # Errors
-    /// If they do not come.
+    /// Waits for `more` further acknowledged writes.
     pub(crate) fn await_writes(&self, more: usize, limit: Duration) -> Result<()> {
         let wanted = self.written() + more;
         wait::until_blocking(limit, "writes are acknowledged", || {
@@ -90,7 +87,7 @@ impl Clients {
         gaps.max().unwrap_or_default()
     }
 
-    /// Ends them, and reads what each member has.
+    /// Stops the clients, and reads each member's keys.
     ///
     /// # Errors
     /// If a member cannot be read.
@@ -99,10 +96,7 @@ impl Clients {
         joined(self.thread)
     }
 
-    /// Ends them where no member serves any more.
-    ///
-    /// # Errors
-    /// As [`Clients::end`].
+    /// Stops the clients without reading the members, which no longer serve.
     pub(crate) fn give_up(self) -> Result<History> {
         self.shared.is_lost.store(true, Ordering::SeqCst);
         self.end()
@@ -133,7 +127,7 @@ impl Shared {
         self.time.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Notes an answer.
+    /// Records a response.
     fn note(&self, begun: u64, header: Option<ResponseHeader>, what: What) {
         let Some(header) = header else { return };
         let (cluster, revision) = (header.cluster_id, header.revision);
@@ -149,7 +143,8 @@ impl Shared {
     }
 }
 
-/// A put, and the header of its answer; none if it has none: then it may have been done or not.
+/// Puts a key and returns the response header. After `None`, the put may or may not have been
+/// applied.
 async fn put(api: &mut Api, key: &str, number: u64) -> Option<ResponseHeader> {
     let request = wire::etcdserverpb::PutRequest {
         key: key.as_bytes().to_vec().into(),

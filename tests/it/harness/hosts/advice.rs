@@ -8,15 +8,15 @@ use serde_json::Value;
 use super::{Hosts, joined};
 use crate::harness::{ctl::Said, note, wait};
 
-/// How long the way back to health may take.
+/// How long the cluster may take to become healthy.
 const LIMIT: Duration = Duration::from_secs(150);
 
-/// Where the advice led.
+/// The result of following the advice.
 #[derive(Debug)]
 pub(crate) struct Followed {
     /// The subcommands that were run.
     pub(crate) commands: Vec<String>,
-    /// The final status; none if it states that the data is gone.
+    /// The final status, or `None` if it reports that the data is gone.
     pub(crate) healthy: Option<Value>,
 }
 
@@ -56,7 +56,7 @@ impl Hosts {
     /// Runs `etcd-manager` on a host.
     ///
     /// # Errors
-    /// If it cannot be started; a failed command is an answer.
+    /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run_at(&self, number: u8, arguments: &[&str]) -> Result<Said> {
         joined(self.run_on(number, self.manager(), arguments))
     }

@@ -1,4 +1,4 @@
-//! What the agents of a test's hosts say.
+//! Queries the agents of a test's hosts.
 
 use std::{fs, time::Duration};
 
@@ -9,20 +9,17 @@ use super::Hosts;
 use crate::harness::wait;
 
 impl Hosts {
-    /// `status --output json` as a host's agent tells it.
+    /// `status --output json` from a host's agent.
     ///
     /// # Errors
-    /// If it fails or is no JSON.
+    /// If the output is not JSON.
     pub(crate) fn status_of(&self, number: u8) -> Result<Value> {
         let agent = format!("{}:2378", self.host(number));
         let said = self.run(&["status", "--output", "json", "--agent", &agent])?;
         serde_json::from_str(&said.out).with_context(|| format!("status: {said:?}"))
     }
 
-    /// The host whose agent leads.
-    ///
-    /// # Errors
-    /// If none does.
+    /// Waits until all reachable agents agree on the leader agent, and returns its host.
     pub(crate) fn leader(&self) -> Result<u8> {
         let ask = || {
             let mut leaders = Vec::new();
@@ -40,10 +37,7 @@ impl Hosts {
         wait::until_blocking(Duration::from_secs(30), "one agent leads", ask)
     }
 
-    /// The host whose agent leads, as the first one says that answers.
-    ///
-    /// # Errors
-    /// If nobody knows.
+    /// The leader agent's host, according to the first agent that knows one.
     pub(crate) fn leader_by_anyone(&self) -> Result<u8> {
         for number in &self.all {
             let Ok(status) = self.status_of(*number) else { continue };
@@ -57,20 +51,17 @@ impl Hosts {
         Err(anyhow!("nobody leads"))
     }
 
-    /// Whether this revision of the spec is in force and the cluster what it says, as somebody says who knows.
-    ///
-    /// # Errors
-    /// None now; a host that does not answer is asked no further.
+    /// Whether any reachable agent reports that the cluster has converged at this spec revision.
     pub(crate) fn is_through(&self, revision: u64) -> Result<bool> {
         let is_so =
             |status: &Value| status["converged"] == true && status["spec_revision"] == revision;
         Ok(self.numbers.iter().filter_map(|host| self.status_of(*host).ok()).any(|it| is_so(&it)))
     }
 
-    /// Waits until a host's agent says that everything is as the spec wants it.
+    /// Waits until a host's agent reports that the cluster has converged.
     ///
     /// # Errors
-    /// The last status.
+    /// On timeout, with the last status.
     pub(crate) fn await_converged(&self, number: u8) -> Result<Value> {
         wait::until_blocking(Duration::from_secs(60), "the cluster has converged", || {
             let status = self.status_of(number)?;
@@ -79,10 +70,10 @@ impl Hosts {
         })
     }
 
-    /// The member's `--FLAG` as its process has it.
+    /// An environment variable of a node's process.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the node is not running.
     pub(crate) fn variable(&self, status: &Value, node: &str, name: &str) -> Result<String> {
         let members = status["members"].as_array().context("members")?;
         let member = members.iter().find(|member| member["name"] == node).context("the node")?;

@@ -1,5 +1,5 @@
-//! Hosts with programs of their own, which are replaced as a package replaces them: under the same path, while the old
-//! ones run.
+//! Hosts with their own programs, which are replaced as in a package upgrade: at the same path,
+//! while the old ones run.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::harness::{
     release::Release,
 };
 
-/// Which `etcd-manager`.
+/// A build of the programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
     /// The programs of a release.
@@ -53,10 +53,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Puts the programs of a build on a host; what runs there runs on.
-    ///
-    /// # Errors
-    /// If they cannot be copied.
+    /// Installs a build's programs on a host. Running processes are not affected.
     #[expect(clippy::disallowed_methods, reason = "a package replaces files so")]
     pub(crate) fn install(&self, number: u8, build: Build) -> Result<()> {
         for program in build.programs()? {
@@ -64,7 +61,8 @@ impl Hosts {
             let place = self.program_of(number).with_file_name(name);
             let folder = place.parent().context("a folder")?;
             fs::create_dir_all(folder)?;
-            // One file for all hosts: the programs are large, and a build that is installed again is no other file.
+            // Hard-link one copy for all hosts. The programs are large, and reinstalling a build
+            // must not look like a new file.
             let shared = folder.with_file_name(format!("{build:?}"));
             fs::create_dir_all(&shared)?;
             let shared = shared.join(name);
@@ -78,20 +76,18 @@ impl Hosts {
         Ok(())
     }
 
-    /// A package's upgrade, or its way back: the programs are replaced, then the agent is restarted.
-    ///
-    /// # Errors
-    /// If the agent does not end, or does not get up again.
+    /// Upgrades or downgrades a host like a package: replaces the programs, then restarts the
+    /// agent.
     pub(crate) fn exchange(&mut self, number: u8, build: Build) -> Result<()> {
         self.install(number, build)?;
         self.end_agent(number)?;
         self.start_agent(number)
     }
 
-    /// SIGTERM for a host's agent; its node runs on.
+    /// Stops a host's agent with SIGTERM. Its node keeps running.
     ///
     /// # Errors
-    /// If it does not end well.
+    /// If the agent does not exit successfully.
     pub(crate) fn end_agent(&mut self, number: u8) -> Result<()> {
         let place = self.place(number);
         let mut agent = self.agents[place].take().context("it runs")?;
@@ -101,15 +97,16 @@ impl Hosts {
         Ok(())
     }
 
-    /// The same as [`Hosts::exchange`] for an agent that must not get up. Returns its exit code and what it said.
+    /// Like [`Hosts::exchange`], for an agent that must refuse to run. Returns its exit status and
+    /// log.
     ///
     /// # Errors
-    /// If it serves.
+    /// If it keeps running.
     pub(crate) fn exchange_in_vain(&mut self, number: u8, build: Build) -> Result<(i32, String)> {
         self.install(number, build)?;
         self.end_agent(number)?;
         let before = self.log_of(number).len();
-        // It may serve for a moment, before it has read its log.
+        // It may serve briefly before it has read its log.
         drop(self.start_agent(number));
         let place = self.place(number);
         let mut agent = self.agents[place].take().context("it was started")?;
@@ -118,10 +115,7 @@ impl Hosts {
         Ok((code, self.log_of(number).split_off(before)))
     }
 
-    /// Runs the `etcd-manager` of a build on a host, for its agent at its socket: a command and its options.
-    ///
-    /// # Errors
-    /// If it cannot be started.
+    /// Runs a build's `etcd-manager` on a host, against the local agent's socket.
     #[expect(clippy::disallowed_methods, reason = "a spec of the host, which names the socket")]
     pub(crate) fn run_at_socket(
         &self,

@@ -1,4 +1,4 @@
-//! Agents that end, as by SIGKILL, right before a change of their journal that the test names.
+//! Kills an agent just before a chosen write to its journal.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -9,10 +9,7 @@ use super::{AgentsHave, Hosts};
 use crate::harness::wait;
 
 impl Hosts {
-    /// The same as [`Hosts::with_spare`]; [`Hosts::kill_at`] works on their agents.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::with_spare`], with agents that support [`Hosts::kill_at`].
     pub(crate) fn with_killable_agents(count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.agents_have = AgentsHave::AnEnd;
@@ -23,10 +20,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// From now on a host's agent has this many writes and syncs of its journal left.
-    ///
-    /// # Errors
-    /// If it cannot be told.
+    /// Kills a host's agent after `step` more writes and syncs of its journal.
     #[expect(clippy::disallowed_methods, reason = "renamed, so that it is there as a whole")]
     pub(crate) fn kill_at(&self, number: u8, step: u32) -> Result<()> {
         let order = self.order(number);
@@ -35,25 +29,19 @@ impl Hosts {
         fs::rename(&new, &order).context("order the end of an agent")
     }
 
-    /// Takes it back, unless it has happened. Returns whether it has; then that agent must be started again.
-    ///
-    /// # Errors
-    /// If it cannot be told.
+    /// Cancels a pending kill. Returns true if the agent was already killed and needs a restart.
     pub(crate) fn spare(&mut self, number: u8) -> Result<bool> {
         fs::remove_file(self.order(number)).context("take an order back")?;
         Ok(self.is_dead(number))
     }
 
-    /// Whether a host's agent has ended.
+    /// Whether a host's agent has exited.
     pub(crate) fn is_dead(&mut self, number: u8) -> bool {
         let place = self.place(number);
         self.agents[place].as_mut().is_none_or(|agent| !agent.is_alive())
     }
 
-    /// The process of a host's node, by the system's word, once there is one.
-    ///
-    /// # Errors
-    /// If none comes.
+    /// Waits until a host's node runs, and returns its pid from /proc.
     pub(crate) fn node_pid(&self, number: u8) -> Result<i32> {
         let folder = [self.data_dir(number).display().to_string()];
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
@@ -63,10 +51,10 @@ impl Hosts {
         })
     }
 
-    /// Waits until all agents that should run do.
+    /// Waits until all agents are running.
     ///
     /// # Errors
-    /// If one has ended by itself.
+    /// If one has exited.
     pub(crate) fn all_alive(&mut self) -> Result<()> {
         wait::until_blocking(Duration::from_secs(5), "all agents run", || {
             let dead: Vec<u8> =
@@ -79,7 +67,7 @@ impl Hosts {
         self.root.path().join(format!("end-of-agent{number}"))
     }
 
-    /// What a host's agent has in its environment.
+    /// The environment of a host's agent.
     pub(super) fn environment_of(&self, number: u8) -> Result<Vec<(String, String)>> {
         let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
         let text = |path: PathBuf| path.display().to_string();

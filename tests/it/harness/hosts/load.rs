@@ -1,5 +1,5 @@
-//! Clients on the operator's machine: writers of keys that must not be lost, and a register whose
-//! linearizable reads must never go back.
+//! Background load from the operator's machine: writers whose keys must not be lost, and a register
+//! whose linearizable reads must never go backwards.
 
 use std::{
     sync::{
@@ -25,25 +25,26 @@ use crate::{
 /// A test that takes longer is stuck.
 const TEST_MAX: Duration = Duration::from_secs(4 * 3600);
 
-/// Clients under way.
+/// Running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
-    /// Client URLs of the members that must have everything in the end.
+    /// Client URLs of the members that must have every write at the end.
     members: Arc<Mutex<Vec<String>>>,
     progress: Arc<Mutex<Option<Progress>>>,
     thread: JoinHandle<Result<usize>>,
 }
 
 impl Hosts {
-    /// Writers, a register and its readers, until told to end. They try every host that has an agent.
+    /// Starts the writers and the register, which run until they are checked. They try every host
+    /// that has an agent.
     pub(crate) fn load(&self) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let members = Arc::new(Mutex::new(self.urls()));
         let progress = Arc::new(Mutex::new(None));
         let (asked, at_the_end, told) = (stop.clone(), members.clone(), progress.clone());
         let urls: Vec<String> = self.numbers.iter().chain(self.spare_numbers()).map(url).collect();
-        // Their calls cost more than all else in a test of many processes.
+        // These calls would otherwise dominate the test's CPU use.
         let pause = Duration::from_millis(if soak::is_soak() { 5 } else { 25 });
         let thread = self.network.on(OPERATOR, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -77,24 +78,22 @@ fn url(host: &u8) -> String {
 }
 
 impl Load {
-    /// The longest time between two acknowledged writes since this was asked last.
+    /// The longest gap between acknowledged writes since the last call.
     pub(crate) fn longest_gap(&self) -> Duration {
         self.progress.lock().as_ref().map(Progress::longest_gap).unwrap_or_default()
     }
 
-    /// Ends them; every acknowledged write is on every one of these members. Returns how many there were.
+    /// Stops the clients, and checks that `members` have every acknowledged write. Returns the
+    /// number of writes.
     ///
     /// # Errors
-    /// If one was lost, a read went back, or writes stopped for good.
+    /// If a write was lost, a read went backwards, or writes stopped permanently.
     pub(crate) fn check_on(self, members: Vec<String>) -> Result<usize> {
         *self.members.lock() = members;
         self.check()
     }
 
-    /// The same with the members that there were at the start.
-    ///
-    /// # Errors
-    /// As [`Load::check_on`].
+    /// Like [`Load::check_on`], with the initial members.
     pub(crate) fn check(self) -> Result<usize> {
         self.stop.store(true, Ordering::Relaxed);
         joined(self.thread)

@@ -1,4 +1,5 @@
-//! Hosts that share nothing but the network: each with its own `/etc`, and so its own names of others, and its own data disk.
+//! Hosts that share only the network. Each has its own `/etc`, including `/etc/hosts`, and its own
+//! data disk.
 
 use std::{
     fmt::Write as _,
@@ -11,12 +12,12 @@ use anyhow::{Context, Result};
 use super::Hosts;
 use crate::harness::netns;
 
-/// What a machine has of its own; its folder, and where that lies for it.
+/// A machine's private bind mounts, as pairs of source and mount point.
 #[derive(Debug, Default)]
 pub(super) struct Machine(Vec<(PathBuf, PathBuf)>);
 
 impl Machine {
-    /// Makes this thread, and what it starts, part of it.
+    /// Applies the mounts to this thread and its child processes.
     pub(super) fn enter(&self) -> Result<()> {
         if self.0.is_empty() {
             return Ok(());
@@ -28,20 +29,14 @@ impl Machine {
 }
 
 impl Hosts {
-    /// Such hosts; no agent runs and no spec is written yet.
-    ///
-    /// # Errors
-    /// As [`Hosts::without_agents`].
+    /// Creates isolated hosts without starting agents or writing a spec.
     pub(crate) fn apart(count: u8, spare: u8) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.are_apart = true;
         Ok(hosts)
     }
 
-    /// The same with an agent on each, and the cluster that this text in the spec gives.
-    ///
-    /// # Errors
-    /// If they cannot be made, or `apply` fails.
+    /// Creates isolated hosts with agents, and applies a spec that includes `extra`.
     pub(crate) fn formed_apart(count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::apart(count, spare)?;
         hosts.write_spec(extra)?;
@@ -64,10 +59,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// The same with names that lead to IPv6 addresses only, and certificates for all.
-    ///
-    /// # Errors
-    /// As [`Hosts::apart`].
+    /// Creates isolated hosts with certificates, and names that resolve only to IPv6 addresses.
     pub(crate) fn by_name(count: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::apart(count, 0)?;
         hosts.network.give(
@@ -84,10 +76,7 @@ impl Hosts {
         hosts.certified(extra)
     }
 
-    /// Has the names lead to these addresses, for all machines.
-    ///
-    /// # Errors
-    /// If the files cannot be written.
+    /// Points the hosts' names at these addresses, on all machines.
     #[expect(clippy::disallowed_methods, reason = "somebody edits /etc/hosts")]
     pub(crate) fn call_by_names(&self, addresses: &[(u8, u8)]) -> Result<()> {
         let mut text = "127.0.0.1 localhost\n".to_owned();
@@ -95,16 +84,13 @@ impl Hosts {
             writeln!(text, "{} {}", address_v6(*at), self.host(*number))?;
         }
         for machine in self.all.iter().chain(&[super::OPERATOR]) {
-            // In place: the folder is mounted, and what is open stays.
+            // Write in place, because the directory is mounted and the file may be open.
             fs::write(self.own_etc(*machine)?.join("hosts"), &text)?;
         }
         Ok(())
     }
 
-    /// The machine's `/etc`, with what it takes to know users and names.
-    ///
-    /// # Errors
-    /// If it cannot be made.
+    /// The machine's `/etc`, with the files needed to resolve users and host names.
     pub(crate) fn own_etc(&self, number: u8) -> Result<PathBuf> {
         let etc = self.root.path().join(format!("etc{number}"));
         if !etc.exists() {
@@ -131,7 +117,7 @@ impl Hosts {
         fs::create_dir_all(&place)?;
         fs::create_dir_all(&own)?;
         let mut own = vec![(self.own_etc(number)?, "/etc".into()), (own, place)];
-        // Where the tests' own machine runs systemd these machines do not.
+        // Hide the real machine's systemd from the simulated ones.
         let systemd = Path::new("/run/systemd");
         if systemd.exists() {
             let none = self.root.path().join("no-systemd");
@@ -149,10 +135,7 @@ impl Hosts {
         self.root.path().join(format!("boot{number}"))
     }
 
-    /// Power off for a machine of [`Hosts::apart`]; what is started there from now on is of another boot.
-    ///
-    /// # Errors
-    /// As [`Hosts::power_off`].
+    /// Powers off a machine of [`Hosts::apart`], and gives it a new boot ID.
     #[expect(clippy::disallowed_methods, reason = "the test stands in for a kernel")]
     pub(crate) fn reboot(&mut self, number: u8) -> Result<()> {
         self.power_off(number)?;
@@ -162,7 +145,7 @@ impl Hosts {
     }
 }
 
-/// Another address of a host.
+/// A host's IPv6 address.
 pub(crate) fn address_v6(number: u8) -> String {
     format!("fd00:34::{number}")
 }

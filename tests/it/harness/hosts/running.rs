@@ -11,17 +11,17 @@ impl Hosts {
     /// Runs `etcd-manager` on the operator's machine.
     ///
     /// # Errors
-    /// If it cannot be started; a failed command is an answer.
+    /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Said> {
         joined(self.run_beside(arguments))
     }
 
-    /// The same, while the test goes on.
+    /// Like [`Hosts::run`], in the background.
     pub(crate) fn run_beside(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
         self.run_on(OPERATOR, self.manager(), arguments)
     }
 
-    /// The same of any build, on any machine.
+    /// Runs any program on any machine, in the background.
     #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
     pub(crate) fn run_on(
         &self,

@@ -1,4 +1,4 @@
-//! Hosts whose agents serve with mutual TLS, and people with certificates.
+//! Hosts whose agents use mutual TLS, and users with client certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -12,19 +12,14 @@ use tower::service_fn;
 use super::{AgentsHave, Hosts, joined, netns};
 
 impl Hosts {
-    /// The same as [`Hosts::new`] with certificates of `etcd-manager pki` for all, nodes included; `ann` is an operator,
-    /// whose certificate is shown from now on, and `bob` a reader.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::new`], with certificates from `etcd-manager pki` for agents and nodes. `ann`
+    /// is an operator and the default identity, and `bob` is a reader.
     pub(crate) fn with_tls(count: u8, extra: &str) -> Result<Self> {
         Self::with_tls_and(count, extra, |_root| Ok(String::new()))
     }
 
-    /// The same with further lines for `[allow]`, made when the folder of the test is there.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::with_tls`], with more `[allow]` lines, which `allow` builds from the test's
+    /// directory.
     pub(crate) fn with_tls_and(
         count: u8,
         extra: &str,
@@ -35,10 +30,7 @@ impl Hosts {
         hosts.certified(extra)
     }
 
-    /// The same with another program for the nodes.
-    ///
-    /// # Errors
-    /// As [`Hosts::new`].
+    /// Like [`Hosts::with_tls`], with another program for the nodes.
     pub(crate) fn with_tls_of(binary: PathBuf, count: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, 0)?;
         hosts.binary = Some(binary);
@@ -59,19 +51,16 @@ impl Hosts {
         Ok(self)
     }
 
-    /// The operator's spec, with these certificates.
-    ///
-    /// # Errors
-    /// If it cannot be written.
+    /// Writes the operator's spec, with managed TLS.
     pub(crate) fn write_managed_spec(&self, extra: &str) -> Result<()> {
         let managed = format!("[tls]\nmode = \"managed\"\ndir = \"{}\"\n", self.pki().display());
         self.write_spec(&(managed + extra))
     }
 
-    /// Calls the agent of a host as whoever has the pair `NAME.pem` of a folder does.
+    /// Calls a host's agent with the certificate `NAME.pem` from a directory.
     ///
     /// # Errors
-    /// If there is no such pair; what the agent answers is `work`'s.
+    /// If the certificate cannot be loaded, or `work` fails.
     pub(crate) fn call<T: Send + 'static, F: Future<Output = Result<T>>>(
         &self,
         (folder, name): (PathBuf, &str),
@@ -109,20 +98,17 @@ impl Hosts {
         self.pki().join("hosts").join(self.host(number))
     }
 
-    /// The folder of all certificates; the hosts of the test share their disk.
+    /// The PKI directory, which all hosts of the test share.
     pub(crate) fn pki(&self) -> PathBuf {
         self.root.path().join("pki")
     }
 
-    /// The folder of one person.
+    /// A user's certificate directory.
     pub(crate) fn person(&self, name: &str) -> PathBuf {
         self.pki().join("people").join(name)
     }
 
-    /// `etcd-manager pki …`, which must succeed.
-    ///
-    /// # Errors
-    /// If it does not.
+    /// Runs `etcd-manager pki …`, which must succeed.
     pub(crate) fn certify(&self, arguments: &[&str]) -> Result<()> {
         let dir = self.pki().display().to_string();
         let said = self.run(&[&["pki"], arguments, &["--dir", &dir]].concat())?;
@@ -130,7 +116,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// The options that show a certificate, without dashes, and their files.
+    /// The client certificate options, without dashes, and their files.
     pub(super) fn shown(&self) -> Vec<(&'static str, String)> {
         let Some(folder) = &self.shows else { return Vec::new() };
         let file = |name: &str| folder.join(name).display().to_string();

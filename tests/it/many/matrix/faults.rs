@@ -1,4 +1,4 @@
-//! The faults that a host can have, and their end.
+//! Injects and lifts host faults.
 
 use std::{fs, os::unix::fs::FileExt, path::Path};
 
@@ -14,7 +14,7 @@ use crate::{
     many::disaster::{damage, damage_store, wipe},
 };
 
-/// What is wrong with a host.
+/// A fault on one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// SIGKILL for its node.
@@ -25,11 +25,11 @@ pub(super) enum Fault {
     Wiped,
     LogDamaged,
     StoreDamaged,
-    /// For a while.
+    /// The disk is temporarily full.
     DiskFull,
-    /// Agent and node, for a while.
+    /// The agent and the node are temporarily off.
     Off,
-    /// Its cable is pulled for a while.
+    /// The host is temporarily disconnected.
     Cut,
 }
 
@@ -46,11 +46,11 @@ impl Fault {
     ];
 }
 
-/// Room for the log, its spare segment and the store.
+/// Enough for the WAL, its spare segment and the store.
 const DISK: &str = "300m";
 const FILLER: &str = "filler";
 
-/// The hosts of a case, and what it takes to end what is transient.
+/// The faults of a case, and the state needed to lift the transient ones.
 #[derive(Debug)]
 pub(super) struct Injected {
     victims: Vec<(u8, Fault)>,
@@ -59,7 +59,7 @@ pub(super) struct Injected {
 }
 
 impl Injected {
-    /// Gives a host whose disk will be full one of its own.
+    /// Mounts a small disk for each host that gets a `DiskFull` fault.
     pub(super) fn prepare(hosts: &Hosts, case: &Case) -> Result<Self> {
         let victims =
             hosts.numbers.iter().zip(case).filter_map(|(number, fault)| Some((*number, (*fault)?)));
@@ -70,7 +70,7 @@ impl Injected {
         Ok(Self { victims, frozen: Vec::new(), _disks: disks })
     }
 
-    /// All at once, as far as that can be had.
+    /// Injects all faults, as nearly simultaneously as possible.
     pub(super) fn inject(&mut self, hosts: &mut Hosts) -> Result<()> {
         let mut nodes = Vec::new();
         for (number, fault) in &self.victims {
@@ -100,10 +100,10 @@ impl Injected {
         Ok(())
     }
 
-    /// Ends what is transient.
+    /// Lifts the transient faults.
     pub(super) fn lift(&mut self, hosts: &mut Hosts) -> Result<()> {
         for node in self.frozen.drain(..) {
-            // Its agent may have ended it.
+            // Its agent may have killed it.
             kill(node, Signal::SIGCONT).unwrap_or_default();
         }
         for (number, fault) in &self.victims {
