@@ -86,7 +86,7 @@ fn a_killed_agent_leaves_the_nodes_running_and_the_next_adopts_them() -> Result<
 }
 
 #[test]
-fn a_second_agent_on_one_state_dir_refuses() -> Result<()> {
+fn second_agent_on_one_state_dir_is_refused() -> Result<()> {
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
     let status = managed.status()?;
@@ -136,7 +136,7 @@ fn a_port_in_use_is_named_with_its_owner() -> Result<()> {
 }
 
 #[test]
-fn an_edit_is_applied_by_itself_only_where_the_spec_says_so() -> Result<()> {
+fn auto_apply_applies_valid_spec_edits() -> Result<()> {
     let managed = Managed::new(1, "[agent]\nauto-apply = true\n")?;
     apply(&managed)?;
     let before = member_pids(&managed.status()?);
@@ -160,8 +160,7 @@ fn an_edit_is_applied_by_itself_only_where_the_spec_says_so() -> Result<()> {
 /// configuration error.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
-fn an_agent_that_is_set_up_without_its_certificates_ends_and_its_file_can_be_checked() -> Result<()>
-{
+fn agent_without_certificates_exits_and_check_validates_its_config() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let text = "[agent]\nhost = \"127.0.0.1\"\nstate-dir = \"own\"\n[tls]\ndir = \"pki\"\n";
     std::fs::write(managed.root().join("agent.toml"), text)?;

@@ -92,7 +92,7 @@ fn a_changed_flag_rolls_through_one_node_at_a_time_leader_last() -> Result<()> {
 }
 
 #[test]
-fn a_broken_spec_is_refused_with_its_place_and_the_cluster_goes_on() -> Result<()> {
+fn invalid_spec_is_rejected_with_its_location_and_the_cluster_keeps_running() -> Result<()> {
     let managed = Managed::new(3, "")?;
     applied(&managed)?;
     let before = pids(&managed.status()?)?;
@@ -160,7 +160,7 @@ fn stop_and_start_keep_members_and_data() -> Result<()> {
 }
 
 #[test]
-fn a_real_etcd_is_supervised_as_well() -> Result<()> {
+fn stock_etcd_is_supervised() -> Result<()> {
     for kind in [Kind::Real34, Kind::Real35] {
         let binary = oracle::server(kind)?;
         let extra = format!("[defaults]\nbinary = \"{}\"\n", binary.display());
@@ -216,7 +216,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
 /// As behind NAT, where peers dial an address that the machine does not have.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
-fn an_address_that_no_interface_has_is_named_before_anything_is_begun() -> Result<()> {
+fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let good = std::fs::read_to_string(managed.spec())?;
     let port = managed.ports[0].1.number();

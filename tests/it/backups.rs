@@ -105,18 +105,18 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
 }
 
 #[test]
-fn backups_of_our_nodes_come_by_themselves_and_are_verified() -> Result<()> {
+fn backups_of_etcd_node_are_taken_and_verified_automatically() -> Result<()> {
     come_by_themselves(Kind::Ours)
 }
 
 #[test]
-fn backups_of_real_etcds_come_by_themselves_and_are_verified() -> Result<()> {
+fn backups_of_stock_etcd_are_taken_and_verified_automatically() -> Result<()> {
     come_by_themselves(Kind::Real34)?;
     come_by_themselves(Kind::Real35)
 }
 
 #[test]
-fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> Result<()> {
+fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     let managed = Managed::new(3, "[backup]\nto = \"backups\"\n")?;
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..20)?;
@@ -158,7 +158,7 @@ fn a_cluster_that_lost_everything_goes_on_from_a_backup_and_backs_that_up() -> R
 
 /// Restores a running cluster, and restores again after all data is lost.
 #[test]
-fn a_cluster_goes_back_to_a_backup_by_one_command() -> Result<()> {
+fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     let managed = Managed::new(3, "[backup]\nto = \"backups\"\n")?;
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..20)?;
@@ -270,7 +270,7 @@ fn restored_elsewhere(managed: &Managed, id: &str) -> Result<()> {
 }
 
 #[test]
-fn a_damaged_backup_is_named_and_never_given_out() -> Result<()> {
+fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     let managed = Managed::new(1, "[backup]\nto = [\"one\", \"two\"]\n")?;
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..50)?;
@@ -305,7 +305,7 @@ fn a_damaged_backup_is_named_and_never_given_out() -> Result<()> {
 }
 
 #[test]
-fn those_that_no_rule_keeps_are_pruned_without_an_agent() -> Result<()> {
+fn prune_works_without_an_agent() -> Result<()> {
     let times = "[backup]\nto = \"backups\"\nevery = \"1s\"\n";
     let managed = Managed::new(1, &format!("{times}verify = false\nkeep-last = 9\n"))?;
     managed.ended(&["apply"], 0)?;
@@ -372,7 +372,7 @@ fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> R
 }
 
 #[test]
-fn whoever_sends_or_takes_a_backup_may_be_killed() -> Result<()> {
+fn backups_survive_a_killed_sender_or_receiver() -> Result<()> {
     // Each backup takes at least two seconds.
     let slow = "[backup]\nto = \"backups\"\nevery = \"1s\"\nmax-bytes-per-second = 65536\n";
     let managed = Managed::new(3, &format!("[supervise]\nbackoff-min = \"100ms\"\n{slow}"))?;

@@ -191,12 +191,12 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn any_revision_of_our_nodes_can_be_had_again() -> Result<()> {
+async fn any_revision_of_etcd_node_can_be_restored() -> Result<()> {
     any_revision_can_be_had_again(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn any_revision_of_real_etcds_can_be_had_again() -> Result<()> {
+async fn any_revision_of_stock_etcd_can_be_restored() -> Result<()> {
     any_revision_can_be_had_again(Kind::Real34).await?;
     any_revision_can_be_had_again(Kind::Real35).await
 }
@@ -252,7 +252,7 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
 
 /// The cluster compacts writes that it made while the agent was down.
 #[tokio::test]
-async fn a_gap_is_ended_by_another_backup() -> Result<()> {
+async fn new_backup_closes_a_gap() -> Result<()> {
     let managed = managed(Kind::Real35, 1)?;
     let mut api = Api::lazy(&managed.urls()[0])?;
     let mut random = SmallRng::seed_from_u64(13);

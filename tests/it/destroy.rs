@@ -10,7 +10,7 @@ use crate::harness::{
 };
 
 #[test]
-fn a_cluster_is_destroyed_by_its_name_only_and_another_one_takes_its_place() -> Result<()> {
+fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
     ensure!(said.contains("there is no cluster to destroy"), "{said}");

@@ -26,7 +26,7 @@ async fn cluster_with(release: Release) -> Result<Cluster> {
 
 /// The old build would exit on the first auth entry, and again at every restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> {
+async fn users_are_changed_only_when_every_member_supports_auth() -> Result<()> {
     let mut cluster = cluster_with(Release::Oldest).await?;
     let url = cluster.nodes[1].url();
     for change in [&["role", "add", "reader"][..], &["user", "add", "ann:ann"], &["auth", "enable"]]
@@ -46,7 +46,7 @@ async fn users_are_changed_only_when_every_member_knows_of_them() -> Result<()> 
 
 /// The old build cannot serve lease requests, which must not be reported as a missing lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_lease_is_called_lost_while_an_earlier_build_leads() -> Result<()> {
+async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<()> {
     let cluster = cluster_with(Release::Oldest).await?;
     let api = cluster.nodes[1].api()?;
     grant(&api, 1, 300).await?;

@@ -10,7 +10,7 @@ use crate::harness::{
 };
 
 #[test]
-fn etcdctl_reaches_the_cluster_by_what_endpoints_exports() -> Result<()> {
+fn etcdctl_connects_with_the_exported_endpoints() -> Result<()> {
     let managed = Managed::new(3, "")?;
     ensure!(managed.run(&["apply"])?.code == 0);
     for version in Version::ALL {

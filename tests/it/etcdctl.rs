@@ -87,7 +87,7 @@ fn script(version: Version, endpoint: &str) -> Result<Vec<(String, Said)>> {
 }
 
 #[tokio::test]
-async fn key_commands_print_what_they_print_against_the_real_one() -> Result<()> {
+async fn key_command_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
         let real = Cluster::start(Kind::Real35, 1, &[]).await?;
@@ -105,7 +105,7 @@ async fn key_commands_print_what_they_print_against_the_real_one() -> Result<()>
 }
 
 #[tokio::test]
-async fn cluster_commands_print_what_they_print_against_the_real_one() -> Result<()> {
+async fn cluster_command_output_matches_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 3, &[]).await?;
     let real = Cluster::start(Kind::Real35, 3, &[]).await?;
     for version in Version::ALL {

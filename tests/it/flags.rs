@@ -34,7 +34,7 @@ fn flags_in(help: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_flag_of_the_real_ones_is_in_our_help() -> Result<()> {
+fn help_lists_every_stock_flag() -> Result<()> {
     let (_, ours) = run_to_end(Kind::Ours, &["--help".to_owned()])?;
     let ours = flags_in(&ours);
     for kind in [Kind::Real34, Kind::Real35] {
@@ -56,7 +56,7 @@ fn every_flag_of_the_real_ones_is_in_our_help() -> Result<()> {
 }
 
 #[test]
-fn bad_values_end_a_start_with_the_status_of_the_real_one() -> Result<()> {
+fn invalid_values_exit_with_the_same_status_as_stock_etcd() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut wrong = Vec::new();
     for flags in [
@@ -126,7 +126,7 @@ async fn http_may_have_ports_of_its_own() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_health_service_says_so_while_the_store_is_defragmented() -> Result<()> {
+async fn health_service_reports_not_serving_during_defragmentation() -> Result<()> {
     let flag = "--experimental-stop-grpc-service-on-defrag";
     let cluster = Cluster::start(Kind::Ours, 1, &[flag]).await?;
     let channel = Endpoint::from_shared(cluster.nodes[0].url())?.connect().await?;
@@ -219,7 +219,7 @@ async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
 
 /// The socket is in addition to TCP, which a member always needs for its peers.
 #[tokio::test]
-async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -> Result<()> {
+async fn unix_socket_works_as_in_stock_etcd() -> Result<()> {
     let mut said = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         let mut cluster = Cluster::prepare(&[kind], &[])?;
@@ -265,8 +265,7 @@ async fn etcdctl_reaches_a_socket_of_the_file_system_as_that_of_the_real_one() -
 /// The file has a byte order mark, `no` as a boolean, a duplicate key, an empty list item, and a
 /// host name that resolves to the peer address.
 #[tokio::test]
-async fn an_untidy_configuration_file_starts_a_member_that_logs_what_tools_wait_for() -> Result<()>
-{
+async fn untidy_config_file_starts_a_member_that_logs_the_readiness_lines() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real35, Kind::Real34] {
         let mut cluster = Cluster::prepare(&[kind], &[])?;
         let node = &mut cluster.nodes[0];

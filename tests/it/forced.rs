@@ -84,7 +84,7 @@ async fn forced(kind: Kind) -> Result<Facts> {
 }
 
 #[tokio::test]
-async fn a_forced_member_is_alone_as_the_real_ones_are() -> Result<()> {
+async fn force_new_cluster_matches_stock_etcd() -> Result<()> {
     let ours = forced(Kind::Ours).await?;
     for kind in [Kind::Real34, Kind::Real35] {
         assert_eq!(ours, forced(kind).await?, "{kind:?}");

@@ -120,7 +120,7 @@ const NEVER_ANSWERED_BY_34: &str = r#"{"compare":[null]}"#;
 const UNKNOWN_TO_34: [&str; 2] = ["linearizable", "hashedPassword"];
 
 #[tokio::test]
-async fn requests_are_answered_as_by_the_real_ones() -> Result<()> {
+async fn responses_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     for kind in [Kind::Real35, Kind::Real34] {
         let real = Cluster::start(kind, 1, &[]).await?;
@@ -139,7 +139,7 @@ async fn requests_are_answered_as_by_the_real_ones() -> Result<()> {
 }
 
 #[tokio::test]
-async fn malformed_bodies_are_refused_in_the_same_words() -> Result<()> {
+async fn errors_for_malformed_bodies_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     for kind in [Kind::Real35, Kind::Real34] {
         let real = Cluster::start(kind, 1, &[]).await?;
@@ -158,7 +158,7 @@ async fn malformed_bodies_are_refused_in_the_same_words() -> Result<()> {
 }
 
 #[tokio::test]
-async fn paths_methods_and_headers_are_handled_as_by_the_real_one() -> Result<()> {
+async fn paths_methods_and_headers_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &[]).await?;
     let json = "Content-Type: application/json\r\n\r\n{\"key\":\"YQ==\"}";

@@ -14,7 +14,7 @@ use crate::harness::{
 };
 
 #[tokio::test]
-async fn one_environment_starts_ours_and_both_real_ones() -> Result<()> {
+async fn one_environment_starts_etcd_node_and_stock_etcd() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real34, Kind::Real35] {
         let managed = Managed::new(3, "")?;
         let mut processes = Vec::new();

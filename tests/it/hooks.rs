@@ -32,7 +32,7 @@ const TELL: &str = "echo \"$ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_
     $ETCD_MANAGER_CLUSTER $ETCD_MANAGER_OUTCOME\" >> $root/told";
 
 #[test]
-fn hooks_surround_each_step_and_one_before_can_forbid_it() -> Result<()> {
+fn hooks_surround_each_step_and_a_before_hook_can_veto_it() -> Result<()> {
     let managed = Managed::new(3, &spec(5000, "20s"))?;
     write_hook(&managed, "before", TELL)?;
     write_hook(&managed, "after", TELL)?;

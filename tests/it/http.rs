@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use crate::harness::{cluster::Cluster, http, oracle::Kind};
 
 #[tokio::test]
-async fn endpoints_answer_as_the_real_one() -> Result<()> {
+async fn http_endpoints_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &["--enable-v2=true"]).await?;
     for (method, path) in [

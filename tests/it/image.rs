@@ -155,7 +155,7 @@ async fn come_up(file: &Path, revision: i64) -> Result<()> {
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_says_so() -> Result<()> {
+fn invalid_arguments_are_reported() -> Result<()> {
     let text = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
     for (arguments, code, word) in [
         (text(&["--end=1/2", "--out=x"]), 2, "--data-dir is required"),

@@ -40,17 +40,17 @@ fn walk(shell: &str, style: &str) -> Result<()> {
 }
 
 #[test]
-fn the_script_keeps_its_word_under_dash_without_any_functions() -> Result<()> {
+fn init_script_works_under_dash_without_functions() -> Result<()> {
     walk("dash", "plain")
 }
 
 #[test]
-fn the_script_keeps_its_word_under_dash_with_lsb_functions() -> Result<()> {
+fn init_script_works_under_dash_with_lsb_functions() -> Result<()> {
     walk("dash", "lsb")
 }
 
 #[test]
-fn the_script_keeps_its_word_under_bash_with_red_hats_functions() -> Result<()> {
+fn init_script_works_under_bash_with_red_hat_functions() -> Result<()> {
     walk("bash", "redhat")
 }
 
@@ -144,7 +144,7 @@ impl Drop for Notified {
 }
 
 #[test]
-fn systemd_is_told_of_readiness_nodes_life_and_the_end() -> Result<()> {
+fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let mut agent = Notified::start(&managed)?;
     agent.hear("READY=1")?;
@@ -211,7 +211,7 @@ fn the_nodes_of_a_host_are_stopped_with_an_agent_and_without() -> Result<()> {
 }
 
 #[test]
-fn an_agent_takes_the_place_of_another_and_its_node_runs_on() -> Result<()> {
+fn replacing_an_agent_keeps_its_node_running() -> Result<()> {
     let managed = Managed::new(1, "")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let node = running(&managed, "etcd-node")?;

@@ -39,7 +39,7 @@ fn content(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
 }
 
 #[tokio::test]
-async fn a_dir_of_each_kind_is_read_once_its_node_has_ended_and_stays_as_it_was() -> Result<()> {
+async fn directories_of_stopped_nodes_are_read_without_changes() -> Result<()> {
     for (kind, word) in
         [(Kind::Ours, "etcd-node"), (Kind::Real34, "go-etcd"), (Kind::Real35, "go-etcd")]
     {
@@ -80,7 +80,7 @@ async fn a_dir_of_each_kind_is_read_once_its_node_has_ended_and_stays_as_it_was(
 }
 
 #[tokio::test]
-async fn a_damaged_dir_ends_with_its_own_status_and_a_whole_report() -> Result<()> {
+async fn damaged_directory_gets_its_own_exit_status_and_a_full_report() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     cluster.nodes[0].api()?.put("k", &"v".repeat(1000)).await?;
     cluster.nodes[0].stop()?;

@@ -72,7 +72,7 @@ fn lines_go_there() -> Result<()> {
 }
 
 #[test]
-fn lines_go_to_journald_as_those_of_the_real_one() -> Result<()> {
+fn journald_output_matches_stock_etcd() -> Result<()> {
     skip::unless_root()?;
     std::thread::scope(|scope| {
         let walked = scope.spawn(lines_go_there);

@@ -83,7 +83,7 @@ async fn current(api: &mut Api) -> Result<i64, String> {
 }
 
 #[test]
-fn every_kv_answer_equals_the_real_one() {
+fn every_kv_answer_matches_stock_etcd() {
     let pair = pair(Kind::Real35).expect("both servers start");
     let cases = u32::try_from(soak::rounds(64, 1024)).expect("a number of cases");
     let config = Config { cases, max_shrink_iters: 200, ..Config::default() };

@@ -55,8 +55,7 @@ fn freeze(managed: &Managed, name: &str) -> Result<Pid> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn a_learner_that_is_frozen_is_taken_out_at_its_limit_and_nobody_waits_for_it() -> Result<()>
-{
+async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result<()> {
     let mut managed = Managed::new(2, &spec("6s")?)?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let urls = managed.urls();

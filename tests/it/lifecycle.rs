@@ -104,7 +104,7 @@ async fn a_cluster_of_3_4_grows_and_shrinks_by_its_spec() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_ours_grows_and_shrinks_by_its_spec() -> Result<()> {
+async fn a_cluster_of_etcd_node_grows_and_shrinks_by_its_spec() -> Result<()> {
     grows_and_shrinks(Kind::Ours).await
 }
 
@@ -142,7 +142,7 @@ async fn a_lost_disk_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_disk_of_ours_is_replaced() -> Result<()> {
+async fn a_lost_disk_of_etcd_node_is_replaced() -> Result<()> {
     replaces_a_lost_disk(Kind::Ours).await
 }
 

@@ -88,7 +88,7 @@ fn leaders_seen(node: &Node) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_reads_cost_no_leader_its_place() -> Result<()> {
+async fn large_reads_cause_no_leader_change() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let leader = &cluster.nodes[cluster.leader().await?];
     fill(leader, 20_000, 10).await?;
@@ -118,7 +118,7 @@ async fn large_reads_cost_no_leader_its_place() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_write_given_up_without_a_leader_is_never_done() -> Result<()> {
+async fn write_cancelled_without_a_leader_is_never_applied() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     cluster.nodes[0].api()?.put("key", "first").await?;
     cluster.nodes[1].kill();

@@ -104,7 +104,7 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_are_given_in_turn_as_by_the_real_ones() -> Result<()> {
+async fn locks_match_stock_etcd() -> Result<()> {
     let ours = locks(Kind::Ours).await.context("ours")?;
     assert_eq!(ours, locks(Kind::Real35).await.context("3.5")?);
     assert_eq!(ours, locks(Kind::Real34).await.context("3.4")?);
@@ -169,7 +169,7 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn elections_go_as_with_the_real_ones() -> Result<()> {
+async fn elections_match_stock_etcd() -> Result<()> {
     let ours = elections(Kind::Ours).await?;
     assert_eq!(ours, elections(Kind::Real35).await?);
     assert_eq!(ours, elections(Kind::Real34).await?);
@@ -178,7 +178,7 @@ async fn elections_go_as_with_the_real_ones() -> Result<()> {
 
 /// Every operation runs as the calling user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_locks_or_leads_what_it_may_not_write() -> Result<()> {
+async fn locks_and_elections_require_write_permission() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
     let mut session = Session::open(&cluster.nodes[0])?;
     prepare(&mut session).await?;

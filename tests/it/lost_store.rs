@@ -124,7 +124,7 @@ async fn a_lost_or_damaged_key_space_comes_from_another_member() -> Result<()> {
 /// Two of three members lose their key spaces. There is no quorum until they copy it from the
 /// third, which is not a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_key_space_of_three_is_enough_while_the_logs_are_whole() -> Result<()> {
+async fn one_key_space_of_three_is_enough_while_the_logs_are_intact() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &FLAGS).await?;
     put(&cluster, 0, 0..120).await?;
     for node in &mut cluster.nodes {
@@ -156,7 +156,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_whole() -> Result<(
 
 /// Stock etcd cannot provide a key space, so the member exits and logs the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beside_real_etcds_it_says_what_is_lost() -> Result<()> {
+async fn lost_key_space_is_reported_if_all_peers_are_stock_etcd() -> Result<()> {
     let kinds = [Kind::Ours, Kind::Real34, Kind::Real35];
     let mut cluster = Cluster::start_mixed(&kinds, &["--snapshot-count=50"]).await?;
     put(&cluster, 1, 0..120).await?;

@@ -29,7 +29,7 @@ fn manage(root: &Path, name: &str, data_dir: &Path) -> Result<Record> {
 }
 
 #[tokio::test]
-async fn a_managed_node_notes_what_it_acknowledges_and_honours_its_fence() -> Result<()> {
+async fn managed_node_records_acknowledged_writes_and_honours_its_fence() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
     let (root, dir) = (cluster.nodes[0].root().join("records"), cluster.nodes[0].data_dir());
     let record = manage(&root, "m0", &dir)?;

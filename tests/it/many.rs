@@ -139,7 +139,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
 }
 
 #[test]
-fn a_host_that_was_down_during_an_apply_catches_up_by_itself() -> Result<()> {
+fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
@@ -172,7 +172,7 @@ fn a_host_that_was_down_during_an_apply_catches_up_by_itself() -> Result<()> {
 }
 
 #[test]
-fn without_a_quorum_of_agents_nodes_run_on_and_are_restarted_and_commands_say_so() -> Result<()> {
+fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();

@@ -144,7 +144,7 @@ fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<(
 }
 
 #[test]
-fn a_member_is_replaced_with_its_data_archived_by_ours_and_by_real_etcd() -> Result<()> {
+fn replaced_member_is_archived_for_etcd_node_and_stock_etcd() -> Result<()> {
     for binary in [None, Some(oracle::server(Kind::Real35)?)] {
         let extra = binary
             .map_or(String::new(), |path| format!("[defaults]\nbinary = \"{}\"\n", path.display()));
@@ -175,7 +175,7 @@ fn a_member_is_replaced_with_its_data_archived_by_ours_and_by_real_etcd() -> Res
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_the_way_out_and_nothing_is_written() -> Result<()> {
+fn invalid_changes_are_rejected_with_a_remedy_and_write_nothing() -> Result<()> {
     let managed = Managed::new(1, HEADER)?;
     refused(&managed, &["member", "remove", "n7"], 2, "the nodes are n1")?;
     refused(&managed, &["member", "add", "n1", "--host", "127.0.0.1"], 2, "already")?;
@@ -201,7 +201,7 @@ fn what_cannot_be_is_refused_with_the_way_out_and_nothing_is_written() -> Result
 /// The members are replaced one after the other. The guard against replacing most members checks a
 /// spec once, not again for the remaining steps.
 #[test]
-fn both_members_of_two_are_given_up_in_one_apply() -> Result<()> {
+fn both_members_of_two_are_replaced_in_one_apply() -> Result<()> {
     let managed = Managed::new(2, "")?;
     done(&managed, &["apply"])?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "kept", "1"])?;

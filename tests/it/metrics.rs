@@ -117,7 +117,7 @@ fn done(managed: &Managed, arguments: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn the_metrics_port_tells_what_runs_and_follows_the_spec() -> Result<()> {
+fn metrics_reflect_the_cluster_and_the_port_follows_the_spec() -> Result<()> {
     let (port, other) = (Port::take()?, Port::take()?);
     let on = |port: &Port| format!("[agent]\nmetrics = \"127.0.0.1:{}\"\n", port.number());
     let managed = Managed::new(3, &on(&port))?;

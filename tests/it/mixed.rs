@@ -39,11 +39,11 @@ async fn agree(kinds: &[Kind]) -> Result<()> {
 }
 
 #[tokio::test]
-async fn one_of_ours_among_two_of_3_5() -> Result<()> {
+async fn one_etcd_node_agrees_with_two_of_3_5() -> Result<()> {
     agree(&[Kind::Ours, Kind::Real35, Kind::Real35]).await
 }
 
 #[tokio::test]
-async fn two_of_ours_and_one_of_3_5() -> Result<()> {
+async fn two_etcd_nodes_agree_with_one_of_3_5() -> Result<()> {
     agree(&[Kind::Ours, Kind::Real35, Kind::Ours]).await
 }

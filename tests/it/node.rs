@@ -20,7 +20,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_go_etcd_refuses_our_dir_and_ours_goes_on() -> Result<()> {
+async fn stock_etcd_refuses_an_etcd_node_directory_without_harming_it() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     cluster.nodes[0].api()?.put("kept", "1").await?;
     cluster.nodes[0].stop()?;
@@ -80,7 +80,7 @@ async fn a_second_process_on_one_dir_is_refused_at_once() -> Result<()> {
 }
 
 #[test]
-fn flags_are_refused_with_etcds_words_and_codes() -> Result<()> {
+fn invalid_flags_get_etcds_messages_and_exit_codes() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let dir = format!("--data-dir={}", folder.path().join("data").display());
     for (flags, code, words) in [
@@ -122,7 +122,7 @@ fn flags_are_refused_with_etcds_words_and_codes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn sigterm_ends_with_the_signal_and_keeps_the_data() -> Result<()> {
+async fn sigterm_exits_with_the_signal_and_keeps_the_data() -> Result<()> {
     use std::os::unix::process::ExitStatusExt;
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     cluster.nodes[0].api()?.put("kept", "1").await?;
@@ -168,8 +168,7 @@ async fn a_follower_that_fell_behind_gets_a_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_while_nospace_is_raised_does_not_keep_it_from_being_raised()
--> Result<()> {
+async fn disconnected_client_does_not_prevent_the_nospace_alarm() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 2, &["--quota-backend-bytes=1000000"]).await?;
     let mut api = cluster.nodes[0].api()?;
     cluster.nodes[1].kill();

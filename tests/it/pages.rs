@@ -133,7 +133,7 @@ fn bash_completes_commands_options_and_values() -> Result<()> {
 
 /// Also checks the syntax of the zsh and fish scripts, if those shells are installed.
 #[test]
-fn every_command_stands_in_every_shells_script() -> Result<()> {
+fn every_completion_script_lists_every_command() -> Result<()> {
     let pages = Pages::write()?;
     let help = said_by(Path::new(env!("CARGO_BIN_EXE_etcd-manager")), &["--help"])?;
     for (shell, program, file) in [

@@ -93,13 +93,13 @@ async fn data_dirs_and_logs_move_under_load() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_dirs_and_logs_of_real_etcd_move_under_load() -> Result<()> {
+async fn data_dirs_and_logs_of_stock_etcd_move_under_load() -> Result<()> {
     all_move(Kind::Real34).await
 }
 
 /// An impossible move changes nothing, and a node that fails to start after a move is rolled back.
 #[test]
-fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> {
+fn occupied_destination_is_rejected_and_a_failed_move_is_rolled_back() -> Result<()> {
     let managed = Managed::new(1, &spec(Kind::Ours)?)?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", "value"])?;
@@ -125,7 +125,7 @@ fn a_place_that_is_taken_is_refused_and_a_bad_one_is_taken_back() -> Result<()> 
 
 /// If an operator moved a stopped node's data manually, the node starts at the spec's new path.
 #[test]
-fn what_an_operator_moved_by_hand_is_found() -> Result<()> {
+fn manually_moved_data_is_found() -> Result<()> {
     let managed = Managed::new(1, &spec(Kind::Ours)?)?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", "value"])?;

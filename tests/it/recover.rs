@@ -115,7 +115,7 @@ fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
 }
 
 #[test]
-fn a_recovery_whose_agent_is_killed_at_any_step_goes_on_by_the_same_command() -> Result<()> {
+fn same_command_resumes_a_recovery_killed_at_any_step() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
     let steps = [
@@ -137,7 +137,7 @@ fn a_recovery_whose_agent_is_killed_at_any_step_goes_on_by_the_same_command() ->
 }
 
 #[test]
-fn a_machine_that_lost_all_data_dirs_goes_on_from_a_backup() -> Result<()> {
+fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
     put(&managed, "early")?;

@@ -126,7 +126,7 @@ fn without_id(payload: &[u8]) -> Result<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn a_node_goes_on_with_a_released_builds_data() -> Result<()> {
+async fn node_runs_on_a_released_builds_data() -> Result<()> {
     let mut cluster = like_the_kept_one()?;
     copy_folder(Path::new(RELEASED), &cluster.nodes[0].data_dir())?;
     cluster.nodes[0].start()?;

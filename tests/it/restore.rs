@@ -86,7 +86,7 @@ async fn backup(kind: Kind, folder: &Path) -> Result<(PathBuf, i64)> {
 }
 
 #[tokio::test]
-async fn members_restored_by_ours_and_by_the_real_tools_form_one_cluster() -> Result<()> {
+async fn members_restored_by_etcd_node_and_stock_tools_form_one_cluster() -> Result<()> {
     let folder = tempfile::tempdir()?;
     for saver in [Kind::Ours, Kind::Real34, Kind::Real35] {
         let (file, revision) = backup(saver, folder.path()).await?;
@@ -159,7 +159,7 @@ async fn a_bumped_revision_is_compacted_up_to_there() -> Result<()> {
 /// Entries that only the last leader has are restored, committed or not, for either implementation
 /// and any kind of exit.
 #[tokio::test]
-async fn a_stopped_members_dir_is_restored_whole_with_its_log() -> Result<()> {
+async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real34, Kind::Real35] {
         let mut old = Cluster::start(kind, 3, &["--snapshot-count=20"]).await?;
         for number in 0..70 {
@@ -199,7 +199,7 @@ async fn a_stopped_members_dir_is_restored_whole_with_its_log() -> Result<()> {
 
 /// Root restores the data, and the member runs as another user.
 #[test]
-fn files_belong_to_the_owner_of_the_dir_or_of_the_folder_it_is_in() -> Result<()> {
+fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result<()> {
     const ACCOUNT: u32 = 54321;
     skip::unless_root()?;
     let folder = tempfile::tempdir()?;

@@ -81,19 +81,19 @@ async fn cured_by_itself(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_full_quota_is_cured_by_itself() -> Result<()> {
+async fn full_quota_is_cleared_automatically() -> Result<()> {
     cured_by_itself(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn a_full_quota_of_real_etcds_is_cured_by_itself() -> Result<()> {
+async fn full_quota_of_stock_etcd_is_cleared_automatically() -> Result<()> {
     cured_by_itself(Kind::Real34).await?;
     cured_by_itself(Kind::Real35).await
 }
 
 /// Without `[space]` this needs a command, which reports if it cannot free enough space.
 #[tokio::test]
-async fn a_full_quota_is_cured_by_one_command_unless_the_keys_fill_it() -> Result<()> {
+async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours, "")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
@@ -141,13 +141,13 @@ async fn defragmented_in_order(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn holes_in_databases_are_given_back_by_the_leader_last() -> Result<()> {
+async fn members_are_defragmented_with_the_leader_last() -> Result<()> {
     defragmented_in_order(Kind::Ours).await?;
     defragmented_in_order(Kind::Real35).await
 }
 
 #[tokio::test]
-async fn a_full_disk_gets_its_ballast_and_makes_a_new_one_once_there_is_room() -> Result<()> {
+async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "[space]\nballast = 67108864\n")?;
     let folder = managed.root().join("data").join("n1");
@@ -187,7 +187,8 @@ async fn a_full_disk_gets_its_ballast_and_makes_a_new_one_once_there_is_room() -
 }
 
 #[tokio::test]
-async fn keys_that_fill_the_quota_are_told_and_the_rest_is_done_when_they_are_gone() -> Result<()> {
+async fn live_keys_filling_the_quota_are_reported_and_maintenance_resumes_after_deletion()
+-> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours, "[space]\nauto = true\nballast = 0")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
@@ -209,7 +210,7 @@ async fn keys_that_fill_the_quota_are_told_and_the_rest_is_done_when_they_are_go
 }
 
 #[tokio::test]
-async fn a_restore_of_a_full_quota_says_how_it_is_cured() -> Result<()> {
+async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
     let managed = Managed::new(1, &format!("[defaults.flags]\nquota-backend-bytes = {QUOTA}\n"))?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 3)).await?, "old revisions fill the quota");

@@ -24,7 +24,7 @@ fn far_window() -> Result<String> {
 }
 
 #[test]
-fn a_rolling_restart_waits_for_its_window_and_what_is_down_does_not() -> Result<()> {
+fn rolling_restart_waits_for_its_window_but_starts_do_not() -> Result<()> {
     let managed = Managed::new(3, &far_window()?)?;
     // First starts are not disruptive.
     managed.ended(&["apply"], 0)?;
@@ -66,7 +66,7 @@ fn near_window() -> Result<(SystemTime, String)> {
 /// One `apply` waits for the window, and the other times out before it opens.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
-fn what_waits_for_a_window_is_done_when_it_opens_and_not_before() -> Result<()> {
+fn postponed_steps_run_when_the_window_opens() -> Result<()> {
     let (patient, brief) = (Managed::new(1, "")?, Managed::new(1, "")?);
     for managed in [&patient, &brief] {
         managed.ended(&["apply"], 0)?;
@@ -98,7 +98,7 @@ fn what_waits_for_a_window_is_done_when_it_opens_and_not_before() -> Result<()> 
 }
 
 #[test]
-fn after_its_deadline_an_apply_begins_no_further_step() -> Result<()> {
+fn apply_starts_no_step_after_its_deadline() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
     let before = pids(&managed.status()?)?;
@@ -118,7 +118,7 @@ fn after_its_deadline_an_apply_begins_no_further_step() -> Result<()> {
 }
 
 #[test]
-fn of_two_applies_at_once_the_first_is_told_that_it_was_superseded() -> Result<()> {
+fn first_of_two_concurrent_applies_reports_being_superseded() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
     managed.write_spec(&flags(5000))?;

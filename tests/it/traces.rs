@@ -150,7 +150,7 @@ async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_are_traced_as_by_the_real_one() -> Result<()> {
+async fn spans_match_stock_etcd() -> Result<()> {
     let (ours, real) = tokio::join!(told(Kind::Ours, &[]), told(Kind::Real35, &[]));
     let (ours, real) = (ours?, real?);
     assert_eq!(ours.len(), 2, "{ours:?}");
@@ -159,8 +159,7 @@ async fn calls_are_traced_as_by_the_real_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_caller_s_word_as_many_are_traced_as_was_asked_and_none_waits_for_a_collector()
--> Result<()> {
+async fn sampling_rate_applies_and_no_call_waits_for_the_collector() -> Result<()> {
     let (collector, address) = Collector::start().await?;
     let nobody = TcpListener::bind("127.0.0.1:0").await?.local_addr()?.to_string();
     for (address, rate) in [(&address, "1000000"), (&address, "0"), (&nobody, "1000000")] {

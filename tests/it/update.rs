@@ -120,7 +120,7 @@ async fn a_flag_that_no_node_can_run_with_is_rolled_back() -> Result<()> {
 /// The membership already has the new peer URLs, so the node cannot be rolled back and gets no
 /// trial. The next spec fixes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_go_back_is_on_no_trial_and_the_next_spec_mends_it() -> Result<()> {
+async fn node_that_cannot_roll_back_gets_no_trial_and_the_next_spec_fixes_it() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let good = spec(&oracle::server(Kind::Ours)?, "").replace("20s", "5s");
     managed.write_spec(&good)?;
@@ -149,7 +149,7 @@ async fn a_node_that_cannot_go_back_is_on_no_trial_and_the_next_spec_mends_it() 
 /// A timeout is not a node failure. The node keeps the change, and the others wait for the next
 /// `apply`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_well_stays_when_there_is_no_time_to_watch_it_to_the_end() -> Result<()> {
+async fn healthy_node_is_kept_if_apply_times_out_while_monitoring_it() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let good = spec(&oracle::server(Kind::Ours)?, "soak = \"60s\"\ncanary = \"n2\"");
     managed.write_spec(&good)?;
@@ -169,7 +169,7 @@ async fn a_node_that_is_well_stays_when_there_is_no_time_to_watch_it_to_the_end(
 
 /// A node that exits during the soak period has failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_binary_that_ends_while_it_is_watched_is_rolled_back() -> Result<()> {
+async fn binary_that_exits_while_monitored_is_rolled_back() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let ours = oracle::server(Kind::Ours)?;
     let update = "soak = \"20s\"\ncanary = \"n2\"";
@@ -220,7 +220,7 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
 
 /// Follows upstream's upgrade notes, even if the cluster was stopped first.
 #[test]
-fn an_upgrade_that_harms_is_refused() -> Result<()> {
+fn unsafe_upgrade_is_rejected() -> Result<()> {
     // The reference 3.5 is new enough for this upgrade; `etcd-node` reports an older patch.
     let managed = Managed::new(3, &spec(&oracle::server(Kind::Ours)?, ""))?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
@@ -243,7 +243,7 @@ fn an_upgrade_that_harms_is_refused() -> Result<()> {
 
 /// A learner that never catches up is removed at its time limit, and nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_never_answers_is_taken_out_again() -> Result<()> {
+async fn unresponsive_learner_is_removed() -> Result<()> {
     let update = "learner-limit = \"2s\"";
     let mut managed = Managed::new(1, "")?;
     let good = spec(&oracle::server(Kind::Ours)?, update).replace("20s", "8s");

@@ -179,16 +179,16 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
 }
 
 #[test]
-fn a_cluster_of_3_5_with_authentication_on_lives_through_all_changes() -> Result<()> {
+fn all_changes_work_on_3_5_with_authentication() -> Result<()> {
     lives_through_all(Kind::Real35, Version::V35)
 }
 
 #[test]
-fn a_cluster_of_3_4_with_authentication_on_lives_through_all_changes() -> Result<()> {
+fn all_changes_work_on_3_4_with_authentication() -> Result<()> {
     lives_through_all(Kind::Real34, Version::V34)
 }
 
 #[test]
-fn a_cluster_of_ours_with_authentication_on_lives_through_all_changes() -> Result<()> {
+fn all_changes_work_on_etcd_node_with_authentication() -> Result<()> {
     lives_through_all(Kind::Ours, Version::V35)
 }

@@ -44,7 +44,7 @@ fn the_manager_runs_etcd_3_7() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_oldest_and_newest_etcdctl_print_the_same_for_ours_and_for_3_5() -> Result<()> {
+async fn oldest_and_newest_etcdctl_print_the_same_for_etcd_node_and_3_5() -> Result<()> {
     const COMMANDS: [&[&str]; 8] = [
         &["put", "a", "1"],
         &["put", "a", "2", "--prev-kv"],

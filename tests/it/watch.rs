@@ -31,7 +31,7 @@ fn metric(url: &str, name: &str) -> Result<i64> {
 
 /// Also compares the status codes and messages with which the streams close.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_want_a_leader_end_without_one_and_others_go_on() -> Result<()> {
+async fn only_streams_that_require_a_leader_close_without_one() -> Result<()> {
     let mut ends = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         let mut cluster = Cluster::start(kind, 3, &[]).await?;
@@ -62,7 +62,7 @@ async fn streams_that_want_a_leader_end_without_one_and_others_go_on() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_stops_ends_its_streams_at_once() -> Result<()> {
+async fn stopping_member_closes_its_streams_immediately() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let stream = Watching::open(&cluster.nodes[0].api()?, false);
     stream.create(on("a", "")).await?;
@@ -78,7 +78,7 @@ async fn a_member_that_stops_ends_its_streams_at_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn progress_is_told_when_asked_and_from_time_to_time() -> Result<()> {
+async fn progress_is_sent_on_request_and_periodically() -> Result<()> {
     let flags = ["--experimental-watch-progress-notify-interval=100ms"];
     let cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
     let mut api = cluster.nodes[0].api()?;

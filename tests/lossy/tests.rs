@@ -205,7 +205,7 @@ fn a_failed_sync_settles_nothing() {
 }
 
 #[test]
-fn a_new_file_needs_the_sync_of_its_folder() {
+fn new_file_needs_a_directory_sync() {
     let (seen, _) = outcomes(
         |world| {
             world.durable("kept", b"1");
@@ -222,7 +222,7 @@ fn a_new_file_needs_the_sync_of_its_folder() {
 }
 
 #[test]
-fn a_rename_may_be_undone_until_its_folder_is_synced() {
+fn rename_may_be_undone_until_its_directory_is_synced() {
     let replace = |world: &World| {
         world.durable("a", b"old");
         world.durable("a.tmp", b"new");
@@ -256,7 +256,7 @@ fn a_renamed_file_may_lack_its_unsynced_content() {
 }
 
 #[test]
-fn a_removal_may_be_undone_until_its_folder_is_synced() {
+fn removal_may_be_undone_until_its_directory_is_synced() {
     let remove = |world: &World| {
         let file = world.durable("a", b"1");
         world.remove("a");
@@ -274,7 +274,7 @@ fn a_removal_may_be_undone_until_its_folder_is_synced() {
 }
 
 #[test]
-fn a_lost_folder_takes_what_is_in_it_along() {
+fn lost_directory_loses_its_contents() {
     let (seen, _) = outcomes(
         |world| {
             world.make_folder("f");
@@ -299,7 +299,7 @@ fn no_change_of_a_name_stays_without_the_earlier_ones() {
 }
 
 #[test]
-fn operations_that_were_noted_and_not_done_are_not_undone() {
+fn logged_but_unperformed_operations_are_not_undone() {
     let (seen, _) = outcomes(
         |world| {
             let file = world.durable("a", b"1");

@@ -72,7 +72,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
 /// The data changes owner with the node, in both directions.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
-fn a_changed_user_takes_the_files_along() -> Result<()> {
+fn changing_the_user_changes_file_ownership() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "")?;
     let (node, manager) = (managed.root().join("etcd-node"), managed.root().join("etcd-manager"));
@@ -99,7 +99,7 @@ fn a_changed_user_takes_the_files_along() -> Result<()> {
 
 /// The user is checked before the node is stopped.
 #[test]
-fn a_node_is_not_stopped_for_a_user_that_is_not_there() -> Result<()> {
+fn unknown_user_is_rejected_before_the_node_is_stopped() -> Result<()> {
     let managed = Managed::new(1, "")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pid = pid_of(&managed.status()?["members"][0])?;
@@ -124,7 +124,7 @@ fn an_unknown_user_is_named_with_the_remedy() -> Result<()> {
 /// records.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
-fn a_bootstrap_that_could_not_start_gives_way_to_one_of_a_higher_epoch() -> Result<()> {
+fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     skip::unless_root()?;
     let mut managed = Managed::new(1, "")?;
     let (node, manager) = (managed.root().join("etcd-node"), managed.root().join("etcd-manager"));

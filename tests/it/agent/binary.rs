@@ -56,7 +56,7 @@ fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
 }
 
 #[test]
-fn a_program_that_was_not_executable_is_taken_once_it_is() -> Result<()> {
+fn binary_is_accepted_once_it_is_executable() -> Result<()> {
     let place = tempfile::Builder::new().prefix("em-bin-").tempdir()?;
     let path = place.path().join("etcd");
     let managed = Managed::new(1, "")?;

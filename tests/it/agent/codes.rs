@@ -6,7 +6,7 @@ use super::{apply, member_pids};
 use crate::harness::manager::Managed;
 
 #[test]
-fn a_wrong_command_line_or_node_is_2_and_touches_nothing() -> Result<()> {
+fn invalid_arguments_exit_with_2_and_change_nothing() -> Result<()> {
     let managed = Managed::new(1, "")?;
     for wrong in [&["frobnicate"][..], &["apply", "--no-such-option"], &["restart"]] {
         let said = managed.run(wrong)?;
@@ -26,7 +26,7 @@ fn a_wrong_command_line_or_node_is_2_and_touches_nothing() -> Result<()> {
 
 /// R6: a spec that keeps none of the voters is probably the wrong file.
 #[test]
-fn a_spec_that_replaces_most_voters_at_once_is_5_and_touches_nothing() -> Result<()> {
+fn replacing_most_voters_at_once_exits_with_5_and_changes_nothing() -> Result<()> {
     let mut managed = Managed::new(3, "")?;
     apply(&managed)?;
     let before = managed.status()?;

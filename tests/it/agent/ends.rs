@@ -30,7 +30,7 @@ fn failed_apply(managed: &Managed, cause: &str) -> Result<(Said, Value)> {
 }
 
 #[test]
-fn an_exit_code_is_shown_with_the_last_words() -> Result<()> {
+fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let binary = program(&managed, "echo 'out of cheese' >&2\nexit 3")?;
     managed.write_spec(&format!(
@@ -78,7 +78,7 @@ fn a_signal_from_outside_is_named() -> Result<()> {
 }
 
 #[test]
-fn a_value_that_only_the_node_refuses_is_named_and_is_no_loss_of_data() -> Result<()> {
+fn flag_rejected_by_the_node_is_reported_as_bad_configuration() -> Result<()> {
     let managed = Managed::new(1, "[defaults.flags]\ncipher-suites = [\"TLS_BOGUS\"]\n")?;
     let (said, _) = failed_apply(&managed, "bad-configuration")?;
     let status = managed.run(&["status"])?.out;

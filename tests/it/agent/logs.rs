@@ -30,7 +30,7 @@ fn talker(managed: &Managed) -> Result<String> {
 }
 
 #[test]
-fn follow_goes_on_across_rotation_and_restart() -> Result<()> {
+fn follow_continues_across_rotation_and_restart() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let binary = talker(&managed)?;
     managed.write_spec(&format!(

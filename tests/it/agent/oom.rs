@@ -57,7 +57,7 @@ impl Drop for Cage {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
-fn a_node_killed_for_memory_is_named_as_such_and_is_no_crash_loop() -> Result<()> {
+fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
     let Some(cage) = Cage::new() else {
         return Err(skip::unavailable("the test needs root and a memory control group"));
     };

@@ -44,7 +44,7 @@ fn damage(control: &Path) -> Result<()> {
 }
 
 #[test]
-fn damaged_control_state_ends_the_agent_with_8_and_touches_nothing() -> Result<()> {
+fn damaged_control_state_exits_with_8_and_changes_nothing() -> Result<()> {
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
     let status = managed.status()?;

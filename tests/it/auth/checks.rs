@@ -113,7 +113,7 @@ async fn a_nested_transaction_is_checked() -> Result<()> {
 }
 
 #[tokio::test]
-async fn restarts_keep_users_and_end_simple_tokens() -> Result<()> {
+async fn restarts_keep_users_and_invalidate_simple_tokens() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[CHEAP, "--snapshot-count=10"]).await?;
     let mut session = Session::open(&cluster.nodes[0])?;
     prepare(&mut session).await?;
@@ -141,7 +141,7 @@ async fn restarts_keep_users_and_end_simple_tokens() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_stranger_adds_nothing_to_the_raft_log() -> Result<()> {
+async fn unauthenticated_client_adds_nothing_to_the_raft_log() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
     let mut session = Session::open(&cluster.nodes[0])?;
     prepare(&mut session).await?;

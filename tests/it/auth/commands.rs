@@ -105,7 +105,7 @@ fn script(version: Version, endpoint: &str) -> Result<Vec<Said>> {
 }
 
 #[tokio::test]
-async fn every_command_prints_what_it_prints_against_the_real_one() -> Result<()> {
+async fn auth_command_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
         let real = Cluster::start(Kind::Real35, 1, &[CHEAP]).await?;

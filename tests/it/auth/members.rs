@@ -56,7 +56,7 @@ async fn tokens_are_everywhere(cluster: &Cluster) -> Result<()> {
 
 /// Each implementation verifies the other's tokens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jwt_tokens_are_the_same_beside_3_5() -> Result<()> {
+async fn jwt_tokens_work_in_a_cluster_with_3_5() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let secret = folder.path().join("secret");
     std::fs::File::create(&secret)?.write_all(b"a secret that all members share")?;
@@ -92,12 +92,12 @@ async fn mixed(kinds: &[Kind]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_tokens_are_the_same_beside_3_5() -> Result<()> {
+async fn users_and_tokens_work_in_a_cluster_with_3_5() -> Result<()> {
     mixed(&[Kind::Ours, Kind::Real35, Kind::Ours]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_tokens_are_the_same_beside_3_4() -> Result<()> {
+async fn users_and_tokens_work_in_a_cluster_with_3_4() -> Result<()> {
     mixed(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 

@@ -28,7 +28,7 @@ fn encrypted_to(managed: &Managed, key: &str) -> Result<()> {
 }
 
 #[test]
-fn no_key_gets_lost_without_a_word_and_nothing_is_written_without_one() -> Result<()> {
+fn key_loss_is_reported_and_nothing_is_written_without_a_key() -> Result<()> {
     let table =
         |file: &str| format!("[backup]\nto = \"backups\"\nkeep-last = 9\nkey-file = \"{file}\"\n");
     let managed = Managed::new(1, &table("old"))?;

@@ -23,7 +23,7 @@ fn kept(managed: &Managed) -> Result<usize> {
 
 /// Such directories come from cron jobs that predate the manager.
 #[tokio::test]
-async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
+async fn new_cluster_is_restored_from_an_etcdctl_backup_directory() -> Result<()> {
     for version in [Version::V34, Version::V35] {
         let kind = if version == Version::V34 { Kind::Real34 } else { Kind::Real35 };
         let mut old = Cluster::start(kind, 1, &["--enable-v2"]).await?;
@@ -63,7 +63,7 @@ async fn a_new_cluster_begins_with_a_folder_of_etcdctl_backup() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_dir_of_a_member_that_was_killed_is_taken_with_its_log() -> Result<()> {
+async fn restore_from_a_killed_members_directory_replays_its_wal() -> Result<()> {
     let mut old = Cluster::start(Kind::Ours, 1, &[]).await?;
     for number in 0..20 {
         old.nodes[0].api()?.put(&format!("k{number}"), "kept").await?;
@@ -96,7 +96,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
 
 /// Otherwise clients would act on an empty key space, and their writes would be lost.
 #[tokio::test]
-async fn a_new_cluster_serves_nobody_until_the_same_command_has_restored_it() -> Result<()> {
+async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()> {
     let (_old, new) = failed_restore()?;
     new.ended(&["stop", "--agent"], 0)?;
     let said = new.ended(&["apply"], 0)?;
@@ -131,7 +131,7 @@ async fn a_new_cluster_serves_nobody_until_the_same_command_has_restored_it() ->
 }
 
 #[test]
-fn a_restore_is_given_up_for_an_empty_cluster_by_destroy() -> Result<()> {
+fn destroy_abandons_a_pending_restore() -> Result<()> {
     let (_old, new) = failed_restore()?;
     new.ended(&["destroy", "--confirm", "it"], 0)?;
     new.ended(&["apply"], 0)?;
@@ -179,7 +179,7 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_restore_comes_to_its_end_though_the_manager_is_no_user_of_the_backup() -> Result<()> {
+async fn restore_completes_without_credentials_for_the_restored_cluster() -> Result<()> {
     let old = Cluster::start(Kind::Real35, 1, &[]).await?;
     let new = Managed::new(1, "")?;
     let file = new.root().join("saved.db").display().to_string();

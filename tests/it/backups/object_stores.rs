@@ -48,7 +48,7 @@ pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Resul
 }
 
 #[test]
-fn store_credentials_and_key_bring_a_cluster_back_where_it_never_was() -> Result<()> {
+fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     let (s3, old, mut new) = (S3::start("127.0.0.1")?, Managed::new(1, "")?, Managed::new(1, "")?);
     keygen(&old, "hosts.key")?;
     let safe = keygen(&new, "safe.key")?;
@@ -80,7 +80,7 @@ fn store_credentials_and_key_bring_a_cluster_back_where_it_never_was() -> Result
 }
 
 #[test]
-fn a_missing_right_is_named_before_the_spec_is_accepted() -> Result<()> {
+fn missing_permission_is_reported_before_the_spec_is_accepted() -> Result<()> {
     let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
     managed.ended(&["apply"], 0)?;
     managed.write_spec(&table(&s3, "\"s3://one\""))?;
@@ -187,7 +187,7 @@ fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
 
 /// Runs in a namespace without a route, so that no client can reach a cloud or a metadata service.
 #[test]
-fn a_service_account_of_google_and_the_role_of_a_machine_upload_over_https() -> Result<()> {
+fn google_service_account_and_instance_role_upload_over_https() -> Result<()> {
     skip::unless_root()?;
     let network = Network::new(&[15])?;
     let test = network.on(15, || {

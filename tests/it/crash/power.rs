@@ -60,7 +60,7 @@ impl Victim {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_write_is_lost_when_the_power_goes() -> Result<()> {
+async fn no_acknowledged_write_is_lost_on_power_loss() -> Result<()> {
     let (seed, mut random) = soak::random();
     let (mut cluster, urls) = start(&FLAGS).await?;
     let writers = Writers::start(&urls, 4)?;

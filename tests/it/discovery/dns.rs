@@ -145,11 +145,11 @@ fn in_a_namespace(kinds: &'static [Kind], service: &'static str) -> Result<()> {
 }
 
 #[test]
-fn ours_and_real_ones_meet_by_srv_records() -> Result<()> {
+fn mixed_cluster_bootstraps_from_srv_records() -> Result<()> {
     in_a_namespace(&[Kind::Ours, Kind::Real35, Kind::Ours], "etcd-server")
 }
 
 #[test]
-fn records_of_a_service_with_a_name_of_its_own_are_found() -> Result<()> {
+fn discovery_srv_name_selects_the_records() -> Result<()> {
     in_a_namespace(&[Kind::Real35, Kind::Ours, Kind::Ours], "etcd-server-blue")
 }

@@ -54,7 +54,7 @@ async fn serves(cluster: &Cluster) -> Result<Value> {
 }
 
 #[tokio::test]
-async fn ours_and_real_ones_meet_by_a_token_and_a_fourth_is_too_late() -> Result<()> {
+async fn mixed_cluster_bootstraps_from_a_token_and_extra_members_are_rejected() -> Result<()> {
     let (_service, folder) = service("3").await?;
     let kinds = [Kind::Ours, Kind::Real35, Kind::Ours, Kind::Ours, Kind::Real35];
     let mut cluster = nodes(&kinds, &folder)?;
@@ -83,7 +83,7 @@ async fn ours_and_real_ones_meet_by_a_token_and_a_fourth_is_too_late() -> Result
 }
 
 #[tokio::test]
-async fn what_the_service_lacks_ends_a_start_in_the_words_of_the_real_one() -> Result<()> {
+async fn discovery_errors_match_stock_etcd() -> Result<()> {
     let (service, folder) = service("many").await?;
     let unsized_token = format!("{}/v2/keys/discovery/other", service.nodes[0].url());
     let no_service = format!("{}/v3/none", service.nodes[0].url());

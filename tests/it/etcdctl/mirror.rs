@@ -55,7 +55,7 @@ fn mirrored(version: Version, from: &str, to: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_mirror_of_ours_and_one_in_ours_stay_the_same() -> Result<()> {
+async fn mirrors_stay_in_sync_in_both_directions() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
         let real = Cluster::start(Kind::Real35, 1, &[]).await?;

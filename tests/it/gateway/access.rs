@@ -6,7 +6,7 @@ use super::same;
 use crate::harness::{cluster::Cluster, http, oracle::Kind};
 
 #[tokio::test]
-async fn narrowed_origins_and_hosts_are_kept_as_by_the_real_one() -> Result<()> {
+async fn cors_and_host_whitelist_match_stock_etcd() -> Result<()> {
     let flags =
         ["--cors=http://a.example:80,http://b.example:81", "--host-whitelist=here,127.0.0.1"];
     let ours = Cluster::start(Kind::Ours, 1, &flags).await?;

@@ -114,7 +114,7 @@ fn told(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn watches_tell_what_those_of_the_real_ones_do_and_end_with_their_connection() -> Result<()> {
+async fn watches_match_stock_etcd_and_close_with_their_connection() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let mine = told(&ours)?;
     for kind in [Kind::Real34, Kind::Real35] {
@@ -132,7 +132,7 @@ async fn watches_tell_what_those_of_the_real_ones_do_and_end_with_their_connecti
 }
 
 #[tokio::test]
-async fn a_stream_s_deadline_ends_it_in_the_words_of_the_real_one() -> Result<()> {
+async fn stream_deadline_error_matches_stock_etcd() -> Result<()> {
     let mut both = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         let cluster = Cluster::start(kind, 1, &[]).await?;

@@ -63,7 +63,7 @@ fn first_line(cluster: &Cluster, token: Option<&str>, call: &str, body: &str) ->
 }
 
 #[tokio::test]
-async fn each_caller_is_served_or_refused_as_by_the_real_ones() -> Result<()> {
+async fn permission_checks_match_stock_etcd() -> Result<()> {
     for kind in [Kind::Real35, Kind::Real34] {
         let ((ours, my_tokens), (real, their_tokens)) =
             (start(Kind::Ours).await?, start(kind).await?);

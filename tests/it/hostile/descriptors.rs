@@ -59,7 +59,7 @@ async fn the_soft_limit_is_raised_and_all_but_150_descriptors_are_for_clients() 
 }
 
 #[tokio::test]
-async fn idle_connections_to_either_port_make_room_for_new_clients() -> Result<()> {
+async fn idle_connections_to_either_port_are_evicted_for_new_clients() -> Result<()> {
     let cluster = with_few_files(&[Kind::Ours]).await?;
     let node = &cluster.nodes[0];
     let mut idle = Vec::new();
@@ -79,7 +79,7 @@ async fn idle_connections_to_either_port_make_room_for_new_clients() -> Result<(
 }
 
 #[tokio::test]
-async fn an_address_that_keeps_all_connections_in_use_makes_room_for_another() -> Result<()> {
+async fn one_address_cannot_keep_all_connections() -> Result<()> {
     let cluster = with_few_files(&[Kind::Ours]).await?;
     let node = &cluster.nodes[0];
     let watch = raw::call_of("/etcdserverpb.Watch/Watch");
@@ -126,11 +126,11 @@ async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()>
 }
 
 #[tokio::test]
-async fn many_questions_about_leases_take_few_descriptors() -> Result<()> {
+async fn forwarded_lease_requests_use_few_descriptors() -> Result<()> {
     questions_about_leases_take_few_descriptors(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn many_questions_about_leases_take_few_descriptors_under_a_real_leader() -> Result<()> {
+async fn forwarded_lease_requests_use_few_descriptors_with_a_stock_leader() -> Result<()> {
     questions_about_leases_take_few_descriptors(Kind::Real35).await
 }

@@ -26,19 +26,19 @@ async fn many_slow(url: String, count: usize, begin: &'static [u8]) -> Result<()
 }
 
 #[tokio::test]
-async fn heads_that_come_slowly_hold_up_nobody() -> Result<()> {
+async fn slow_headers_do_not_block_other_clients() -> Result<()> {
     let begin = b"GET /health HTTP/1.1\r\nHost: x\r\nX-Slow: ";
     others_are_served(&[], |url| many_slow(url, 400, begin)).await
 }
 
 #[tokio::test]
-async fn bodies_that_come_slowly_hold_up_nobody() -> Result<()> {
+async fn slow_bodies_do_not_block_other_clients() -> Result<()> {
     let begin = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{\"key\":\"";
     others_are_served(&[], |url| many_slow(url, 400, begin)).await
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_hold_up_nobody() -> Result<()> {
+async fn idle_connections_do_not_block_other_clients() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut streams = Vec::new();
         for _ in 0..1500 {
@@ -53,7 +53,7 @@ async fn connections_that_say_nothing_hold_up_nobody() -> Result<()> {
 
 /// Takes a minute. `src/port/listen/tests.rs` has the exact times.
 #[tokio::test]
-async fn whoever_stops_in_the_middle_of_a_request_loses_the_connection() -> Result<()> {
+async fn stalled_request_closes_the_connection() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let (client, peer) = (cluster.nodes[0].url(), cluster.nodes[0].peer_url());
     let put = raw::call_of("/etcdserverpb.KV/Put");
@@ -88,7 +88,7 @@ async fn whoever_stops_in_the_middle_of_a_request_loses_the_connection() -> Resu
 }
 
 #[tokio::test]
-async fn a_head_without_end_is_refused() -> Result<()> {
+async fn endless_header_is_rejected() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = raw::connect(&url).await?;
         stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nX-Large: ").await?;
@@ -106,7 +106,7 @@ async fn a_head_without_end_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_costs_no_memory_without_bound() -> Result<()> {
+async fn client_that_never_reads_uses_bounded_memory() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut streams = Vec::new();
         let request = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n".repeat(20_000);

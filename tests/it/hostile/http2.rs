@@ -22,7 +22,7 @@ fn streams(count: u32) -> impl Iterator<Item = u32> {
 }
 
 #[tokio::test]
-async fn calls_that_are_reset_at_once_end_the_connection() -> Result<()> {
+async fn rapid_resets_close_the_connection() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);
@@ -46,7 +46,7 @@ async fn calls_that_are_reset_at_once_end_the_connection() -> Result<()> {
 
 /// A node finds such a backlog on a busy connection after a stall.
 #[tokio::test]
-async fn hundreds_of_calls_that_were_given_up_do_not_end_the_connection() -> Result<()> {
+async fn hundreds_of_cancelled_calls_do_not_close_the_connection() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);
@@ -65,7 +65,7 @@ async fn hundreds_of_calls_that_were_given_up_do_not_end_the_connection() -> Res
 }
 
 #[tokio::test]
-async fn settings_that_are_never_done_with_cost_no_memory_without_bound() -> Result<()> {
+async fn settings_flood_uses_bounded_memory() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let settings = frame(raw::SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 100]).repeat(10_000);
@@ -82,7 +82,7 @@ async fn settings_that_are_never_done_with_cost_no_memory_without_bound() -> Res
 }
 
 #[tokio::test]
-async fn pings_without_end_are_answered_by_a_goodbye() -> Result<()> {
+async fn ping_flood_gets_a_goaway() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         raw::flood(&mut stream, &frame(raw::PING, 0, 0, &[7; 8]).repeat(100)).await?;
@@ -116,7 +116,7 @@ async fn a_client_may_ping_as_often_as_it_was_allowed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn headers_that_go_on_for_ever_end_the_connection() -> Result<()> {
+async fn continuation_flood_closes_the_connection() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         stream.write_all(&frame(raw::HEADERS, 0, 1, &raw::call_of(RANGE))).await?;
@@ -155,7 +155,7 @@ async fn a_header_that_is_huge_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn frames_cut_short_and_frames_too_long_end_the_connection() -> Result<()> {
+async fn malformed_frames_close_the_connection() -> Result<()> {
     others_are_served(&[], async |url: String| {
         for bytes in [
             frame(raw::HEADERS, raw::END_HEADERS, 1, &raw::call_of(RANGE))[..12].to_vec(),
@@ -177,7 +177,7 @@ async fn frames_cut_short_and_frames_too_long_end_the_connection() -> Result<()>
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_cost_no_memory_without_bound() -> Result<()> {
+async fn unread_responses_use_bounded_memory() -> Result<()> {
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);
@@ -198,7 +198,7 @@ async fn answers_that_nobody_reads_cost_no_memory_without_bound() -> Result<()> 
 }
 
 #[tokio::test]
-async fn no_more_calls_are_under_way_than_was_allowed() -> Result<()> {
+async fn max_concurrent_streams_is_enforced() -> Result<()> {
     others_are_served(&["--max-concurrent-streams=5"], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);

@@ -106,7 +106,7 @@ async fn loses_its_connection(window: u32, calls: fn(&mut Client)) -> Result<()>
 }
 
 #[tokio::test]
-async fn messages_that_lack_their_last_byte() -> Result<()> {
+async fn incomplete_messages_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(0, |client| {
         let mut put = framed(&PutRequest { value: vec![7; MIB].into(), ..Default::default() });
         put.pop();
@@ -116,7 +116,7 @@ async fn messages_that_lack_their_last_byte() -> Result<()> {
 }
 
 #[tokio::test]
-async fn json_texts_without_end() -> Result<()> {
+async fn unterminated_json_bodies_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(0, |client| {
         let text = [br#"{"key":""#.as_slice(), &vec![b'a'; MIB]].concat();
         client.call(("/v3/kv/put", "application/json"), (text.into(), false), 500);
@@ -125,7 +125,7 @@ async fn json_texts_without_end() -> Result<()> {
 }
 
 #[tokio::test]
-async fn large_answers_that_nobody_takes() -> Result<()> {
+async fn unread_large_responses_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(0, |client| {
         let range = framed(&RangeRequest { key: "large".into(), ..Default::default() });
         client.call(("/etcdserverpb.KV/Range", GRPC), (range.into(), true), 1000);
@@ -134,7 +134,7 @@ async fn large_answers_that_nobody_takes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn renewals_that_wait_behind_answers_that_nobody_takes() -> Result<()> {
+async fn renewals_behind_unread_responses_hit_the_memory_limit() -> Result<()> {
     let cluster = small_node().await?;
     others_are_served_by(&cluster.nodes[0], async |url| {
         // Each holds about 2 MiB.
@@ -171,7 +171,7 @@ async fn a_burst_of_renewals_is_no_attack() -> Result<()> {
 }
 
 #[tokio::test]
-async fn events_that_nobody_takes() -> Result<()> {
+async fn unread_events_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(0, |client| {
         client.call((WATCH, GRPC), (watch("large".into()).into(), false), 500);
     })
@@ -179,7 +179,7 @@ async fn events_that_nobody_takes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn streams_that_each_had_a_large_event() -> Result<()> {
+async fn streams_after_a_large_event_hit_the_memory_limit() -> Result<()> {
     let cluster = small_node().await?;
     let mut api = cluster.nodes[0].api()?;
     let mut streams = Vec::new();
@@ -204,7 +204,7 @@ async fn streams_that_each_had_a_large_event() -> Result<()> {
 }
 
 #[tokio::test]
-async fn streams_without_number() -> Result<()> {
+async fn too_many_streams_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(0, |client| {
         client.call((WATCH, GRPC), (watch("k".into()).into(), false), 10_000);
     })
@@ -212,7 +212,7 @@ async fn streams_without_number() -> Result<()> {
 }
 
 #[tokio::test]
-async fn watchers_without_number() -> Result<()> {
+async fn too_many_watchers_hit_the_memory_limit() -> Result<()> {
     loses_its_connection(1 << 30, |client| {
         client.call((WATCH, GRPC), (watch(vec![b'k'; 8192]).repeat(8000).into(), false), 1);
     })
@@ -220,7 +220,7 @@ async fn watchers_without_number() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_answered_or_canceled_counts_no_longer() -> Result<()> {
+async fn finished_and_cancelled_calls_release_their_memory() -> Result<()> {
     let cluster = small_node().await?;
     let mut api = cluster.nodes[0].api()?;
     for _ in 0..100 {

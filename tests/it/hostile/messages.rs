@@ -64,7 +64,7 @@ fn http_path(path: &'static str) -> Result<tonic::codegen::http::uri::PathAndQue
 }
 
 #[tokio::test]
-async fn what_is_no_message_is_refused_with_the_code_of_the_real_one() -> Result<()> {
+async fn invalid_protobuf_gets_the_same_code_as_in_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &[]).await?;
     for path in
@@ -87,7 +87,7 @@ async fn what_is_no_message_is_refused_with_the_code_of_the_real_one() -> Result
 }
 
 #[tokio::test]
-async fn a_text_that_is_no_utf_8_is_refused_and_stops_nobody() -> Result<()> {
+async fn invalid_utf_8_is_rejected_and_the_node_keeps_serving() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     // A member whose peer URL is two invalid bytes.
     let code = send(&ours, "/etcdserverpb.Cluster/MemberAdd", b"\x0a\x02\xff\xfe").await?;

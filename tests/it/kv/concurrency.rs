@@ -197,7 +197,7 @@ async fn seen(kinds: &[Kind]) -> Result<Seen> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_clients_at_once_see_what_they_do_of_real_ones() -> Result<()> {
+async fn concurrent_clients_see_the_same_as_with_stock_etcd() -> Result<()> {
     let ours = seen(&[Kind::Ours; 3]).await?;
     let count = format!("n={} version {}", CLIENTS * COUNTS, CLIENTS * COUNTS);
     ensure!(ours.left.contains(&count), "{count}: {:?}", ours.left);

@@ -56,7 +56,7 @@ async fn rare_refusals_have_the_same_code_and_text() -> Result<()> {
 /// Stock etcd panics on this transaction (docs/compatibility.md). etcd-node responds and keeps
 /// running.
 #[tokio::test]
-async fn a_put_that_keeps_the_value_of_a_key_just_deleted_ends_nothing() -> Result<()> {
+async fn ignore_value_after_a_delete_does_not_crash_the_node() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let mut api = cluster.nodes[0].api()?;
     api.put("a", "1").await?;

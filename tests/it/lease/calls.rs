@@ -81,7 +81,7 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_are_answered_as_by_the_real_ones() -> Result<()> {
+async fn lease_responses_match_stock_etcd() -> Result<()> {
     let ours = answers(Kind::Ours).await?;
     assert_eq!(ours, answers(Kind::Real35).await?);
     assert_eq!(ours, answers(Kind::Real34).await?);
@@ -132,7 +132,7 @@ fn printed(version: Version, cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_prints_what_it_prints_against_the_real_one() -> Result<()> {
+async fn etcdctl_output_matches_stock_etcd() -> Result<()> {
     let mut clusters = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         clusters.push(Cluster::start(kind, 1, &[]).await?);
@@ -152,7 +152,7 @@ async fn etcdctl_prints_what_it_prints_against_the_real_one() -> Result<()> {
 
 /// As in etcd 3.5.33, access to a lease requires access to its keys (docs/compatibility.md).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_is_for_those_who_may_write_its_keys() -> Result<()> {
+async fn lease_access_requires_write_permission_on_its_keys() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
     let mut session = Session::open(&cluster.nodes[0])?;
     for (id, key) in [(1, "k"), (2, "z")] {

@@ -69,19 +69,19 @@ async fn every_member_leads_once(kinds: &[Kind]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_both_kinds_answer_whoever_leads_beside_3_5() -> Result<()> {
+async fn leases_work_under_any_leader_in_a_cluster_with_3_5() -> Result<()> {
     every_member_leads_once(&[Kind::Ours, Kind::Real35, Kind::Ours]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_both_kinds_answer_whoever_leads_beside_3_4() -> Result<()> {
+async fn leases_work_under_any_leader_in_a_cluster_with_3_4() -> Result<()> {
     every_member_leads_once(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 
 /// After the leader is killed, one lease is renewed through another member and the other is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
-async fn a_dead_leader_takes_no_lease_along_and_leases_end_all_the_same() -> Result<()> {
+async fn leases_survive_a_killed_leader_and_still_expire() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let leader = cluster.leader().await?;
     let survivor = (leader + 1) % 3;
@@ -113,7 +113,7 @@ async fn a_dead_leader_takes_no_lease_along_and_leases_end_all_the_same() -> Res
 
 /// A resumed leader still believes that it leads, and that the lease has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_frozen_ends_no_lease_that_another_has_renewed() -> Result<()> {
+async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let leader = cluster.leader().await?;
     let api = cluster.nodes[(leader + 1) % 3].api()?;

@@ -51,7 +51,7 @@ async fn all(api: &mut Api) -> Result<RangeResponse> {
 }
 
 #[tokio::test]
-async fn the_real_tools_restore_a_backup_and_the_real_etcd_serves_its_keys() -> Result<()> {
+async fn stock_tools_restore_a_snapshot_that_stock_etcd_serves() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let mut api = ours.nodes[0].api()?;
     fill(&mut api).await?;
@@ -86,7 +86,7 @@ async fn the_real_tools_restore_a_backup_and_the_real_etcd_serves_its_keys() -> 
 }
 
 #[tokio::test]
-async fn etcdutl_restores_a_backup_from_the_json_gateway_as_the_real_one_s() -> Result<()> {
+async fn etcdutl_restores_a_snapshot_from_the_json_gateway() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real35] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let mut api = cluster.nodes[0].api()?;
@@ -126,7 +126,7 @@ pub(super) async fn stream_of(api: &mut Api) -> Result<Vec<(u64, Vec<u8>)>> {
 }
 
 #[tokio::test]
-async fn a_backup_s_parts_count_down_and_end_with_the_hash_as_the_real_one_s() -> Result<()> {
+async fn snapshot_stream_counts_down_and_ends_with_the_hash() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real35] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let mut api = cluster.nodes[0].api()?;
@@ -152,7 +152,7 @@ async fn a_backup_s_parts_count_down_and_end_with_the_hash_as_the_real_one_s() -
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_take_its_backup_keeps_nobody_from_writing() -> Result<()> {
+async fn stalled_snapshot_client_does_not_block_writes() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let mut api = cluster.nodes[0].api()?;
     for number in 0..60 {

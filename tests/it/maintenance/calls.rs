@@ -84,7 +84,7 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_3_4_member_is_never_told_of_a_downgrade() -> Result<()> {
+async fn downgrade_is_rejected_in_a_cluster_with_a_3_4_member() -> Result<()> {
     let mut cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, Kind::Real34], &[]).await?;
     let mut api = cluster.nodes[0].api()?;
     let refused = wait::until(READY, "the cluster version is 3.4", || {
@@ -139,7 +139,7 @@ async fn under_alarm(cluster: &Cluster, api: &mut Api) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn alarms_are_raised_and_disarmed_and_block_what_they_block_in_the_real_one() -> Result<()> {
+async fn alarms_match_stock_etcd() -> Result<()> {
     let mut answers = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
@@ -170,7 +170,7 @@ async fn alarms_are_raised_and_disarmed_and_block_what_they_block_in_the_real_on
 
 /// Runs the manual's commands verbatim with both etcdctl versions, and against stock etcd too.
 #[tokio::test]
-async fn a_full_quota_is_cured_by_what_its_page_says() -> Result<()> {
+async fn documented_commands_clear_a_full_quota() -> Result<()> {
     let page = std::fs::read_to_string("docs/operations/full-quota.md")?;
     let (_, behind) = page.split_once("```sh\n").context("commands")?;
     let (commands, _) = behind.split_once("```").context("their end")?;
@@ -203,7 +203,7 @@ async fn a_full_quota_is_cured_by_what_its_page_says() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_a_learner_answers_and_refuses_is_what_the_real_one_does() -> Result<()> {
+async fn learner_responses_match_stock_etcd() -> Result<()> {
     let mut answers = Vec::new();
     for kind in [Kind::Ours, Kind::Real35] {
         let mut cluster = Cluster::start(kind, 1, &[]).await?;

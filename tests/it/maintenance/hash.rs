@@ -70,7 +70,7 @@ async fn agreed(cluster: &Cluster) -> Result<u32> {
 }
 
 #[tokio::test]
-async fn hash_is_computed_as_by_the_real_one_and_follows_every_change() -> Result<()> {
+async fn hash_matches_stock_etcd_and_follows_every_change() -> Result<()> {
     let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, Kind::Real35], &[]).await?;
     let url = cluster.nodes[0].url();
     wait::until(READY, "the cluster version is 3.5", async || {

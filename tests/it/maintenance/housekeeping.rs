@@ -91,7 +91,7 @@ async fn the_leader_compares_what_a_compaction_left() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_member_with_other_data_does_not_start_if_told_to_look_first() -> Result<()> {
+async fn initial_corrupt_check_stops_a_divergent_member() -> Result<()> {
     let mut cluster = filled(&["--experimental-initial-corrupt-check"]).await?;
     let leader = cluster.leader().await?;
     let victim = (leader + 1) % 3;
@@ -176,7 +176,7 @@ async fn members_of_both_kinds_find_nothing_wrong_with_each_other() -> Result<()
 }
 
 #[tokio::test]
-async fn periodic_mode_keeps_as_much_history_as_it_is_told() -> Result<()> {
+async fn periodic_compaction_keeps_the_configured_history() -> Result<()> {
     let flags = ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"];
     let cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
     let mut api = cluster.nodes[0].api()?;

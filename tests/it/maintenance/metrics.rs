@@ -89,7 +89,7 @@ fn load(cluster: &Cluster) -> Result<()> {
 }
 
 #[tokio::test]
-async fn metrics_have_the_real_ones_names_types_labels_and_help() -> Result<()> {
+async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     let mut pages = Vec::new();
     let mut calls = Vec::new();
     let mut texts = Vec::new();
@@ -143,7 +143,7 @@ async fn metrics_have_the_real_ones_names_types_labels_and_help() -> Result<()> 
 }
 
 #[tokio::test]
-async fn probes_say_what_is_wrong() -> Result<()> {
+async fn probes_report_failed_checks() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let url = cluster.nodes[0].url();
     let get = |path: &str| http::request("GET", &url, path);

@@ -117,7 +117,7 @@ fn started(by_hand: &ByHand) -> Result<Vec<Value>> {
 }
 
 #[test]
-fn a_cluster_run_by_hand_is_adopted_renewed_and_given_back_under_load() -> Result<()> {
+fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     let mut by_hand = ByHand::new(3, Version::V34, false)?;
     let load = by_hand.hosts.load();
     let said = by_hand.adopt(&[])?;
@@ -250,8 +250,7 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
 
 /// The old script would start an etcd version that can no longer run in the cluster.
 #[test]
-fn after_an_upgrade_nothing_is_given_back_before_the_old_script_starts_the_new_release()
--> Result<()> {
+fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let etcd = folder.path().join("etcd");
     fs::copy(oracle::tool(Version::V34, "etcd")?, &etcd)?;

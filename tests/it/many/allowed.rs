@@ -12,7 +12,7 @@ const APPLY: [&str; 4] = ["apply", "cluster.toml", "--timeout", "30s"];
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test swaps a folder for a link")]
-fn a_spec_cannot_go_past_what_the_host_allows() -> Result<()> {
+fn spec_cannot_exceed_the_allow_list() -> Result<()> {
     let mut hosts = Hosts::without_agents(1, 0)?;
     let root = hosts.spec().with_file_name("");
     let data = root.join("data");

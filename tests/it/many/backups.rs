@@ -40,7 +40,7 @@ fn everywhere(hosts: &Hosts, numbers: &[u8], before: &str) -> Result<String> {
 }
 
 #[test]
-fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
+fn every_host_gets_a_copy_from_any_leader_agent() -> Result<()> {
     let backup = "[backup]\nto = \"data/backups\"\nevery = \"8s\"\n";
     let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
     let all = hosts.numbers.clone();
@@ -66,7 +66,7 @@ fn every_host_has_a_copy_whoever_takes_it() -> Result<()> {
 /// A restore works with one host down, which later joins the new epoch. It is refused with two
 /// down, because those could still form a quorum (R1).
 #[test]
-fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Result<()> {
+fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
     let backup = "[backup]\nto = \"data/backups\"\n";
     let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
     etcdctl(&hosts, &["put", "kept", "yes"])?;
@@ -97,7 +97,7 @@ fn a_cluster_goes_back_without_one_of_its_hosts_and_never_without_two() -> Resul
 
 /// All hosts are lost, and only a backup directory remains.
 #[test]
-fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
+fn cluster_is_restored_on_new_hosts() -> Result<()> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
     old.ended(&["apply"], 0)?;
     ctl::ok(oracle::Version::V35, &old.endpoints(), &["put", "kept", "yes"])?;
@@ -125,7 +125,7 @@ fn a_cluster_comes_back_on_hosts_that_never_saw_it() -> Result<()> {
 }
 
 #[test]
-fn the_agent_that_leads_next_goes_on_uploading() -> Result<()> {
+fn next_leader_agent_continues_uploading() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 0, &flags(5000))?;
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;

@@ -102,7 +102,7 @@ impl Drop for SmallDisk {
 
 /// R13: an agent that cannot write makes no decisions. The nodes and the other agents keep running.
 #[test]
-fn a_full_state_disk_ends_its_agent_and_nothing_else() -> Result<()> {
+fn full_state_disk_stops_only_its_agent() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
     let disk = SmallDisk::new(hosts.state_dir(17))?;
     hosts.write_spec(&flags(5000))?;

@@ -18,7 +18,7 @@ fn change(number: u32) -> String {
 }
 
 #[test]
-fn the_leading_agent_goes_on_leading_and_ends_every_apply_while_all_cores_are_busy() -> Result<()> {
+fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Result<()> {
     let hosts = Hosts::new(3, &change(0))?;
     hosts.apply()?;
     let leader = hosts.leader()?;

@@ -75,7 +75,7 @@ fn denied(call: &str, answer: &Answer, words: &str) -> Result<()> {
 }
 
 #[test]
-fn an_agents_certificate_speaks_for_its_own_host_in_every_call() -> Result<()> {
+fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     let hosts = Hosts::with_tls(3, &flags(5000))?;
     hosts.apply()?;
     hosts.await_converged(15)?;
@@ -118,7 +118,7 @@ fn an_agents_certificate_speaks_for_its_own_host_in_every_call() -> Result<()> {
 }
 
 #[test]
-fn the_agent_of_a_dropped_host_is_told_so_and_nothing_else() -> Result<()> {
+fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
     let mut hosts = Hosts::with_tls(4, &flags(5000))?;
     hosts.apply()?;
     hosts.await_converged(15)?;

@@ -15,7 +15,7 @@ fn destroy(limit: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_silent_host_keeps_a_cluster_alive_and_killed_leaders_do_not() -> Result<()> {
+fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Result<()> {
     let mut hosts = Hosts::with_killable_agents(3, 0, &flags(5000))?;
     hosts.apply()?;
     let before = wait::until_blocking(SOON, "all agents have said what they know", || {

@@ -184,7 +184,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
 }
 
 #[test]
-fn two_of_three_lost_disks_are_recovered_from_the_third_without_anybody() -> Result<()> {
+fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
     let hosts = Hosts::new(3, &auto(""))?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
@@ -285,7 +285,7 @@ fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
 /// off.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "an operator's editor writes programs so")]
-fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Result<()> {
+fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
     let root = hosts.spec().parent().context("its folder")?.to_path_buf();
     let (fence, switch, asked) = (root.join("fence"), root.join("switch"), root.join("asked"));
@@ -335,7 +335,7 @@ fn a_silent_host_is_switched_off_before_the_cluster_recovers_without_it() -> Res
 
 /// By default the loss is only reported, and an operator recovers with one command.
 #[test]
-fn under_the_policy_ask_a_person_is_told_and_recovers_it() -> Result<()> {
+fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
     let hosts = Hosts::new(3, &asked())?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
@@ -411,7 +411,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
 /// A quorum is serving, so the replacement loses nothing. A second failure of the same disk needs
 /// an operator (R16).
 #[test]
-fn a_member_that_lost_its_data_is_replaced_without_anybody_once_a_day() -> Result<()> {
+fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()> {
     let hosts = Hosts::new(3, &auto(""))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;

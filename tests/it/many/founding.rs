@@ -15,7 +15,7 @@ use crate::harness::{
 };
 
 #[test]
-fn equal_spec_files_on_all_hosts_bootstrap_by_themselves_and_unequal_ones_do_not() -> Result<()> {
+fn only_equal_spec_files_on_all_hosts_bootstrap_automatically() -> Result<()> {
     let mut hosts = Hosts::with_own_specs(3)?;
     let flags = |count| format!("[agent]\nauto-apply = true\n{}", flags(count));
     hosts.write_spec(&flags(5000))?;

@@ -25,7 +25,7 @@ fn network_of(hosts: &Hosts, number: u8) -> Result<String> {
 }
 
 #[test]
-fn hooks_of_membership_run_where_the_agent_leads_and_others_where_the_step_is_done() -> Result<()> {
+fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Result<()> {
     let mut hosts = Hosts::without_agents(2, 1)?;
     let root = hosts.spec().parent().context("its folder")?.to_path_buf();
     let hook = root.join("hook");

@@ -39,7 +39,7 @@ fn begin(hosts: &Hosts) -> Result<Clients> {
 }
 
 #[test]
-fn a_recovery_goes_on_wherever_the_leading_agent_ends() -> Result<()> {
+fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
     let (seed, mut random) = soak::random();
     let mut all_ended = 0;
     // Each round covers its own share of the steps.
@@ -90,7 +90,7 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
 
 /// Nodes and agents are killed while the recovery builds the new cluster.
 #[test]
-fn a_second_disaster_in_a_recovery_is_lived_through() -> Result<()> {
+fn recovery_survives_a_second_disaster() -> Result<()> {
     soak::walk((1, 12), |random| {
         let mut hosts = Hosts::new(3, SPEC)?;
         let clients = begin(&hosts)?;
@@ -129,7 +129,7 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
 
 /// Two operators each confirm a different unreachable host as lost, through different agents.
 #[test]
-fn two_people_who_confirm_different_hosts_make_one_new_cluster() -> Result<()> {
+fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
     let spec = SPEC.replace("\"auto\"", "\"ask\"");
     let hosts = Hosts::new(5, &spec)?;
     let clients = begin(&hosts)?;

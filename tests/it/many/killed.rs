@@ -127,7 +127,7 @@ fn walk(
 /// A soak kills several agents in every change, and then one at each of the first journal writes
 /// and syncs.
 #[test]
-fn a_change_is_completed_wherever_leading_agents_end() -> Result<()> {
+fn change_completes_wherever_leader_agents_are_killed() -> Result<()> {
     let (_, mut random) = soak::random();
     let mut hosts = Hosts::with_killable_agents(3, 1, &flags(5000))?;
     hosts.apply()?;
@@ -173,7 +173,7 @@ fn a_change_that_goes_well_leaves_no_request_unanswered() -> Result<()> {
 
 /// The same changes with Debian's etcd, which may itself drop a request when it stops.
 #[test]
-fn a_cluster_of_3_4_lives_through_the_changes() -> Result<()> {
+fn cluster_of_3_4_survives_the_changes() -> Result<()> {
     let binary = oracle::server(Kind::Real34)?;
     let hosts = Hosts::of_binary(binary, (3, 1), &flags(5000))?;
     go_well(hosts, soak::rounds(1, CHANGES.len()))?;

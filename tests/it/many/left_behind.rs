@@ -78,7 +78,7 @@ fn two_lost_hosts_that_are_switched_on_together_serve_nobody_and_join_again() ->
 
 /// The two hosts were only partitioned from the third, and kept serving.
 #[test]
-fn of_two_clusters_that_meet_the_older_one_stops_and_a_person_chooses() -> Result<()> {
+fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
     let mut hosts = formed(3)?;
     // The operator is on the third host's side of the partition.
     for number in [16, 17] {
@@ -133,7 +133,7 @@ fn stopped(hosts: &Hosts) -> Result<()> {
 
 /// Each half confirms the other as lost.
 #[test]
-fn of_two_halves_that_both_went_on_one_gives_way() -> Result<()> {
+fn one_of_two_recovered_halves_steps_down() -> Result<()> {
     let hosts = formed(4)?;
     let halves = [[15, 16], [17, 18]];
     for (one, other) in halves[0].into_iter().flat_map(|one| halves[1].map(|other| (one, other))) {

@@ -6,7 +6,7 @@ use super::{SOON, flags, pids};
 use crate::harness::{hosts::Hosts, wait};
 
 #[test]
-fn a_pause_holds_on_all_hosts_and_outlives_the_agent_that_leads() -> Result<()> {
+fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
     let mut hosts = Hosts::new(3, &flags(5000))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);

@@ -8,7 +8,7 @@ use crate::harness::hosts::Hosts;
 /// R17: wherever a leader agent is killed, each node's data ends up in exactly one location, and
 /// nothing is lost.
 #[test]
-fn data_dirs_move_to_their_end_wherever_leading_agents_end() -> Result<()> {
+fn data_dir_moves_complete_wherever_leader_agents_are_killed() -> Result<()> {
     let mut hosts = Hosts::with_killable_agents(3, 0, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();

@@ -37,7 +37,7 @@ fn await_first_step(hosts: &Hosts, before: &Value, asked: u8) -> Result<()> {
 }
 
 #[test]
-fn an_agent_that_is_lost_while_it_passes_on_a_request_interrupts_nothing() -> Result<()> {
+fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     let (mut hosts, before, [leader, other]) = before_a_roll()?;
     let apply = hosts.run_beside(&["apply", "cluster.toml", "--agent", &agent(other)]);
     await_first_step(&hosts, &before, leader)?;
@@ -55,7 +55,7 @@ fn an_agent_that_is_lost_while_it_passes_on_a_request_interrupts_nothing() -> Re
 }
 
 #[test]
-fn ctrl_c_at_an_agent_that_passes_on_holds_after_the_running_step() -> Result<()> {
+fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()> {
     let (hosts, before, [leader, other]) = before_a_roll()?;
     let spec = hosts.spec().display().to_string();
     let apply = hosts.run_beside(&["apply", &spec, "--agent", &agent(other)]);

@@ -17,7 +17,7 @@ const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378
 const APPLY: [&str; 4] = ["apply", "cluster.toml", "--agent", "10.0.34.15:2378"];
 
 #[test]
-fn each_role_may_do_its_own_and_strangers_nothing() -> Result<()> {
+fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, &flags(5000))?;
     hosts.apply()?;
     hosts.await_converged(16)?;
@@ -115,7 +115,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
 /// Trusts the new CA, reissues the certificates and drops the old CA, while nodes and agents keep
 /// running.
 #[test]
-fn the_authority_is_replaced_under_running_agents_and_nodes() -> Result<()> {
+fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, &flags(5000))?;
     hosts.apply()?;
     let before = super::pids(&hosts.await_converged(15)?);

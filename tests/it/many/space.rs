@@ -31,7 +31,7 @@ fn leader(hosts: &Hosts, asked: u8) -> Result<String> {
 }
 
 #[test]
-fn members_are_defragmented_whoever_is_asked_and_by_themselves_whoever_leads() -> Result<()> {
+fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() -> Result<()> {
     let mut hosts = Hosts::new(3, "")?;
     hosts.apply()?;
     overwrite(&hosts)?;

@@ -71,7 +71,7 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
 
 /// Two of three machines are lost permanently. The third has the control state and all the data.
 #[test]
-fn one_host_of_three_that_is_left_goes_on_by_a_persons_word() -> Result<()> {
+fn last_host_of_three_continues_after_confirmation() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 1, "[supervise]\nbackoff-min = \"100ms\"\n")?;
     hosts.await_converged(15)?;
     hosts.power_off(16)?;

@@ -102,7 +102,7 @@ impl OnTrial {
 }
 
 #[test]
-fn a_trial_outlives_the_agent_that_leads_and_the_next_one_takes_it_back() -> Result<()> {
+fn next_leader_agent_rolls_back_a_failed_trial() -> Result<()> {
     let mut trial = OnTrial::watched_for("20s")?;
     trial.exchange_leader()?;
     let OnTrial { mut hosts, leader, canary, before, apply } = trial;
@@ -117,8 +117,7 @@ fn a_trial_outlives_the_agent_that_leads_and_the_next_one_takes_it_back() -> Res
 }
 
 #[test]
-fn a_trial_that_the_next_leader_watches_to_its_good_end_is_kept_and_the_others_follow() -> Result<()>
-{
+fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Result<()> {
     let mut trial = OnTrial::watched_for("12s")?;
     let tried = pids(&trial.hosts.status_of(trial.canary)?);
     trial.exchange_leader()?;
@@ -137,7 +136,7 @@ fn a_trial_that_the_next_leader_watches_to_its_good_end_is_kept_and_the_others_f
 }
 
 #[test]
-fn a_host_that_was_switched_off_while_its_node_was_on_trial_goes_back() -> Result<()> {
+fn node_is_rolled_back_if_its_host_was_off_during_the_trial() -> Result<()> {
     let OnTrial { mut hosts, leader, canary, before, apply } = OnTrial::watched_for("20s")?;
     wait::until_blocking(SOON, "the leader has seen it well for a while", || {
         let status = hosts.status_of(leader)?;

@@ -21,7 +21,7 @@ const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378
 
 /// Another host's key pair is installed by mistake. The agent keeps its old one and warns.
 #[test]
-fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
+fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
     let hosts = Hosts::with_tls(3, &flags(5000))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);
@@ -56,7 +56,7 @@ fn a_new_certificate_of_another_host_is_not_taken_and_said() -> Result<()> {
 }
 
 #[test]
-fn expired_certificates_and_plain_text_at_the_agents_port_are_told_by_name() -> Result<()> {
+fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
     let mut hosts = Hosts::with_tls(1, &flags(5000))?;
     hosts.apply()?;
     let (day, now) = (Duration::from_secs(24 * 3600), SystemClock.wall());
@@ -87,7 +87,7 @@ fn expired_certificates_and_plain_text_at_the_agents_port_are_told_by_name() -> 
 }
 
 #[test]
-fn tls_at_an_agent_without_it_is_told_by_name() -> Result<()> {
+fn tls_to_a_plain_text_agent_gets_a_specific_error() -> Result<()> {
     let mut hosts = Hosts::new(1, &flags(5000))?;
     hosts.certify(&["init", "--spec", "cluster.toml"])?;
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
@@ -102,7 +102,7 @@ fn tls_at_an_agent_without_it_is_told_by_name() -> Result<()> {
 /// Debian's etcd reads its CA bundles only at startup. A changed bundle needs a rolling restart,
 /// and an unchanged one does not.
 #[test]
-fn changed_authorities_roll_a_real_etcd_one_node_at_a_time() -> Result<()> {
+fn changed_ca_bundle_restarts_stock_etcd_one_node_at_a_time() -> Result<()> {
     let hosts = Hosts::with_tls_of(oracle::server(Kind::Real34)?, 3, &flags(5000))?;
     hosts.apply()?;
     let mut last = pids(&hosts.await_converged(15)?);

@@ -66,7 +66,7 @@ fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
 }
 
 #[test]
-fn a_change_of_each_kind_outlives_an_exchange_of_the_leading_agent() -> Result<()> {
+fn every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> {
     Release::Latest.or_all_in_soak(exchange_during_changes)
 }
 

@@ -171,7 +171,7 @@ async fn alone(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn a_member_alone_answers_every_change_as_the_real_one() -> Result<()> {
+async fn single_member_responses_match_stock_etcd() -> Result<()> {
     let mine = alone(Kind::Ours).await?;
     let expected = alone(Kind::Real35).await?;
     for (mine, expected) in mine.iter().zip(&expected) {
@@ -215,7 +215,7 @@ async fn with_one_down(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn three_members_protect_their_quorum_as_the_real_ones() -> Result<()> {
+async fn quorum_checks_match_stock_etcd() -> Result<()> {
     let mine = with_one_down(Kind::Ours).await?;
     let expected = with_one_down(Kind::Real35).await?;
     assert_eq!(mine, expected);
@@ -248,7 +248,7 @@ async fn on_the_peer_port(kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn the_peer_port_refuses_promotions_as_the_real_one() -> Result<()> {
+async fn peer_port_promotion_errors_match_stock_etcd() -> Result<()> {
     let expected = on_the_peer_port(Kind::Real35).await?;
     assert_eq!(on_the_peer_port(Kind::Ours).await?, expected);
     Ok(())

@@ -84,7 +84,7 @@ fn unordered(said: Said) -> Said {
 }
 
 #[tokio::test]
-async fn member_commands_print_what_they_print_against_the_real_one() -> Result<()> {
+async fn member_command_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
         let real = Cluster::start(Kind::Real35, 1, &[]).await?;

@@ -103,7 +103,7 @@ async fn come_and_go(go: Kind) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_ours_and_of_3_5_come_and_go() -> Result<()> {
+async fn members_join_and_leave_a_cluster_with_3_5() -> Result<()> {
     come_and_go(Kind::Real35).await
 }
 
@@ -120,7 +120,7 @@ async fn removed_while_down(kinds: [Kind; 3]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_other_kind_tell_a_member_that_it_was_removed() -> Result<()> {
+async fn member_learns_of_its_removal_from_the_other_implementation() -> Result<()> {
     removed_while_down([Kind::Real35, Kind::Real35, Kind::Ours]).await?;
     removed_while_down([Kind::Ours, Kind::Ours, Kind::Real35]).await?;
     removed_while_down([Kind::Ours, Kind::Ours, Kind::Real34]).await
@@ -148,11 +148,11 @@ async fn take_over(go: Kind) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ours_takes_over_from_3_5() -> Result<()> {
+async fn etcd_node_takes_over_from_3_5() -> Result<()> {
     take_over(Kind::Real35).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ours_takes_over_from_3_4() -> Result<()> {
+async fn etcd_node_takes_over_from_3_4() -> Result<()> {
     take_over(Kind::Real34).await
 }

@@ -87,7 +87,7 @@ fn script(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
-async fn a_member_alone_answers_api_v2_as_the_real_one() -> Result<()> {
+async fn single_member_v2_responses_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &["--enable-v2=true"]).await?;
     let (mine, expected) = (script(&ours)?, script(&real)?);
@@ -131,7 +131,7 @@ fn masked(answer: &str, id: &str, cluster: &Cluster) -> String {
 }
 
 #[tokio::test]
-async fn members_come_and_go_by_api_v2_as_with_the_real_one() -> Result<()> {
+async fn v2_membership_changes_match_stock_etcd() -> Result<()> {
     let expected = come_and_go(Kind::Real35).await?;
     assert_eq!(come_and_go(Kind::Ours).await?, expected);
     Ok(())

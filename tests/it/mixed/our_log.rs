@@ -113,7 +113,7 @@ async fn a_3_5_replays_our_log_from_its_first_entry() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_3_5_goes_on_from_our_snapshot_and_exported_store() -> Result<()> {
+async fn a_3_5_starts_from_our_snapshot_and_exported_store() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &["--snapshot-count=100"]).await?;
     let mut api = cluster.nodes[0].api()?;
     write_all_kinds(&mut api).await?;

@@ -78,11 +78,11 @@ async fn a_follower_of_3_4_takes_our_snapshot() -> Result<()> {
 
 /// Both versions keep 5000 entries for slow followers, and have no flag to change that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ours_takes_a_snapshot_of_3_5() -> Result<()> {
+async fn etcd_node_installs_a_snapshot_from_3_5() -> Result<()> {
     lags_behind([Kind::Real35, Kind::Real35, Kind::Ours], 6000).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ours_takes_a_snapshot_of_3_4() -> Result<()> {
+async fn etcd_node_installs_a_snapshot_from_3_4() -> Result<()> {
     lags_behind([Kind::Real34, Kind::Real34, Kind::Ours], 6000).await
 }

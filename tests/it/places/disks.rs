@@ -74,7 +74,7 @@ fn a_member_on_disks_of_its_own_is_replaced() -> Result<()> {
 }
 
 #[test]
-fn a_member_of_real_etcd_on_a_disk_of_its_own_is_replaced() -> Result<()> {
+fn stock_member_on_its_own_disk_is_replaced() -> Result<()> {
     is_replaced_on_its_disks(Kind::Real34)
 }
 
@@ -144,7 +144,7 @@ fn no_cluster_is_formed_on_a_link_that_leads_nowhere() -> Result<()> {
 /// Its standard output and standard error are on a full disk.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
-fn an_agent_that_can_write_no_line_goes_on() -> Result<()> {
+fn agent_keeps_running_if_it_cannot_log() -> Result<()> {
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"100ms\"\n")?;
     let full = || fs::File::options().write(true).open("/dev/full");
     let mut agent = std::process::Command::new(oracle::manager())
@@ -175,7 +175,7 @@ fn an_agent_that_can_write_no_line_goes_on() -> Result<()> {
 
 /// A member is not removed if its data cannot be archived.
 #[test]
-fn a_member_whose_data_cannot_be_put_away_stays() -> Result<()> {
+fn member_stays_if_its_data_cannot_be_archived() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pids = manager::pids(&managed.status()?)?;
@@ -200,7 +200,7 @@ fn a_member_whose_data_cannot_be_put_away_stays() -> Result<()> {
 
 /// The edit stays in the file, and the operator decides whether to keep it.
 #[test]
-fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
+fn failed_apply_reports_that_the_edit_remains() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let said = managed.ended(&["member", "replace", "n2", "--timeout", "1ms"], 1)?;
@@ -212,7 +212,7 @@ fn an_edit_whose_apply_fails_is_said_to_stay() -> Result<()> {
 /// Another disk is mounted over a running node's data. This is reported immediately, and the node
 /// is left alone.
 #[test]
-fn a_disk_exchanged_under_a_running_node_is_told() -> Result<()> {
+fn disk_swapped_under_a_running_node_is_reported() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
@@ -245,7 +245,7 @@ fn a_member_whose_data_dir_is_a_link_is_replaced_behind_it() -> Result<()> {
 
 /// As by default, the manager's own state is on the disk that fills up.
 #[test]
-fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Result<()> {
+fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"100ms\"\nbackoff-max = \"2s\"\n")?;
     let disk = managed.root().join("data");
@@ -276,7 +276,7 @@ fn a_node_that_ended_on_a_full_disk_starts_by_itself_when_there_is_room() -> Res
 
 /// Simulates an operator who runs etcd manually on the data directory, and then stops it.
 #[test]
-fn a_node_starts_by_itself_when_the_process_on_its_data_dir_has_ended() -> Result<()> {
+fn node_starts_automatically_once_its_data_dir_is_unlocked() -> Result<()> {
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"100ms\"\nbackoff-max = \"2s\"\n")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     managed.ended(&["stop", "n1"], 0)?;

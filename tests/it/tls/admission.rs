@@ -96,17 +96,17 @@ async fn certificates_decide(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn ours_lets_in_whom_its_authority_signed() -> Result<()> {
+async fn etcd_node_accepts_only_certificates_from_its_ca() -> Result<()> {
     certificates_decide(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn real_3_4_lets_in_whom_its_authority_signed() -> Result<()> {
+async fn stock_3_4_accepts_only_certificates_from_its_ca() -> Result<()> {
     certificates_decide(Kind::Real34).await
 }
 
 #[tokio::test]
-async fn real_3_5_lets_in_whom_its_authority_signed() -> Result<()> {
+async fn stock_3_5_accepts_only_certificates_from_its_ca() -> Result<()> {
     certificates_decide(Kind::Real35).await
 }
 
@@ -125,12 +125,12 @@ async fn host_names_decide(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn ours_lets_in_only_the_allowed_host_name() -> Result<()> {
+async fn etcd_node_accepts_only_the_allowed_host_name() -> Result<()> {
     host_names_decide(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn real_3_5_lets_in_only_the_allowed_host_name() -> Result<()> {
+async fn stock_3_5_accepts_only_the_allowed_host_name() -> Result<()> {
     host_names_decide(Kind::Real35).await
 }
 

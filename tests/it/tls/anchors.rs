@@ -75,16 +75,16 @@ async fn only_valid_authorities_issue(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn ours_lets_only_valid_authorities_issue() -> Result<()> {
+async fn etcd_node_trusts_only_valid_cas() -> Result<()> {
     only_valid_authorities_issue(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn real_3_4_lets_only_valid_authorities_issue() -> Result<()> {
+async fn stock_3_4_trusts_only_valid_cas() -> Result<()> {
     only_valid_authorities_issue(Kind::Real34).await
 }
 
 #[tokio::test]
-async fn real_3_5_lets_only_valid_authorities_issue() -> Result<()> {
+async fn stock_3_5_trusts_only_valid_cas() -> Result<()> {
     only_valid_authorities_issue(Kind::Real35).await
 }

@@ -62,7 +62,7 @@ fn nothing_starts_before_the_certificates_are_good() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_managed_cluster_changes_its_authority_under_a_writer() -> Result<()> {
+async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     let managed = Managed::new(3, MANAGED)?;
     done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
     for name in ["writer", "old"] {
@@ -125,7 +125,7 @@ async fn a_managed_cluster_changes_its_authority_under_a_writer() -> Result<()> 
 
 /// The certificates also work with stock etcd.
 #[test]
-fn a_real_etcd_runs_with_managed_certificates() -> Result<()> {
+fn stock_etcd_runs_with_managed_certificates() -> Result<()> {
     let binary = oracle::tool(Version::V35, "etcd")?;
     let managed = Managed::new(1, &format!("[defaults]\nbinary = {binary:?}\n\n{MANAGED}"))?;
     done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;

@@ -105,7 +105,7 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
 /// The node serves existing connections but accepts no new ones. So it counts as unhealthy, gets no
 /// leadership, and blocks restarts of the others.
 #[test]
-fn a_node_whose_certificate_has_expired_is_ill_until_it_is_renewed() -> Result<()> {
+fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
     let pki = Pki::new("cluster")?;
     for node in ["n1", "n3"] {
         pki.member(node)?;

@@ -36,7 +36,7 @@ async fn a_go_follower_takes_our_snapshot_over_mutual_tls() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn we_take_a_go_leader_s_snapshot_over_mutual_tls() -> Result<()> {
+async fn etcd_node_installs_a_stock_snapshot_over_mutual_tls() -> Result<()> {
     caught_up_by_snapshot([Kind::Real35, Kind::Real35, Kind::Ours], 7000).await
 }
 
@@ -68,12 +68,12 @@ async fn keeps_out_a_peer_of_another_name(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test]
-async fn ours_keeps_out_a_peer_of_another_name() -> Result<()> {
+async fn etcd_node_rejects_a_peer_with_another_name() -> Result<()> {
     keeps_out_a_peer_of_another_name(Kind::Ours).await
 }
 
 #[tokio::test]
-async fn real_3_5_keeps_out_a_peer_of_another_name() -> Result<()> {
+async fn stock_3_5_rejects_a_peer_with_another_name() -> Result<()> {
     keeps_out_a_peer_of_another_name(Kind::Real35).await
 }
 
@@ -126,7 +126,7 @@ async fn generated_certificates_serve_clients_and_peers_of_both_programs() -> Re
 
 /// Mutual TLS between peers only. Clients use plain text.
 #[tokio::test]
-async fn ours_agree_with_go_members_over_mutual_tls() -> Result<()> {
+async fn mixed_cluster_agrees_over_mutual_tls() -> Result<()> {
     let (mut cluster, _pki) =
         over_mutual_tls(&[Kind::Ours, Kind::Real34, Kind::Ours], &["--pre-vote=true"])?;
     for node in &mut cluster.nodes {

@@ -44,7 +44,7 @@ pub(super) async fn more(written: &AtomicU64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_authority_is_changed_under_load_without_a_restart_or_a_failed_write() -> Result<()> {
+async fn ca_is_rotated_under_load_without_a_restart_or_a_failed_write() -> Result<()> {
     let mut pki = Pki::new("first")?;
     let member = pki.member("member")?;
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;

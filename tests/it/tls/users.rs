@@ -72,7 +72,7 @@ async fn answers(kind: Kind, pki: &Pki) -> Result<Vec<(i32, String, String)>> {
 }
 
 #[tokio::test]
-async fn a_certificate_names_its_user_as_in_the_real_one() -> Result<()> {
+async fn certificate_users_match_stock_etcd() -> Result<()> {
     let pki = Pki::new("users")?;
     let (mine, expected) = (answers(Kind::Ours, &pki).await?, answers(Kind::Real35, &pki).await?);
     for (at, (mine, expected)) in mine.iter().zip(&expected).enumerate() {

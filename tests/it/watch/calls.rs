@@ -226,7 +226,7 @@ async fn compare(clusters: &[Cluster; 2], steps: &[Step]) -> Result<()> {
 }
 
 #[test]
-fn every_watcher_is_told_what_the_real_one_tells() {
+fn watch_responses_match_stock_etcd() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -102,7 +102,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_prints_what_it_prints_against_the_real_one() -> Result<()> {
+async fn watch_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = outputs(version, Kind::Ours).await?;
         let real = outputs(version, Kind::Real35).await?;

@@ -143,7 +143,7 @@ async fn no_event_is_lost_or_doubled_when_leaders_crash() -> Result<()> {
 
 /// A snapshot replaces a follower's state while it has watchers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_of_a_follower_that_takes_a_snapshot_go_on() -> Result<()> {
+async fn watchers_survive_a_snapshot_on_their_follower() -> Result<()> {
     let flags = ["--snapshot-count=100", "--experimental-snapshot-catchup-entries=10"];
     let cluster = Cluster::start(Kind::Ours, 3, &flags).await?;
     let lagging = (cluster.leader().await? + 1) % 3;

@@ -75,7 +75,7 @@ fn list(root: &Path, folder: &Path, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn what_the_disk_crate_made_durable_survives_every_cut() {
+fn durable_changes_survive_every_cut() {
     let expected = [
         "archive/",
         "archive/label/",
@@ -95,7 +95,7 @@ fn what_the_disk_crate_made_durable_survives_every_cut() {
 }
 
 #[test]
-fn what_was_not_synced_is_lost_in_some_cuts_and_kept_in_others() {
+fn unsynced_changes_are_lost_in_some_cuts_and_kept_in_others() {
     #[expect(clippy::disallowed_methods, reason = "nothing of it is noted")]
     let prepare = |root: &Path| {
         for name in ["appended", "in-place", "from", "removed"] {

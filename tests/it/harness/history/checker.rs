@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_declared_may_be_lost_and_only_from_the_end() {
+    fn only_a_declared_suffix_may_be_lost() {
         let whole = [((0, 1), 10), ((0, 2), 11), ((0, 3), 1010)];
         let outcome = history(&whole, &[]).outcome(&[Declared::AtMost(1)]).unwrap();
         assert_eq!(outcome, Outcome { written: 4, lost: 0, recoveries: 1 });
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_answer_and_an_old_lineage_that_goes_on_are_found() {
+    fn stale_responses_and_a_surviving_old_cluster_are_detected() {
         let whole = [((0, 1), 10), ((0, 2), 11), ((0, 3), 1010)];
         for (bad, declared) in [
             (call(7, 1, 13, What::Set), Declared::Unknown),
