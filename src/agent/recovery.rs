@@ -94,8 +94,7 @@ pub(crate) async fn evidence(
         preview.with_snapshot(snapshot).map_err(|error| Status::not_found(error.to_string()))?;
     let mut view = View::of_look(&preview, &observation);
     if !request.restores && view.verdict != Conclusion::Serves {
-        let seed = view.seed.as_deref().zip(view.seed_end);
-        let seed = seed.map(|(node, end)| Seed::new(node, end, &answers));
+        let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
     }
     if request.restores {

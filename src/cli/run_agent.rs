@@ -129,6 +129,7 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
         | AgentError::Tls(_)
         | AgentError::WrongCertificate { .. }
         | AgentError::BeginsAnew
+        | AgentError::StateDirLost(_)
         | AgentError::NotStopped(_)
         | AgentError::Socket { .. } => FAILED,
     };

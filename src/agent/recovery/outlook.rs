@@ -25,10 +25,15 @@ pub(crate) struct Seed<'a> {
 }
 
 impl<'a> Seed<'a> {
-    pub(crate) fn new(node: &'a str, end: u64, answers: &'a [HostAnswer]) -> Self {
+    pub(crate) fn find(
+        node: Option<&'a str>,
+        end: Option<u64>,
+        answers: &'a [HostAnswer],
+    ) -> Option<Self> {
+        let (node, end) = node.zip(end)?;
         let answer = answers.iter().find(|it| it.reports().any(|report| report.name == node));
         let key_error = answer.and_then(|it| it.facts.as_ref().ok()?.backup_key_error.as_deref());
-        Self { node, end, key_error }
+        Some(Self { node, end, key_error })
     }
 }
 

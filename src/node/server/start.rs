@@ -98,8 +98,7 @@ impl Server {
         let (readers, waiting) = mpsc::channel(read::READERS_MAX);
         let (renewals, to_renew) = mpsc::channel(leases::batch::WAITING_MAX);
         let (compaction_wanted, compactions) = crossbeam_channel::bounded(1);
-        let stop = watch::Sender::new(None);
-        let transport = Arc::new(OnceLock::new());
+        let (stop, transport) = (watch::Sender::new(None), Arc::new(OnceLock::new()));
         let outlets = Outlets {
             transport: Arc::clone(&transport),
             apply: apply.clone(),
