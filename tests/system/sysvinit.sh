@@ -27,13 +27,17 @@ mode /etc/etcd-manager 750 root:root; mode /etc/etcd-manager/agent.toml 644 root
 for page in 1/etcd-manager.1 1/etcd-manager-apply.1 8/etcd-node.8; do
     ls "$work/root/usr/share/man/man$page"* >/dev/null || failed "no man page $page"
 done
+for page in "$here"/../../docs/{,*/}*.md; do
+    page=${page#"$here"/../../}
+    [ -f "$work/root/usr/share/doc/etcd-manager/$page" ] || failed "the package lacks $page"
+done
 for word in $(inside etcd-manager agent --help | grep -o -e '--[a-z-]*'); do
     zcat -f "$work/root/usr/share/man/man1/etcd-manager-agent.1"* | sed 's/\\-/-/g' | grep -q -e "$word" || failed "man page lacks $word"
 done
 inside bash -c '. /usr/share/bash-completion/completions/etcd-manager && complete -p etcd-manager' >/dev/null || failed "no completion"
 inside logrotate -d /etc/logrotate.d/etcd-manager >"$work/said" 2>&1 || failed "logrotate"
 grep -q error: "$work/said" && failed "logrotate"
-echo "ok: files, modes, user, man pages, completions, logrotate"
+echo "ok: files, modes, user, man pages, manual, completions, logrotate"
 
 expect 3 status; expect 6 start
 write_spec sv
