@@ -14,7 +14,7 @@ mod deltas;
 pub(crate) mod error;
 mod inspect;
 pub(crate) mod notes;
-pub(crate) mod places;
+mod places;
 mod remote;
 mod repair;
 mod reverify;

@@ -196,6 +196,8 @@ pub(crate) struct Backups {
     pub(crate) repair_now: Notify,
     /// Why files could not be checked or refilled.
     pub(crate) repair_warnings: Mutex<Vec<String>>,
+    /// Why the key file could not be used when it was last read.
+    pub(crate) key_error: Mutex<Option<String>>,
     /// Object store settings from the agent's environment.
     pub(crate) variables: bucket::Variables,
 }

@@ -14,7 +14,6 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
-    backups::places::keyring,
     cluster::Cluster,
     group::{
         clocks::Reading,
@@ -94,8 +93,8 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
-    if let Some(wanted) = spec.backup.as_ref().filter(|_| facts.members.known().is_none()) {
-        facts.backup_key_error = keyring(cluster, wanted).await.err().map(|it| it.to_string());
+    if spec.backup.as_ref().is_some_and(|wanted| wanted.key_file.is_some()) {
+        facts.backup_key_error.clone_from(&cluster.backups.key_error.lock());
     }
     facts.comparison.clone_from(&cluster.comparison.report.lock());
     facts.trouble.extend(cluster.comparison.examination_failure.lock().clone());

@@ -184,7 +184,27 @@ fn control_entries_add_up_to_the_same_state() {
     kept.group = state.group.clone();
     (kept.begun_revision, kept.entry_version) = (state.begun_revision, state.entry_version);
     kept.earlier_specs = state.earlier_specs.clone();
-    assert_eq!(state, kept);
+    let [state, kept] = [state, kept].map(|it| without_wording(serde_json::to_value(it).unwrap()));
+    assert_eq!(added(&kept, &state, ""), BTreeSet::new());
+}
+
+/// Blanks the descriptions that a build composes for people while it applies entries.
+fn without_wording(mut state: Value) -> Value {
+    fn blank(lines: Option<&mut Value>, fields: &[&str]) {
+        for line in lines.and_then(Value::as_array_mut).into_iter().flatten() {
+            for field in fields {
+                line[field] = Value::Null;
+            }
+        }
+    }
+    blank(state.get_mut("events"), &["what", "why", "result"]);
+    blank(state.get_mut("journal"), &["text"]);
+    blank(state.pointer_mut("/recovery/timeline"), &["text"]);
+    for recovery in state.get_mut("recoveries").and_then(Value::as_array_mut).into_iter().flatten()
+    {
+        blank(recovery.get_mut("timeline"), &["text"]);
+    }
+    state
 }
 
 /// Sends nothing to the other agents.

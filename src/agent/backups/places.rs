@@ -207,16 +207,18 @@ pub(super) async fn is_usable(
 }
 
 /// Loads the key file. The keyring is empty if backups are not encrypted.
-pub(crate) async fn keyring(
+pub(super) async fn keyring(
     cluster: &Cluster,
     wanted: &BackupSpec,
 ) -> Result<Keyring, BackupError> {
     let Some(file) = &wanted.key_file else { return Ok(Keyring::default()) };
     let recipients = wanted.recipients.clone();
-    read_secret(cluster, file, move |disk, file| {
+    let keyring = read_secret(cluster, file, move |disk, file| {
         Ok(Keyring::load(disk, file, &recipients).map_err(Refusal::KeyFile)?)
     })
-    .await
+    .await;
+    *cluster.backups.key_error.lock() = keyring.as_ref().err().map(ToString::to_string);
+    keyring
 }
 
 /// Reads a file that the spec names, if this host allows it.

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use wire::raftpb;
 
-use super::{added, read_control, round_trip};
+use super::{added, read_control, round_trip, without_wording};
 
 const LOGS: [&str; 5] = ["adopted", "restored", "split-earlier", "split-later", "three-hosts"];
 
@@ -140,9 +140,9 @@ fn replaying_the_log_gives_the_state_in_the_snapshot() {
     // The voters come from configuration changes, which are not replayed here.
     replayed.group.voters.clone_from(&stored.group.voters);
     // `added` fails if a stored field is missing or differs; new fields are allowed.
-    for state in [stored, replayed] {
-        added(&serde_json::from_slice(&json).unwrap(), &serde_json::to_value(state).unwrap(), "");
-    }
+    let old: Value = serde_json::from_slice(&json).unwrap();
+    added(&old, &serde_json::to_value(stored).unwrap(), "");
+    added(&without_wording(old), &without_wording(serde_json::to_value(replayed).unwrap()), "");
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub struct HostFacts {
     /// Warnings about the agent's delta recorder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorder_warnings: Vec<String>,
-    /// Why the key file of `[backup]` cannot be used. Checked only while there is no quorum.
+    /// Why the key file of `[backup]` cannot be used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_key_error: Option<String>,
     /// Nodes that have lost their key space, and wait for another member's.
