@@ -1,6 +1,9 @@
 //! House rules that a machine can keep; each message says how to mend it. See docs/testing.md.
 #![expect(clippy::tests_outside_test_module, reason = "a test program holds nothing else")]
 
+#[path = "tidy/manual.rs"]
+mod manual;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

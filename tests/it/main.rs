@@ -39,6 +39,7 @@ mod lock;
 mod lost_store;
 mod maintenance;
 mod managed;
+mod manual;
 mod many;
 mod member;
 mod membership;

@@ -1,0 +1,127 @@
+//! Checks that the manual's links resolve, that its index reaches every page, and that the packages install it.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use super::{files, none, read, root, short};
+
+/// The lines of a page outside fenced code blocks.
+fn prose(text: &str) -> Vec<&str> {
+    let mut is_code = false;
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        if line.trim_start().starts_with("```") {
+            is_code = !is_code;
+        } else if !is_code {
+            lines.push(line);
+        }
+    }
+    lines
+}
+
+/// The targets of a page's inline links and images, except URLs.
+fn links(text: &str) -> Vec<String> {
+    let mut targets = Vec::new();
+    for line in prose(text) {
+        let without_code: String = line.split('`').step_by(2).collect();
+        for rest in without_code.split("](").skip(1) {
+            let target = rest.split([')', ' ']).next().unwrap_or_default();
+            if !target.contains(':') {
+                targets.push(target.to_owned());
+            }
+        }
+    }
+    targets
+}
+
+/// The anchors that GitHub generates for a page's headings.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for line in prose(text).into_iter().filter(|line| line.starts_with('#')) {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        let slug: String =
+            heading.chars().filter(|it| it.is_alphanumeric() || matches!(it, '-' | '_')).collect();
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
+        while found.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
+        }
+        found.insert(anchor);
+    }
+    found
+}
+
+/// The canonical path that a link on `page` points to, if it exists.
+fn resolve(page: &Path, link: &str) -> Option<PathBuf> {
+    let file = link.split('#').next().unwrap_or_default();
+    let path = if file.is_empty() { page.to_owned() } else { page.parent()?.join(file) };
+    path.canonicalize().ok()
+}
+
+#[test]
+fn links_and_anchors_are_parsed_as_on_github() {
+    let page = "# 1. The `[a-b]` key\n[x](a.md#b) `[y](no.md)` [`z`](#c) [u](https://example.com)\n\
+                ```sh\n# no\n[v](no.md)\n```\n## Again\n## Again\n";
+    assert_eq!(links(page), ["a.md#b", "#c"]);
+    assert_eq!(Vec::from_iter(anchors(page)), ["1-the-a-b-key", "again", "again-1"]);
+}
+
+#[test]
+fn every_link_in_the_manual_resolves() {
+    let mut pages = files("docs", ".md");
+    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    let mut faults = Vec::new();
+    for page in &pages {
+        for link in links(&read(page)) {
+            let Some(target) = resolve(page, &link) else {
+                faults.push(format!("{}: {link}: no such file", short(page)));
+                continue;
+            };
+            if let Some((_, anchor)) = link.split_once('#')
+                && !(target.is_file() && anchors(&read(&target)).contains(anchor))
+            {
+                faults.push(format!("{}: {link}: no such heading", short(page)));
+            }
+        }
+    }
+    none(&faults);
+}
+
+#[test]
+fn every_page_is_reachable_from_the_index() {
+    let canonical = |path: &Path| path.canonicalize().expect("the page exists");
+    let mut unreached: BTreeSet<PathBuf> =
+        files("docs", ".md").iter().map(|page| canonical(page)).collect();
+    let mut open = vec![canonical(&root().join("docs/README.md"))];
+    while let Some(page) = open.pop() {
+        if unreached.remove(&page) {
+            open.extend(links(&read(&page)).iter().filter_map(|link| resolve(&page, link)));
+        }
+    }
+    let faults: Vec<String> = unreached
+        .iter()
+        .map(|page| format!("{}: link to it from docs/README.md", short(page)))
+        .collect();
+    none(&faults);
+}
+
+#[test]
+fn the_packages_install_every_page() {
+    let manifest = read(&root().join("Cargo.toml"));
+    let mut faults = BTreeSet::new();
+    for file in files("docs", "") {
+        let directory = short(file.parent().expect("a file has a directory"));
+        let ending = file.extension().unwrap_or_default().to_string_lossy();
+        let source = format!("\"{directory}/*.{ending}\"");
+        let destination = format!("usr/share/doc/etcd-manager/{directory}/\"");
+        let assets =
+            manifest.lines().filter(|line| line.contains(&source) && line.contains(&destination));
+        if assets.count() != 2 {
+            faults.insert(format!("Cargo.toml: add {source} to the assets of the .deb and .rpm"));
+        }
+    }
+    none(&Vec::from_iter(faults));
+}
