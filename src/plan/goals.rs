@@ -357,7 +357,12 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
         (Some(NodeDecision::Replace), _) => BlockReason::LostDisk,
         _ => BlockReason::NotAMember,
     };
-    let remedy = "run `etcd-manager apply` to add it as a new member".to_owned();
+    let mount = if obstacle == BlockReason::LostDisk {
+        "mount its disk if it is unmounted; otherwise "
+    } else {
+        ""
+    };
+    let remedy = format!("{mount}run `etcd-manager apply` to add it as a new member");
     Note {
         remedy,
         ..assessment::block_note(obstacle, node, assessment.seen(&node.name), assessment.history)

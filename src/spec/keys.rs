@@ -238,7 +238,7 @@ pub(crate) const KEYS: &[Key] = &[
         "Client port. Cannot be combined with `listen-client-urls`."),
     key(Table::Node, "peer-port", Kind::Port, "`[defaults] peer-port`",
         "Peer port. Cannot be combined with `listen-peer-urls`."),
-    key(Table::Node, "listen-client-urls", Kind::Urls, "`http://HOST:CLIENT-PORT` (https with `[tls]`), and the same port on 127.0.0.1",
+    key(Table::Node, "listen-client-urls", Kind::Urls, "`http://HOST:CLIENT-PORT` (https with `[tls]`), and the same port on 127.0.0.1 unless `host` is a loopback address",
         "URLs to listen on for clients, with IP addresses or `localhost`. If `host` is a name, the default is all addresses (0.0.0.0)."),
     key(Table::Node, "advertise-client-urls", Kind::Urls, "`http://HOST:CLIENT-PORT`",
         "URLs to advertise to clients."),

@@ -222,10 +222,10 @@ fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
     let port = managed.ports[0].1.number();
     let line = format!("listen-peer-urls = [\"http://192.0.2.9:{port}\"]");
     let bad = good.replace(&format!("peer-port = {port}"), &line);
-    let remedy = format!("write `listen-peer-urls = [\"http://0.0.0.0:{port}\"]`");
+    let remedy = format!("`listen-peer-urls = [\"http://0.0.0.0:{port}\"]`");
     std::fs::write(managed.spec(), &bad)?;
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains("has 192.0.2.9") && said.contains(&remedy), "{said}");
+    ensure!(said.contains("192.0.2.9 is not an address") && said.contains(&remedy), "{said}");
     std::fs::write(managed.spec(), &good)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pid = managed.status()?["members"][0]["pid"].clone();

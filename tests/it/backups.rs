@@ -300,7 +300,7 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     ensure!(managed.ended(&["backup", "list"], 0)?.contains("DAMAGED: "));
     OpenOptions::new().write(true).open(packed(&copies[0]))?.set_len(100)?;
     let shown = managed.ended(&["backup", "list"], 0)?;
-    ensure!(shown.contains("DAMAGED: 100 of its"), "{shown}");
+    ensure!(shown.contains("DAMAGED: its snapshot file has 100 bytes"), "{shown}");
     Ok(())
 }
 

@@ -60,8 +60,8 @@ async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refus
         }
         node.stop()?;
         let (dir, file) = (node.data_dir(), node.root().join("image.db"));
-        flip::value(&flip::store(Kind::Ours, &dir))?;
         let last = &inspect(&dir)?["last"];
+        flip::value(&flip::store(Kind::Ours, &dir))?;
         let made = image(&dir, &format!("{}/{}", last["term"], last["index"]), &file)?;
         if has_complete_log {
             ensure!(made.code == 0, "{made:?}");

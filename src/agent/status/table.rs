@@ -57,7 +57,9 @@ fn cluster_lines(report: &StatusReport) -> String {
     for member in report.members.iter().filter(|member| member.health != "healthy") {
         let reason = member.reason.as_deref().unwrap_or("reason unknown");
         line(format!("\n{}: {reason}", member.name));
-        if let Some(end) = &member.last_exit {
+        // A requested stop explains nothing about a process that runs again.
+        let explains = |end: &&host::LastExit| member.pid.is_none() || end.cause != "stopped";
+        if let Some(end) = member.last_exit.as_ref().filter(explains) {
             line(format!("  last exit: {} ({})", end.text, end.remedy));
         }
     }

@@ -168,7 +168,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
         ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
     }
     let place = report["built"]["n15"]["installed"].as_str().unwrap_or_default();
-    let backup = place.rsplit(": ").next().unwrap_or_default();
+    let backup = place.rsplit(" is in ").next().unwrap_or_default();
     let revision = backed_up(std::path::Path::new(backup)).with_context(|| report.to_string())?;
     ensure!(revision >= before, "a backup of all that was there: {revision} of {before}");
     let after = put(hosts, 16, 100..101)?;
@@ -312,7 +312,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
         ensure!(said.out.contains("a quorum is impossible without the hosts of n17"), "{said:?}");
         ensure!(said.out.contains("cannot confirm that 10.0.34.17 is powered off"), "{said:?}");
-        ensure!(said.out.contains("it said: no switch"), "{said:?}");
+        ensure!(said.out.contains("output: no switch"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&["report", "--agent", &agent(15)])?;
@@ -391,7 +391,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
         ensure!(said.code == 6 && said.err.contains("waits for 10.0.34.17"), "{said:?}");
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.out.contains("n17 does not answer"), "{said:?}");
+    ensure!(said.out.contains("n17 is unreachable"), "{said:?}");
     assert_eq!(read(&hosts, 16)?.0.len(), 60, "with two members");
     hosts.start_agent(17)?;
     let status = wait::until_blocking(SOON * 2, "the third has come back", || {
