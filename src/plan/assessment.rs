@@ -120,7 +120,7 @@ impl<'a> Assessment<'a> {
     pub(crate) fn start_reason(&self, node: &NodeSpec) -> String {
         let ended = ended(self.seen(&node.name));
         if self.is_newly_adopted(node) {
-            return "the cluster is being adopted; the running process is kept and supervised"
+            return "the cluster is being adopted; a running process is kept and supervised"
                 .to_owned();
         }
         match self.decision(&node.name) {
@@ -337,7 +337,7 @@ pub(crate) fn block_note(
         BlockReason::LostDisk => (
             Some(17),
             lost_disk(node, history),
-            "mount its disk or restore its data; otherwise start the other nodes, and `apply` replaces the member. If most members have lost their data, run `etcd-manager recover`".to_owned(),
+            "mount its disk or restore its data; otherwise start the other nodes, and `apply` replaces the member. If most members have lost their data, `etcd-manager status` shows how to recover".to_owned(),
         ),
         BlockReason::CrashLoop => (
             None,

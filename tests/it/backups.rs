@@ -96,7 +96,7 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
     })?;
     if kind != Kind::Ours {
         let said = managed.ended(&["restore", "--dry-run"], 5)?;
-        ensure!(said.contains("runs stock etcd"), "{said}");
+        ensure!(said.contains("not stock etcd"), "{said}");
     }
     let status = managed.status()?;
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);

@@ -106,7 +106,7 @@ fn trial_line(trial: &TrialReport) -> String {
 }
 
 /// The certificate warnings, each with its owner, followed by all other warnings.
-fn all_warnings(report: &StatusReport) -> Vec<String> {
+pub(crate) fn all_warnings(report: &StatusReport) -> Vec<String> {
     let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
     let agents = report.hosts.iter();
     let agents = agents.map(|it| (format!("agent on {}", it.host), &it.certificate));

@@ -135,7 +135,7 @@ pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
         return Ok(());
     };
     let text = format!(
-        "nothing was changed: `restore` requires `etcd-node`, but {} uses a different binary. See docs/backups.md for the manual procedure",
+        "nothing was changed: `restore` requires `etcd-node`, but {} uses a different binary. See docs/operations/stock-etcd.md for the manual procedure",
         node.name
     );
     Err(Failure::new(REFUSED, text))

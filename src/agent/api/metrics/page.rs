@@ -124,7 +124,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
     page.gauge(
         "warnings",
         "Number of warnings shown by `etcd-manager status`.",
-        report.warnings.len(),
+        crate::status::table::all_warnings(report).len(),
     );
 }
 
