@@ -1,4 +1,4 @@
-//! House rules that a machine can keep; each message says how to mend it. See docs/testing.md.
+//! Checks the repository conventions. Each failure message states the fix. See docs/testing.md.
 #![expect(clippy::tests_outside_test_module, reason = "a test program holds nothing else")]
 
 #[path = "tidy/manual.rs"]
@@ -108,7 +108,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Folders whose code decides and must not touch the world, and what must not appear there.
+/// Directories of deterministic decision logic, each with the names that it must not use.
 const PURE: &[(&str, &[&str])] = &[
     ("src/state", &["tokio::", "std::net", "SystemTime", "Instant", "rand::", "std::fs"]),
     (
@@ -122,7 +122,7 @@ const PURE: &[(&str, &[&str])] = &[
     ("src/spec", &["tokio", "Instant", "rand::", "HashMap"]),
 ];
 
-/// Words that meant something here alone, and the field's own. What is stored or sent keeps them: `serde(rename)`.
+/// Banned project jargon and its standard replacement. Serialized names keep it via `serde(rename)`.
 const PRIVATE_WORDS: &[(&str, &str)] = &[
     ("reign", "leader term"),
     ("decree", "commit as leader"),
@@ -132,7 +132,7 @@ const PRIVATE_WORDS: &[(&str, &str)] = &[
     ("keeper", "supervisor"),
 ];
 
-/// Code lines of a file, tests apart, above which it must be split.
+/// Maximum number of lines in a file, excluding its test module.
 const FILE_LINES_MAX: usize = 500;
 
 const TOP_LEVEL: &[&str] = &[
@@ -206,7 +206,7 @@ fn code(text: &str) -> &str {
 }
 
 #[test]
-fn every_file_says_what_it_does_in_its_first_line() {
+fn every_file_starts_with_a_module_comment() {
     let faults: Vec<String> = rust_files()
         .iter()
         .filter(|path| !read(path).starts_with("//! "))
@@ -236,7 +236,7 @@ fn no_crate_imports_upwards() {
     none(&faults);
 }
 
-/// Crates in which no two files import each other, but for a module and its children.
+/// Crates that must have no import cycles, except between a module and its descendants.
 const WITHOUT_CIRCLES: &[&str] = &[
     "port",
     "peer",
@@ -251,7 +251,7 @@ const WITHOUT_CIRCLES: &[&str] = &[
     "cli",
 ];
 
-/// What a text names behind `crate::` or `super::`, to the end of each branch of a `use` tree.
+/// The paths that follow `word` (`crate::` or `super::`) in `text`, with `use` trees expanded.
 fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for (at, _) in text.match_indices(word) {
@@ -286,7 +286,7 @@ fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// The files of a crate by their module paths, each with those that it imports, its own parent and children apart.
+/// Maps each module of a crate to the modules that it imports, excluding ancestors and descendants.
 fn imports_of(name: &str) -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
     let root = root().join("src").join(name);
     let module = |path: &Path| -> Vec<String> {
@@ -322,12 +322,12 @@ fn imports_of(name: &str) -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
 }
 
 #[test]
-fn no_files_import_each_other_in_a_circle() {
+fn files_have_no_import_cycles() {
     let mut faults = Vec::new();
     for name in WITHOUT_CIRCLES {
         let mut imports = imports_of(name);
         assert!(imports.values().any(|imported| !imported.is_empty()), "{name}: nothing was read");
-        // Whoever imports nobody that is left is in no circle.
+        // A module that imports no remaining module is not part of a cycle.
         while let Some(free) = imports.iter().find(|(_, others)| others.is_empty()) {
             let free = free.0.clone();
             imports.remove(&free);
@@ -347,7 +347,7 @@ fn no_files_import_each_other_in_a_circle() {
 }
 
 #[test]
-fn deciding_code_does_not_touch_the_world() {
+fn decision_logic_uses_no_io_clock_or_randomness() {
     let mut faults = Vec::new();
     for (folder, banned) in PURE {
         for path in files(folder, ".rs").into_iter().chain([root().join(format!("{folder}.rs"))]) {
@@ -367,9 +367,9 @@ fn deciding_code_does_not_touch_the_world() {
 }
 
 #[test]
-fn the_manager_speaks_the_fields_language() {
+fn banned_jargon_is_not_used() {
     let mut faults = Vec::new();
-    // What a released build stored names things as it did.
+    // Fixtures from released builds keep their original names.
     let now = |path: &PathBuf| !short(path).starts_with("src/cli/released");
     let all = WITHOUT_CIRCLES.iter().flat_map(|folder| files(&format!("src/{folder}"), ".rs"));
     for path in all.filter(now) {
@@ -424,10 +424,10 @@ fn no_unfinished_marks_and_no_mod_files() {
     none(&faults);
 }
 
-/// A watch channel is locked while `wait_for` asks its closure. One that looks elsewhere may come back to the same
-/// channel, and waits for ever if somebody wants to write in between.
+/// A watch channel is locked while `wait_for` calls its closure. A closure that reads other state
+/// may lock the same channel again, which deadlocks if a writer is waiting.
 #[test]
-fn what_waits_for_a_value_looks_at_that_value() {
+fn wait_for_closures_use_their_argument() {
     let mut faults = Vec::new();
     for path in files("src", ".rs") {
         for (line, number) in read(&path).lines().zip(1..) {
@@ -440,10 +440,10 @@ fn what_waits_for_a_value_looks_at_that_value() {
     none(&faults);
 }
 
-/// `head` and `grep -q` end before they have read all. Then who writes to them fails by SIGPIPE, now and then, and with
-/// `pipefail` so does the whole line.
+/// `head` and `grep -q` exit before reading all input. The writer then sometimes gets SIGPIPE,
+/// which fails the pipeline under `pipefail`.
 #[test]
-fn no_script_with_pipefail_pipes_into_what_ends_early() {
+fn no_script_with_pipefail_pipes_into_head_or_grep_q() {
     let scripts = ["scripts", "tests", ".ci"].iter().flat_map(|folder| files(folder, ""));
     let scripts = scripts.chain(["fuzz/run", "fuzz/rustc"].map(|script| root().join(script)));
     let mut faults = Vec::new();
@@ -465,7 +465,7 @@ fn no_script_with_pipefail_pipes_into_what_ends_early() {
     none(&faults);
 }
 
-/// `R4` and the like, where they stand as words in comments or test names.
+/// The numbers of the safety rules, such as `R4`, that the comments in `text` cite.
 fn rules_in(text: &str) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     for line in text.lines() {
@@ -479,7 +479,7 @@ fn rules_in(text: &str) -> BTreeSet<u32> {
 }
 
 #[test]
-fn rules_named_in_the_code_stand_in_the_invariants_with_code_and_test() {
+fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
     let invariants = read(&root().join("docs/invariants.md"));
     let mut faults = Vec::new();
     for path in files("src", ".rs") {
@@ -529,7 +529,7 @@ fn paths_in_the_documents_exist() {
 }
 
 #[test]
-fn every_error_code_has_a_page_and_back() {
+fn error_codes_and_pages_match() {
     let mut codes: BTreeMap<String, String> = BTreeMap::new();
     for path in files("src", ".rs") {
         let text = read(&path);

@@ -187,8 +187,8 @@ pub(crate) fn merge_answers(
     Observation { agent, manager: manager.to_owned(), nodes, members, missing_rights }
 }
 
-/// The etcd permissions that the leader agent lacks. It is judged by the healthy voters on its own
-/// host, or by all healthy voters if it has none.
+/// The etcd permissions that the leader agent lacks. The result comes from the healthy voters on its own
+/// host, or from all healthy voters if it has none.
 fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
     let votes = |node: &NodeObservation| {
         node.is_healthy() && node.status.known().is_none_or(|it| it.role != Role::Learner)
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_in_tree_node_beside_another_hosts_manager_is_no_change() {
+    fn in_tree_binary_at_another_path_on_another_host_is_not_a_change() {
         let scene = Scene::healthy(1);
         let mut there = facts(&scene);
         there.manager = "/elsewhere/etcd-manager".into();

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pid_file_tells_its_process_from_a_later_one() {
+    fn a_pid_file_distinguishes_its_process_from_a_later_one() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.pid");
         write_pid_file(&disk::RealDisk, &path).unwrap();

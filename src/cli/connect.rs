@@ -451,7 +451,7 @@ pub(crate) async fn status(agent: &mut AgentClient<Channel>) -> Result<StatusRep
         .map_err(|error| Failure::failed(format!("cannot parse the agent's status: {error}")))
 }
 
-/// Fetches the lineage record. Returns `None` before the first bootstrap.
+/// Fetches the generation record. Returns `None` before the first bootstrap.
 pub(crate) async fn lineage(agent: &mut AgentClient<Channel>) -> Result<Option<Lineage>, Failure> {
     let json = agent.status(StatusRequest {}).await?.into_inner().lineage_json;
     if json.is_empty() {

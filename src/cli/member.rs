@@ -232,7 +232,7 @@ async fn after_failure(
     }
 }
 
-/// The past participle of a node's membership change, if the lineage record shows it complete.
+/// The past participle of a node's membership change, if the generation record shows it complete.
 fn completed(
     node: &str,
     before: &ClusterSpec,

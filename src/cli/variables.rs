@@ -1,4 +1,4 @@
-//! `env` and `flags` print a node's settings, using the lineage record if there is one. `endpoints`
+//! `env` and `flags` print a node's settings, using the generation record if there is one. `endpoints`
 //! prints the variables that etcdctl needs.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
@@ -103,7 +103,7 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
     })
 }
 
-/// The lineage record, or the one that a first apply would create.
+/// The generation record, or the one that a first apply would create.
 async fn lineage(
     spec: &ClusterSpec,
     agent: Option<AgentClient<Channel>>,
@@ -118,7 +118,7 @@ async fn lineage(
     Ok(recorded.unwrap_or_else(|| Lineage::first(spec, Uuid::nil())))
 }
 
-/// The lineage record from an agent, or else from this machine's state directory. `None` before the
+/// The generation record from an agent, or else from this machine's state directory. `None` before the
 /// first bootstrap.
 pub(crate) async fn lineage_on_record(
     spec: &ClusterSpec,

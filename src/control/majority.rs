@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_that_is_silent_is_taken_for_dead() {
+    fn an_unreachable_agent_is_not_assumed_dead() {
         let Verdict::Wait(missing) = judged(&[LAST, Voter::Lost, silent()]) else {
             panic!("the third may have done the same");
         };

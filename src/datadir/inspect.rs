@@ -71,7 +71,7 @@ pub fn inspect(
     match Marker::read(&**disk, data_dir) {
         Ok(marker) => report.managed = marker.map(managed),
         Err(error) => {
-            // R13
+            // An unreadable marker does not mean that the directory is unmanaged (R13).
             let text = base::ErrorChain(&error).to_string();
             report
                 .findings
@@ -182,7 +182,7 @@ fn contradictions(report: &Report) -> Vec<String> {
     let formed = !report.wal.segments.is_empty();
     let last = report.last.map_or(0, |last| last.index);
     if let Some(applied) = report.applied.filter(|applied| formed && *applied > last) {
-        // R17
+        // A log that lacks acknowledged entries counts as lost (R17).
         found.push(format!(
             "the backend has applied entry {applied} but the log ends at {last}: acknowledged entries are missing from it"
         ));

@@ -114,7 +114,7 @@ mod tests {
         (root, archive)
     }
 
-    /// R4
+    /// Covers safety rule R4 (docs/invariants.md).
     #[test]
     fn purging_does_not_follow_links() {
         let (root, archive) = archived();
@@ -126,7 +126,7 @@ mod tests {
         assert!(root.path().join("live/kept").exists());
     }
 
-    /// R4
+    /// Covers safety rule R4 (docs/invariants.md).
     #[test]
     fn links_and_other_places_are_refused() {
         let (root, archive) = archived();
@@ -146,9 +146,9 @@ mod tests {
         assert!(root.path().join("live").exists() && archive.join("n1/member").exists());
     }
 
-    /// R4
+    /// Covers safety rule R4 (docs/invariants.md).
     #[test]
-    fn what_a_process_holds_stays() {
+    fn an_archive_with_a_locked_file_is_not_purged() {
         let (_root, archive) = archived();
         let lock = RealDisk.lock(&archive.join("n1/member/wal/0.wal")).unwrap();
         assert_eq!(purge(&archive, "n1").unwrap_err().kind(), ErrorKind::WouldBlock);

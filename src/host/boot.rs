@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use self::replaced::{Before, Replaced};
 use crate::host::{Host, HostSettings};
 
-/// The marker in the data directory of a managed `etcd-node`.
+/// The marker file in the data directory of a managed `etcd-node`.
 const MANAGED: &str = "member/managed";
 
 /// Why the scripts and units that start a node at boot cannot be replaced by the agent's.

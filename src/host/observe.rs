@@ -365,7 +365,7 @@ pub fn history(state: &ControlState) -> History {
     }
 }
 
-/// Like [`history`] for any spec. Only the committed one can count as begun.
+/// Like [`history`] for any spec. Only the committed one can count as started.
 pub fn history_for(state: &ControlState, loaded: &Loaded) -> History {
     let is_wanted = state.spec.as_ref().is_some_and(|spec| spec.digest == loaded.digest);
     let history = history(state);

@@ -39,16 +39,16 @@ pub enum StartError {
 /// Why a node's member record forbids an automatic restart.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordRefusal {
-    /// R3
+    /// A replaced generation must never run again (R3).
     #[error("the data directory belongs to a cluster generation that has been replaced")]
     OldGeneration,
-    /// R3
+    /// The host has promised a later epoch (R3).
     #[error("the node is fenced by a recovery in progress")]
     Fenced,
-    /// R13
+    /// Unreadable state is treated as unknown (R13).
     #[error("the member record is unusable: {reason}")]
     Unusable { reason: String },
-    /// R17
+    /// The directory may lack entries that the member acknowledged (R17).
     #[error("the data directory is not the one that the member record belongs to")]
     OtherDataDir,
 }

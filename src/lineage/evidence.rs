@@ -54,7 +54,8 @@ pub enum VoterReport {
 #[serde(deny_unknown_fields)]
 pub struct Attestation {
     pub record: RecordState,
-    /// The durable fence. The report counts only if the fence holds this attempt's promise.
+    /// The member's stored fence. The report counts only if the member is fenced for this recovery
+    /// attempt.
     pub fence: Fence,
     /// Epoch of the data in the data directory, if there is any.
     pub dir_lineage: Option<Epoch>,

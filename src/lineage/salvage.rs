@@ -130,7 +130,7 @@ pub struct Combination {
     pub objections: Vec<Objection>,
 }
 
-/// Chooses the base that leads furthest without a gap. Committed history wins over the tail of the log.
+/// Chooses the base that reaches the highest revision without a gap. Committed history wins over the tail of the log.
 #[must_use]
 pub fn combine(seed: SeedState, recorded: &Recorded) -> Combination {
     let SeedState { committed, end } = seed;

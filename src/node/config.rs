@@ -94,7 +94,7 @@ pub struct Listen {
     pub reuse_port: bool,
 }
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Command {
     /// Run a member.

@@ -23,7 +23,7 @@ pub enum Forbidden {
         "this data directory is managed, but its member record {0} has no fence file, so the fence state is unknown; nothing was modified"
     )]
     NoFence(String),
-    /// The marker or the record is unusable, so the fence state is unknown (R13).
+    /// The marker file or the member record is unusable, so the fence state is unknown (R13).
     #[error("this data directory is managed, but its record is unusable; nothing was modified")]
     Record(#[from] RecordError),
     /// The record shows that the member had a log, but there is none (R2, R17).
@@ -78,7 +78,7 @@ pub struct Managed {
 }
 
 impl Managed {
-    /// Reads the marker and checks the fence (R3). Returns `None` for an unmanaged directory.
+    /// Reads the marker file and checks the fence (R3). Returns `None` for an unmanaged directory.
     ///
     /// # Errors
     /// See [`Forbidden`].

@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(seconds in 0_u64..250_000_000_000, nanos in 0_u32..1_000_000_000) {
+        fn timestamps_round_trip(seconds in 0_u64..250_000_000_000, nanos in 0_u32..1_000_000_000) {
             prop_assert_eq!(parse(&format(at(seconds, nanos))), Some(at(seconds, nanos)));
         }
 

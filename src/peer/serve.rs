@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_never_asks_ends_but_a_stream_may_be_silent() {
+    async fn a_connection_without_a_request_times_out_but_a_stream_may_be_idle() {
         let ends_after = async |sent: &[u8]| {
             let (io, mut peer) = tokio::io::duplex(4096);
             peer.write_all(sent).await.unwrap();

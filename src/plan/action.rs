@@ -15,8 +15,8 @@ use crate::observation::{Fact, Health, Observation};
 pub enum Action {
     /// Starts the local agent in the background.
     StartAgent,
-    /// Records a prepared lineage with exactly these nodes and a new token, and starts them all as
-    /// `new`. Any lineage that is still only prepared is abandoned first (R2).
+    /// Records a prepared generation with exactly these nodes and a new token, and starts them all as
+    /// `new`. Any generation that is still only prepared is abandoned first (R2).
     Bootstrap {
         /// All nodes of the spec.
         nodes: Vec<String>,

@@ -160,7 +160,7 @@ impl<'a> Assessment<'a> {
         table::wanted_relocation(node, self.seen(&node.name), self.history)
     }
 
-    /// The lineage record, if it exists and is readable.
+    /// The generation record, if it exists and is readable.
     pub(crate) fn lineage(&self) -> Option<&'a Lineage> {
         self.history.lineage.known().and_then(Option::as_ref)
     }

@@ -159,7 +159,7 @@ fn bootstraps<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a [String]> {
     })
 }
 
-/// For a `destroy` plan: the nodes that it archives, and whether it ends the lineage.
+/// For a `destroy` plan: the nodes that it archives, and whether it ends the cluster generation.
 fn archived_by_destroy<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
     let nodes: BTreeSet<&str> = case
         .actions()
@@ -242,7 +242,7 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
     notes
 }
 
-/// R2: ending a lineage is the last step, and follows the archiving of every node. Any remaining
+/// R2: ending a generation is the last step, and follows the archiving of every node. Any remaining
 /// data could be started alongside a new cluster.
 fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     let Some((nodes, ends)) = archived_by_destroy(case) else { return Vec::new() };
@@ -274,7 +274,7 @@ fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     notes
 }
 
-/// R3: a data directory that is damaged or belongs to another cluster, lineage or member is never
+/// R3: a data directory that is damaged or belongs to another cluster, generation or member is never
 /// started.
 fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
     let alien = |node: &&str| {

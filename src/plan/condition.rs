@@ -21,7 +21,7 @@ macro_rules! states {
 }
 
 states!(
-    /// The lineage record.
+    /// The generation record.
     LineageState {
         /// It cannot be read (R13).
         Unknown,
@@ -61,9 +61,9 @@ states!(DirState {
     Empty,
     /// Empty, but it held a member before (R17).
     Lost,
-    /// It holds this node's member of this lineage.
+    /// It holds this node's member of the current cluster generation.
     Own,
-    /// It holds a member of another cluster or lineage, or another member (R3).
+    /// It holds a member of another cluster or generation, or another member (R3).
     Other,
     /// It holds files that are not etcd's.
     Foreign,
@@ -167,7 +167,7 @@ fn run(seen: &NodeObservation, wanted: Option<&Launch>) -> ProcessState {
 }
 
 /// The member that a node's data directory must hold: the one last seen there, or else the one in
-/// the lineage record.
+/// the generation record.
 pub(crate) fn own_member(
     name: &str,
     lineage: Option<&Lineage>,

@@ -24,7 +24,7 @@ pub(crate) struct Forecast {
 }
 
 impl Forecast {
-    /// Starts from the current state. Counts voters from the member list, else the lineage record,
+    /// Starts from the current state. Counts voters from the member list, else the generation record,
     /// else the spec.
     pub(crate) fn now(
         spec: &ClusterSpec,

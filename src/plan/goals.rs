@@ -381,7 +381,7 @@ fn about(node: &str, kind: NoteKind, text: String, remedy: &str) -> Note {
     Note { kind, rule: None, node: Some(node.to_owned()), text, remedy: remedy.to_owned() }
 }
 
-/// Stops all nodes, archives their data and ends the lineage.
+/// Stops all nodes, archives their data and ends the cluster generation.
 pub(crate) fn destroy(assessment: &Assessment<'_>) -> Forecast {
     let mut forecast = assessment.forecast();
     match &assessment.history.lineage {

@@ -1,4 +1,4 @@
-//! Compares the member list with the spec and the lineage record. Provides the facts for membership
+//! Compares the member list with the spec and the generation record. Provides the facts for membership
 //! changes, and notes on drift.
 
 use base::MemberId;

@@ -291,7 +291,7 @@ fn facts(condition: NodeCondition) -> Facts {
             DirState::Own | DirState::Fenced => start::Dir::Own,
             DirState::Stale => start::Dir::Stale,
             DirState::Damaged => start::Dir::Corrupt,
-            // Without a lineage record, every member appears foreign. Treat it as a candidate for
+            // Without a generation record, every member appears foreign. Treat it as a candidate for
             // `adopt`.
             DirState::Other if condition.record == LineageState::Absent => start::Dir::Own,
             DirState::Other | DirState::Foreign => start::Dir::Foreign,
@@ -377,7 +377,7 @@ pub(crate) fn is_move_begun(node: &str, run: ProcessState, history: &History) ->
     rests && history.nodes.get(node).is_some_and(|record| record.moving.is_some())
 }
 
-/// Resumes an unfinished move, because a half-moved directory says nothing about the member. Not if
+/// Resumes an unfinished move, because a half-moved directory is no evidence about the member. Not if
 /// the state is unreadable (R13) or fenced (R3).
 pub(crate) fn decision_amid_move(
     node: &str,

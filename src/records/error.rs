@@ -41,7 +41,7 @@ pub enum RecordError {
     /// The fence forbids it: the generation has been replaced, or a recovery is in progress.
     #[error("the member record forbids it")]
     Refused(#[source] lineage::Refusal),
-    /// The charter exists but the fence does not, so this host's promises are unknown (R13).
+    /// The record's header exists but the fence does not, so this host's promises are unknown (R13).
     #[error("member record {} has no fence file, so it is unknown whether a recovery has replaced this member", path.display())]
     NoFence { path: PathBuf },
     /// The node's name is not a valid directory name.

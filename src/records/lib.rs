@@ -8,6 +8,8 @@
 //!    reservation  mark  lock                 <────────  path and by a claim
 //! ```
 //!
+//! `charter` is the record's header, and `mark` is its high-water mark.
+//!
 //! The agent creates a record with [`Record::create`] and writes its fence. The node finds it through the [`Marker`] and
 //! locks it with [`Record::hold`] while it runs. The only thread is the [`Reserver`]'s, which writes the reservation.
 //!

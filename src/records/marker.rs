@@ -19,7 +19,7 @@ const PLACE: &str = "member/managed";
 pub struct Marker {
     /// Directory of the member record.
     pub record: PathBuf,
-    /// Equals the claim in the record's charter, which ties the record to one data directory.
+    /// Equals the claim in the record's header, which ties the record to one data directory.
     pub claim: Uuid,
     /// The cluster generation of the data.
     pub identity: Identity,

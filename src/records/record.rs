@@ -159,7 +159,7 @@ impl Record {
         Ok(record)
     }
 
-    /// Returns the charter to store, or an error if the existing charter or marker conflicts with
+    /// Returns the header to store, or an error if the existing header or marker conflicts with
     /// `new`.
     fn chartered(
         &self,
@@ -221,7 +221,7 @@ impl Record {
         identity: &Identity,
     ) -> Result<Option<Fence>, RecordError> {
         match self.read::<Fence>()? {
-            // The fence is written before the charter, so it has been lost.
+            // The fence is written before the header, so it has been lost.
             None if before.is_some() => Err(RecordError::NoFence { path: self.dir.clone() }),
             None => Ok(Some(Fence::new(identity.cluster, identity.epoch))),
             Some(there) if there.lineage == identity.epoch => Ok(None),
@@ -264,7 +264,7 @@ impl Record {
         }
         disk.sync_dir(&draft).map_err(failed)?;
         let place = disk::archive(disk, &draft, &archive, label).map_err(failed)?;
-        // The charter goes last: while it exists, the other files belong to its member.
+        // The header is removed last: while it exists, the other files belong to its member.
         for name in RETIRED {
             if disk.exists(&dir.join(name)).map_err(failed)? {
                 disk.remove_file(&dir.join(name)).map_err(failed)?;
@@ -322,7 +322,7 @@ impl Record {
     }
 
     /// Replaces one file durably. Each has a single writer: the node writes the configurations, the
-    /// reservation, the high-water mark and the charter's phase; the agent writes the fence.
+    /// reservation, the high-water mark and the header's phase; the agent writes the fence.
     ///
     /// # Errors
     /// `Write`.

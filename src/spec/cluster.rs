@@ -18,7 +18,7 @@ use crate::{backup::BackupSpec, window::Window};
 pub struct ClusterSpec {
     /// Used in messages and in the control group's records.
     pub name: String,
-    /// The token of the first lineage. Each later lineage has its own (R9).
+    /// The token of the first cluster generation. Each later generation has its own (R9).
     pub token: String,
     /// The root of all files on disk. Absolute if the spec's path is.
     pub dir: PathBuf,

@@ -16,7 +16,7 @@ pub enum Goal {
     Start {
         nodes: BTreeSet<String>,
     },
-    /// Stops all nodes, archives their data and ends the lineage.
+    /// Stops all nodes, archives their data and ends the cluster generation.
     Destroy {
         /// The cluster name that the operator confirmed.
         cluster: String,

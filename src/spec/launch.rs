@@ -169,7 +169,7 @@ fn spelled(variable: &str) -> String {
 }
 
 /// A node's `ETCD_*` variables and the spec's additional ones. The token, initial members and
-/// initial state come from the lineage record, never from the spec (R2, R9).
+/// initial state come from the generation record, never from the spec (R2, R9).
 #[must_use]
 pub fn environment(
     spec: &ClusterSpec,

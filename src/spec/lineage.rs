@@ -1,4 +1,4 @@
-//! The lineage record, which identifies one generation of a cluster. The control group writes it
+//! The generation record, [`Lineage`], identifies a cluster generation. The control group writes it
 //! before the bootstrap. It is the only source of the token and the initial cluster state (R2).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +37,7 @@ impl InitialState {
 pub struct Lineage {
     /// Identifies the cluster across all its generations.
     pub uuid: Uuid,
-    /// The lineage's token (R9).
+    /// The generation's token (R9).
     pub token: String,
     /// The generation number. Each recovery raises it.
     #[serde(with = "epoch_number")]
@@ -76,7 +76,7 @@ pub struct Joined {
 }
 
 impl Lineage {
-    /// The record that prepares a cluster's first lineage.
+    /// The record that prepares a cluster's first generation.
     #[must_use]
     pub fn first(spec: &ClusterSpec, uuid: Uuid) -> Self {
         Self {
@@ -204,7 +204,7 @@ impl Lineage {
     }
 
     /// The cluster and member IDs that etcd derives for an initial member from its peer URLs and
-    /// the token. They show whether a data directory belongs to this lineage.
+    /// the token. They show whether a data directory belongs to this generation.
     #[must_use]
     pub fn bootstrap_member(&self, node: &str) -> Option<(ClusterId, MemberId)> {
         let (_, urls) = self.initial_cluster.iter().find(|(name, _)| name == node)?;

@@ -403,9 +403,9 @@ fn record(spec: &ClusterSpec) -> Lineage {
     Lineage::first(spec, uuid::Uuid::nil())
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
-fn token_members_and_state_come_from_the_record_whatever_the_spec_says() {
+fn token_members_and_state_come_from_the_record_not_the_spec() {
     let mut spec = three_hosts();
     let lineage = record(&spec).after_abort(&spec).sealed();
     spec.token = "edited".to_owned();
@@ -417,7 +417,7 @@ fn token_members_and_state_come_from_the_record_whatever_the_spec_says() {
     assert!(all["ETCD_INITIAL_CLUSTER"].starts_with("etcd_conf1=http://10.0.34.15:2380,"));
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn a_sealed_record_stays_sealed() {
     let spec = three_hosts();

@@ -32,7 +32,7 @@ use crate::{
 
 /// The meta row that holds the index of the last entry applied to the backend.
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// Meta row: that entry's term.
+/// The meta row that holds the term of the last entry applied to the backend.
 const TERM: &[u8] = b"term";
 
 /// The state machine's settings.

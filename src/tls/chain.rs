@@ -22,7 +22,7 @@ pub(crate) struct Chain<'a> {
 /// Which kinds of leaf are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaves {
-    /// Like Go, also accept leaves of version 1 or with `CA:TRUE`.
+    /// Like Go, also accept X.509 v1 and `CA:TRUE` leaf certificates.
     AsGo,
     /// Accept only leaves that webpki accepts. Agents use this, because they need no compatibility
     /// with Go.

@@ -48,7 +48,7 @@ struct UnsupportedChain;
 struct UnsupportedAlgorithm;
 
 impl<'a> Leaf<'a> {
-    /// Parses a leaf of version 1 or with `CA:TRUE`. Returns `None` if it has a role, so that
+    /// Parses an X.509 v1 or `CA:TRUE` leaf. Returns `None` if it has a role, so that
     /// agents never accept such a leaf.
     pub(crate) fn parse(der: &'a CertificateDer<'a>) -> Option<Self> {
         let parsed = version_1(der).or_else(|| version_3(der).filter(|one| one.is_ca()))?;
@@ -135,7 +135,7 @@ impl Validity {
     }
 }
 
-/// Parses a well-formed certificate of version 1. It has no extensions, so no host names and no role.
+/// Parses a well-formed X.509 v1 certificate. It has no extensions, so no host names and no role.
 pub(crate) fn version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
     let (rest, parsed) = X509Certificate::from_der(der).ok()?;
     let well_formed = rest.is_empty()
@@ -150,7 +150,7 @@ fn version_3<'a>(der: &'a CertificateDer<'a>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
 }
 
-/// rustls's check that the other end has its certificate's key in TLS 1.2, extended to version 1.
+/// Verifies a TLS 1.2 handshake signature as rustls does, but also accepts X.509 v1 certificates.
 pub(crate) fn verify_tls12_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -171,7 +171,7 @@ pub(crate) fn verify_tls12_signature(
     Ok(HandshakeSignatureValid::assertion())
 }
 
-/// rustls's check that the other end has its certificate's key in TLS 1.3, extended to version 1.
+/// Verifies a TLS 1.3 handshake signature as rustls does, but also accepts X.509 v1 certificates.
 pub(crate) fn verify_tls13_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,

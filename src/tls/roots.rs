@@ -114,7 +114,7 @@ impl Trusted {
     }
 }
 
-/// Whether the certificate's extensions allow it to sign others. Version 1 has no extensions and
+/// Whether the certificate's extensions allow it to sign others. X.509 v1 has no extensions and
 /// may always sign.
 fn may_sign(certificate: &X509Certificate<'_>) -> bool {
     let is_authority = certificate.version() == X509Version::V1 || certificate.is_ca();

@@ -66,7 +66,7 @@ pub(crate) fn written_later(frames: &mut Frames, offset: u64) -> io::Result<Opti
             continue;
         };
         let chained = last.as_ref().is_some_and(|before| follows(&record, before));
-        // A payload may look like a record by itself, so require two records with a chained CRC.
+        // A payload may resemble a single record, so require two records with a chained CRC.
         if chained {
             let before = last.as_ref().map_or(record.kind, |before| before.kind);
             if order.contradicted_by(before) || order.contradicted_by(record.kind) {

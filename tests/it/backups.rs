@@ -330,7 +330,7 @@ fn prune_works_without_an_agent() -> Result<()> {
 }
 
 #[test]
-fn a_folder_without_room_or_rights_is_told_and_the_others_have_the_backup() -> Result<()> {
+fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "[backup]\nto = [\"backups\", \"small\"]\n")?;
     let small = SmallDisk::mount(&managed.root().join("small"), "64m")?;

@@ -47,7 +47,7 @@ fn ours_image(arguments: &[String]) -> Result<ctl::Said> {
     run(oracle::server(Kind::Ours)?, &[&["image".to_owned()], arguments].concat())
 }
 
-/// R7
+/// Covers safety rule R7 (docs/invariants.md).
 #[tokio::test]
 async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refused() -> Result<()> {
     for (flags, has_complete_log) in [(&[][..], true), (&["--snapshot-count=5"][..], false)] {
@@ -78,7 +78,7 @@ async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refus
 }
 
 #[tokio::test]
-async fn what_only_the_last_leader_has_comes_back_with_members_made_of_its_image() -> Result<()> {
+async fn entries_only_on_the_last_leader_survive_a_restore_from_its_image() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("image.db");
     let mut old = Cluster::start(Kind::Ours, 3, &[]).await?;

@@ -112,7 +112,7 @@ fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
     Ok(())
 }
 
-/// R4
+/// Covers safety rule R4 (docs/invariants.md).
 fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<()> {
     let list = || -> Result<Vec<Value>> {
         let said = done(managed, &["archives", "list", "--output", "json"])?;

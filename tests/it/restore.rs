@@ -235,7 +235,7 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
 }
 
 #[test]
-fn what_is_there_and_what_is_damaged_is_refused_and_nothing_is_left() -> Result<()> {
+fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let at = |name: &str| folder.path().join(name);
     let file = Path::new("src/bolt/testdata/etcd-3.5.1.snapshot");

@@ -286,7 +286,7 @@ fn lost_directory_loses_its_contents() {
 }
 
 #[test]
-fn no_change_of_a_name_stays_without_the_earlier_ones() {
+fn a_rename_survives_only_with_all_earlier_renames() {
     let (seen, _) = outcomes(
         |world| {
             world.durable("a", b"1");

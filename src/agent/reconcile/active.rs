@@ -28,7 +28,7 @@ pub(crate) struct Active {
     pub(crate) progress: ProgressSender,
     pub(crate) deadline: Instant,
     begun: Instant,
-    /// Whether the client has been told that the request is waiting.
+    /// Whether the client has been notified that the request is waiting.
     pub(crate) has_told: bool,
     /// Whether the client has been warned about clock skew.
     has_told_of_clocks: bool,

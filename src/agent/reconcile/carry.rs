@@ -85,7 +85,7 @@ pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
 /// Ignores all errors except those that make the agent exit.
 pub(crate) fn only_fatal(error: ControlError) -> Result<(), ControlError> {
     match error {
-        // The client has been told, and the next round checks who leads.
+        // The client has received the error, and the next round checks leadership again.
         error if !error.is_fatal() => Ok(()),
         fatal => Err(fatal),
     }

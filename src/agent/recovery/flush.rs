@@ -21,7 +21,7 @@ fn records_deltas(cluster: &Cluster) -> bool {
     spec.is_some_and(|spec| spec.backup.as_ref().is_some_and(|backup| backup.deltas.is_some()))
 }
 
-/// Reports to a recovery under way that this host's recorder has stopped. The recorder calls it before it resets its state.
+/// Reports to a running recovery that this host's recorder has stopped. The recorder calls it before it resets its state.
 pub(crate) async fn report(cluster: &Cluster) {
     let state = cluster.control.state();
     let host = cluster.host.name().unwrap_or_default().to_owned();

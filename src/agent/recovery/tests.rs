@@ -166,7 +166,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
 
 const HOUR: u64 = 3_600_000;
 
-/// R16
+/// Covers safety rule R16 (docs/invariants.md).
 #[test]
 fn automatic_recovery_obeys_the_mode_and_the_rate_limits() {
     let auto = spec(RecoveryMode::Auto);
@@ -295,7 +295,7 @@ fn the_report_of_a_restore_names_the_revision_and_not_the_temporary_file() {
 }
 
 #[test]
-fn the_plan_says_which_recorded_revisions_would_be_lost() {
+fn the_plan_reports_which_recorded_revisions_would_be_lost() {
     let remarks = |revision| {
         let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
         let outlook = Outlook { sources, expected_revision: Some(revision), ..Outlook::default() };

@@ -27,7 +27,7 @@ impl<H: Host> Owner<H> {
         self.host.apply(Apply::Snapshot(snapshot));
     }
 
-    /// Writes the marker of a durable local snapshot, after the commit index that makes it valid.
+    /// Writes the WAL marker of a durable local snapshot, after the commit index that makes it valid.
     pub(super) fn mark_saved(&mut self, mark: &walpb::Snapshot) -> Step {
         self.settle()?;
         if mark.index > self.raw.raft.raft_log.committed {

@@ -210,7 +210,7 @@ impl Cluster {
         panic!("seed {}: never came: {what}", self.seed);
     }
 
-    /// The member that leads in the highest term.
+    /// The leader with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let leaders =
             self.members.values().filter(|member| member.role() == Some(StateRole::Leader));

@@ -84,7 +84,7 @@ fn a_follower_passes_a_transfer_on() {
 }
 
 #[test]
-fn a_transfer_to_a_dead_member_ends_by_itself() {
+fn a_transfer_to_a_dead_member_times_out() {
     let mut cluster = Cluster::led(3, 7);
     cluster.crash(3, 0);
     cluster.propose(1);
@@ -101,7 +101,7 @@ fn a_transfer_to_a_dead_member_ends_by_itself() {
     assert!(cluster.members[&2].machine().values.contains(&value));
 }
 
-// R17
+// Covers safety rule R17 (docs/invariants.md).
 #[test]
 fn stale_disk_never_votes() {
     let mut cluster = Cluster::led(3, 8);

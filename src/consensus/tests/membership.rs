@@ -208,7 +208,7 @@ fn one_of_two_voters_can_be_removed() {
 }
 
 #[test]
-fn a_removed_member_that_does_not_know_disturbs_nobody() {
+fn a_member_unaware_of_its_removal_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::led(3, 47);
     cluster.isolate(3);
     cluster.propose_change(1, Remove, 3);

@@ -105,7 +105,7 @@ fn a_learner_catches_up_through_a_snapshot_and_is_in_its_configuration() {
     cluster.heal_and_agree();
 }
 
-/// A marker above the last commit index in the log would be ignored at the next start.
+/// A WAL snapshot marker above the last commit index in the log would be ignored at the next start.
 #[test]
 fn a_snapshot_at_a_commit_index_that_was_never_written_is_used_after_a_crash() {
     let mut cluster = Cluster::led(1, 55);

@@ -323,9 +323,9 @@ mod tests {
         Entry::Spec { base, text, digest, source, needs: 1 }
     }
 
-    /// R2
+    /// Covers safety rule R2 (docs/invariants.md).
     #[test]
-    fn a_lineage_ends_by_a_destroy_only_and_when_all_of_it_is_put_away() {
+    fn only_destroy_ends_a_generation_and_only_after_all_nodes_are_archived() {
         let mut state = ControlState::default();
         let task = Task::Start { data_dir: "/d/n1".into(), wal_dir: None, epoch: 1, launch: None };
         let started = Entry::Order { node: "n1".into(), host: String::new(), task };

@@ -52,9 +52,9 @@ fn an_edit_of_an_old_spec_is_rejected() {
     assert_eq!(state.spec.unwrap().text, "two");
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
-fn a_formed_lineage_is_existing_for_ever() {
+fn a_formed_generation_is_permanently_in_state_existing() {
     let prepared = Entry::LineagePrepared { lineage: lineage() };
     let mut state = fold(&[prepared.clone(), Entry::LineageStarted, Entry::LineageFormed]);
     assert_eq!(state.lineage().unwrap().initial_state, InitialState::Existing);
@@ -65,7 +65,7 @@ fn a_formed_lineage_is_existing_for_ever() {
     assert_eq!(state.lineage().unwrap().initial_state, InitialState::Existing);
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn an_aborted_bootstrap_is_replaced_by_a_higher_epoch_only() {
     let mut state = fold(&[Entry::LineagePrepared { lineage: lineage() }, Entry::LineageStarted]);
@@ -76,9 +76,9 @@ fn an_aborted_bootstrap_is_replaced_by_a_higher_epoch_only() {
     assert_eq!(state.lineage.unwrap().phase, BootstrapPhase::Prepared);
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
-fn a_bootstrap_does_not_advance_without_a_prepared_lineage() {
+fn a_bootstrap_does_not_advance_without_a_prepared_generation() {
     for entry in [Entry::LineageStarted, Entry::LineageFormed] {
         let rejected = ControlState::default().apply(&envelope(entry)).unwrap_err();
         assert_eq!(rejected, Rejected::NotPrepared);
@@ -233,7 +233,7 @@ fn an_agent_that_does_not_understand_an_entry_is_named_with_its_build() {
     assert!(group.understands(9) && group.is_told());
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn no_node_joins_a_cluster_that_has_not_formed() {
     let mut state = fold(&formed()[..2]);

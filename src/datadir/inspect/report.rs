@@ -19,7 +19,7 @@ pub struct Report {
     pub member_id: Option<String>,
     /// From the WAL's metadata.
     pub cluster_id: Option<String>,
-    /// The marker, if a manager owns the directory.
+    /// The `member/managed` marker file, if a manager owns the directory.
     pub managed: Option<Managed>,
     /// The last entry in the log.
     pub last: Option<Position>,
@@ -73,7 +73,7 @@ pub enum Verdict {
     Damaged,
 }
 
-/// The marker of a directory that a manager owns.
+/// The marker file of a directory that a manager owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Managed {
     /// The directory of the member record.

@@ -88,7 +88,7 @@ fn the_chosen_write_or_sync_fails_once() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits_and_no_more() {
+fn a_full_disk_writes_only_the_sectors_that_fit() {
     let (disk, root) = disk_with_root();
     disk.limit_bytes(Some(1000));
     let file = disk.open(&root.join("f"), Open::Create).unwrap();

@@ -90,7 +90,7 @@ fn finding(store: Store, divergence: &Divergence) -> Result<Finding, ExamineErro
 mod tests {
     use super::*;
 
-    /// R8
+    /// Covers safety rule R8 (docs/invariants.md).
     #[test]
     fn only_a_damaged_or_differing_store_file_confirms_a_verdict() {
         let divergence = Divergence {

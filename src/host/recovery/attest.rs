@@ -93,7 +93,7 @@ impl StoppedNode {
         Ok(self.attestation(remembered, fence, seen))
     }
 
-    /// The highest epoch that the member's fence has promised or runs.
+    /// The higher of two epochs in the member's fence: the current one and the last promised one.
     pub(crate) fn epoch(&self, order: &FenceOrder) -> Option<Epoch> {
         let folder = self.record_folder(order).ok()?;
         let fence = Record::look(self.disk.clone(), &folder).read::<Fence>().ok()??;
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unresponsive_node_is_judged_by_its_high_water_mark() {
+    fn an_unresponsive_node_is_assessed_by_its_high_water_mark() {
         let silent = || Seen::unread("no answer".to_owned());
         assert_eq!(end(&caught_up(silent(), None, EPOCH)), None);
         let seen = caught_up(silent(), Some(&mark(2, 58)), EPOCH);

@@ -93,7 +93,7 @@ pub(crate) enum RecordVerdict {
     Older,
     /// The member has had a log, and this is its directory.
     Formed,
-    /// The member has had a log, but this directory lacks the marker.
+    /// The member has had a log, but this directory lacks the `member/managed` marker file.
     Unmarked,
 }
 

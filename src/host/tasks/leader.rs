@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// Longest wait for a leadership transfer.
 pub const MOVE_LEADER_MAX: Duration = Duration::from_secs(5);
-/// Interval between checks of who the leader is.
+/// Interval between polls of the current leader.
 pub const MOVE_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Why leadership did not move.

@@ -129,7 +129,7 @@ fn an_uncommitted_change_left_out_hides_who_votes() {
 }
 
 #[test]
-fn voters_nobody_vouches_for_may_be_out_of_date() {
+fn an_unconfirmed_voter_set_may_be_out_of_date() {
     // Host 0 was unreachable while the other members were replaced by host 3.
     let mut prelude = Vec::new();
     for (voters, followers) in

@@ -104,7 +104,7 @@ fn the_seed_has_the_greatest_last_term_then_index_and_passed_its_check() {
 }
 
 #[test]
-fn the_seeds_tail_counts_as_kept_only_if_nobody_was_in_a_later_term() {
+fn the_seeds_tail_counts_as_kept_only_if_no_member_reached_a_later_term() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut gone = lost(&three);
     gone.reservation = Some(crate::Reservation { term: 2.into(), index: Index::new(12) });
@@ -139,7 +139,7 @@ fn an_accepted_choice_is_adopted() {
 }
 
 #[test]
-fn a_newer_lineage_stops_everything() {
+fn a_newer_generation_blocks_recovery() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut newer = amnesiac();
     newer.dir_lineage = Some(2.into());

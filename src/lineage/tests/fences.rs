@@ -19,7 +19,7 @@ fn choice(epoch: u64) -> Choice {
 }
 
 #[test]
-fn a_promise_stops_the_lineage_until_it_is_aborted_or_opened() {
+fn a_promise_fences_the_generation_until_the_attempt_is_aborted_or_opened() {
     let fence = fresh();
     assert_eq!(fence.permits(&identity(1)), Ok(()));
     let promised = fence.promise(&order(attempt(2))).unwrap();

@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the page is written when asked for")]
-    fn flags_page_is_what_the_table_says() {
+    fn flags_page_matches_the_flag_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/flags.md");
         if std::env::var("UPDATE_EXPECT").is_ok() {
             std::fs::write(path, flags_page()).unwrap();

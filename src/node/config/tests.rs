@@ -154,7 +154,7 @@ fn a_name_without_an_initial_cluster_is_a_cluster_of_one() {
 }
 
 #[test]
-fn settings_that_contradict_each_other_are_refused_in_etcd_s_words() {
+fn conflicting_settings_are_refused_with_etcds_messages() {
     for (arguments, text) in [
         (
             &["--listen-client-urls=http://127.0.0.1:1"][..],
@@ -192,7 +192,7 @@ fn settings_that_contradict_each_other_are_refused_in_etcd_s_words() {
 }
 
 #[test]
-fn what_is_not_served_is_refused_and_what_changes_nothing_is_noted() {
+fn unsupported_flags_are_refused_and_ignored_flags_are_noted() {
     for (arguments, word) in [
         (&["--proxy=on"][..], "--proxy=on"),
         (&["--enable-v2"], "--enable-v2=true"),
@@ -291,7 +291,7 @@ fn forcing_a_managed_dir_is_refused_and_names_the_way_out() {
     let directory = tempfile::tempdir().unwrap();
     let dir = format!("--data-dir={}", directory.path().display());
     let arguments = ["--force-new-cluster".to_owned(), dir];
-    // R1
+    // Covers safety rule R1 (docs/invariants.md).
     assert!(
         matches!(load(&arguments, &[]), Ok(Command::Run { config, .. }) if config.cluster.is_forced)
     );

@@ -290,7 +290,7 @@ mod tests {
     const ADVERTISED: &str = "--advertise-client-urls=https://127.0.0.1:1";
 
     #[test]
-    fn what_does_not_fit_together_is_refused_in_etcd_s_words() {
+    fn inconsistent_tls_flags_are_refused_with_etcds_messages() {
         for (arguments, text) in [
             (
                 &[HTTPS, ADVERTISED][..],
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_authority_alone_demands_certificates_as_in_etcd() {
+    fn a_trusted_ca_alone_requires_client_certificates_as_in_etcd() {
         let files = ["--cert-file=/c", "--key-file=/k", "--trusted-ca-file=/a", HTTPS, ADVERTISED];
         let (config, notes) = run(&files).unwrap();
         assert!(config.tls.client.authorities.is_some() && notes.is_empty(), "{notes:?}");

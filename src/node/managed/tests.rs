@@ -80,7 +80,7 @@ async fn an_unreadable_record_prevents_the_start_r13() {
 }
 
 #[tokio::test]
-async fn an_emptied_dir_is_a_lost_one_and_begins_nothing_r2() {
+async fn an_emptied_dir_counts_as_lost_and_is_not_bootstrapped_r2() {
     let disk = SimDisk::new();
     let _record = manage(&disk);
     end(start_on(&disk, &[]).await.unwrap());
@@ -160,7 +160,7 @@ fn configured(index: u64, voters: &[u64]) -> Configured {
 /// Every write that was confirmed to raft survives a power loss at any operation. The tests of
 /// `consensus` show that raft acknowledges nothing before that confirmation.
 #[test]
-fn what_was_noted_survives_the_loss_of_power_at_any_operation() {
+fn confirmed_record_writes_survive_a_power_cut_at_any_operation() {
     let note = |record_writer: &mut RecordWriter, step: u64| -> Result<(), ExternalRecordError> {
         let voters: Vec<u64> = (1..=step).collect();
         record_writer.configurations(&[configured(step, &voters)])?;

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_named_in_go_s_words() {
+    async fn a_port_in_use_is_reported_with_gos_message() {
         let taken = Listeners::bind(&listen("http://localhost:0"), &Tls::default()).unwrap();
         let Listener::Tcp(bound) = &taken.client[0].listener else { panic!("{taken:?}") };
         let address = bound.local_addr().unwrap();

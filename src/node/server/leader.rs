@@ -9,7 +9,7 @@ use super::Server;
 
 impl Server {
     /// Transfers leadership to a voter and waits for it. The wait is two election timeouts: raft
-    /// abandons a transfer after one, but the target's election may be under way by then.
+    /// abandons a transfer after one, but the target's election may have started by then.
     ///
     /// # Errors
     /// `NotLeader`, `BadLeaderTransferee`, `TimeoutLeaderTransfer`.

@@ -113,7 +113,7 @@ impl Start<'_> {
                 return Ok(aside);
             }
         }
-        // R16
+        // Recurring damage is not repaired forever (R16).
         Err(StartupError::Inconsistent(format!(
             "{} is damaged ({what}), and {KEPT_MAX} earlier damaged stores are in the same directory: check the disk, or replace this member",
             store.display()

@@ -97,7 +97,7 @@ fn check_log_end(machine: &Machine, replay: &Replay, snapshot: u64) -> Result<()
     let last = replay.entries.last().map_or(snapshot, |entry| entry.index);
     let consistent = machine.consistent_index();
     if consistent > Index::new(last) {
-        // R17
+        // A log that lacks acknowledged entries counts as lost (R17).
         return Err(StartupError::Inconsistent(format!(
             "the store has applied entry {consistent} but the log ends at {last}: acknowledged entries are missing from it"
         )));

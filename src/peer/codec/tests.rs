@@ -70,7 +70,7 @@ fn the_append_streams_keepalive_is_one_zero() {
 }
 
 #[test]
-fn an_append_is_whole_first_and_then_only_entries_and_commit() {
+fn the_first_append_is_sent_in_full_and_later_ones_as_entries_and_commit() {
     let mut encoder = encoder();
     let first = append(2, 1, 4, vec![entry(2, 5, b"x")]);
     let mut out = BytesMut::new();

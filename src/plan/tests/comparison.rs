@@ -31,7 +31,7 @@ fn any_answer() -> impl Strategy<Value = Answer> {
 }
 
 #[test]
-fn two_of_three_outvote_the_third_and_two_of_five_outvote_nobody() {
+fn two_of_three_outvote_the_third_but_two_of_five_are_no_majority() {
     let answers = named(&[hash(0, 1), hash(0, 2), hash(0, 1)]);
     assert_eq!(Verdict::of(3, &answers).majority().unwrap().outvoted, ["n1"]);
     assert_eq!(Verdict::of(5, &answers), Verdict::Disputed);
@@ -104,9 +104,9 @@ fn removals(scene: &Scene) -> usize {
     plan.steps.iter().filter(is_removal).count()
 }
 
-/// R5
+/// Covers safety rule R5 (docs/invariants.md).
 #[test]
-fn divergent_members_are_replaced_beside_a_healthy_majority_only() {
+fn divergent_members_are_replaced_only_with_a_healthy_majority() {
     let mut scene = Scene::healthy(5);
     diverge(&mut scene, "n1");
     assert_eq!(steps(&scene.converge())[0], "move leadership from n1 to n2");
@@ -118,7 +118,7 @@ fn divergent_members_are_replaced_beside_a_healthy_majority_only() {
 }
 
 #[test]
-fn a_divergent_member_is_not_started_beside_a_quorum() {
+fn a_divergent_member_is_not_started_while_the_others_have_a_quorum() {
     let mut scene = Scene::healthy(3);
     diverge(&mut scene, "n3");
     scene.down("n3", "stopped");

@@ -23,7 +23,7 @@ fn down(count: usize) -> Scene {
     scene
 }
 
-/// R4
+/// Covers safety rule R4 (docs/invariants.md).
 #[test]
 fn all_nodes_stop_before_any_is_archived() {
     let mut scene = Scene::healthy(3);
@@ -33,9 +33,9 @@ fn all_nodes_stop_before_any_is_archived() {
     assert!(!plan.is_refused(), "{plan:?}");
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
-fn the_lineage_ends_after_all_nodes_are_archived() {
+fn the_generation_ends_after_all_nodes_are_archived() {
     let mut scene = down(3);
     let plan = scene.plan(&destroy());
     let put_away = |name: &str| format!("archive the data of {name} permanently");

@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn a_plan_without_steps_says_why_or_is_done((scene, goal) in scenes()) {
+    fn a_plan_without_steps_gives_a_reason_or_is_converged((scene, goal) in scenes()) {
         let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
         let is_well = |name: &str| {
             scene.observation.node(name).is_some_and(|it| it.health == Fact::Known(Health::Healthy))

@@ -33,7 +33,7 @@ fn a_healthy_cluster_needs_nothing() {
     keep("converged", &scene);
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
     let mut scene = Scene::virgin(3);
@@ -47,7 +47,7 @@ fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
     assert!(scene.converge().steps.is_empty());
 }
 
-/// R2, R13
+/// Covers safety rules R2 and R13 (docs/invariants.md).
 #[test]
 fn an_unreadable_record_is_not_a_fresh_one() {
     let mut scene = Scene::virgin(3);
@@ -72,7 +72,7 @@ fn an_interrupted_bootstrap_resumes_with_the_same_record() {
     keep("bootstrap_resumed", &scene);
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     let mut scene = Scene::prepared(3);
@@ -84,7 +84,7 @@ fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     assert!(plan.is_refused(), "{plan:?}");
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn the_first_answer_seals_the_bootstrap() {
     let mut scene = Scene::healthy(3);
@@ -165,9 +165,9 @@ fn a_single_node_is_restarted_too() {
     keep("rolling_restart_single", &scene);
 }
 
-/// R5, R11
+/// Covers safety rules R5 and R11 (docs/invariants.md).
 #[test]
-fn no_healthy_node_is_restarted_beside_an_unhealthy_one() {
+fn no_healthy_node_is_restarted_while_another_is_unhealthy() {
     let mut scene = Scene::healthy(3);
     scene.edit("snapshot-count", "50000");
     let launch = scene.launch("n3");
@@ -218,7 +218,7 @@ fn a_starting_node_with_outdated_settings_is_restarted() {
 }
 
 #[test]
-fn a_restart_waits_until_it_is_known_who_leads() {
+fn a_restart_waits_until_the_leader_is_known() {
     let mut scene = Scene::healthy(3);
     scene.edit("snapshot-count", "50000");
     for name in scene.names() {
@@ -251,7 +251,7 @@ fn a_corrected_flag_ends_a_crash_loop() {
     assert_eq!(steps(&scene.converge())[0], "start n3");
 }
 
-/// R1, R17
+/// Covers safety rules R1 and R17 (docs/invariants.md).
 #[test]
 fn an_emptied_disk_is_not_started() {
     let mut scene = Scene::healthy(3);
@@ -262,9 +262,9 @@ fn an_emptied_disk_is_not_started() {
     assert!(scene.converge().steps.is_empty());
 }
 
-/// R3
+/// Covers safety rule R3 (docs/invariants.md).
 #[test]
-fn a_data_dir_of_another_lineage_is_not_started() {
+fn a_data_dir_of_another_generation_is_not_started() {
     let mut scene = Scene::healthy(3);
     scene.down("n2", "exit code 1");
     let cluster = ClusterId::new(0xbad);

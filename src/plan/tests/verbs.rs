@@ -19,7 +19,7 @@ fn restart(node: &str, pid: Option<u32>) -> Goal {
     Goal::Restart { node: node.to_owned(), pid }
 }
 
-/// R10
+/// Covers safety rule R10 (docs/invariants.md).
 #[test]
 fn stop_stops_all_with_the_leader_last_and_nothing_else() {
     let mut scene = Scene::healthy(3);
@@ -30,7 +30,7 @@ fn stop_stops_all_with_the_leader_last_and_nothing_else() {
     kept::same_as_kept("expect/stop_all.txt", &render::text(&plan));
 }
 
-/// R11
+/// Covers safety rule R11 (docs/invariants.md).
 #[test]
 fn a_leader_that_is_stopped_alone_hands_over_first() {
     let scene = Scene::healthy(3);
@@ -74,7 +74,7 @@ fn start_starts_only_what_is_down_and_restarts_nothing() {
     assert!(plan.has(NoteKind::Drift), "{plan:?}");
 }
 
-/// R2
+/// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn start_never_forms_a_cluster() {
     let scene = Scene::virgin(3);
@@ -101,7 +101,7 @@ fn a_stopped_node_stays_down_until_the_operator_wants_it() {
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "{plan:?}");
 }
 
-/// R11
+/// Covers safety rule R11 (docs/invariants.md).
 #[test]
 fn restart_is_done_once_another_process_runs() {
     let scene = Scene::healthy(3);
@@ -111,7 +111,7 @@ fn restart_is_done_once_another_process_runs() {
     assert!(scene.plan(&restart("n1", None)).is_converged());
 }
 
-/// R5
+/// Covers safety rule R5 (docs/invariants.md).
 #[test]
 fn restart_waits_for_other_unhealthy_nodes_but_not_for_its_own() {
     let mut scene = Scene::healthy(3);

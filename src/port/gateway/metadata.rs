@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_goes_on_under_both_names_and_no_header_becomes_grpc_s_own() {
+    fn a_token_is_forwarded_under_both_names_and_reserved_grpc_headers_are_dropped() {
         let given = headers(&[
             ("authorization", "token.1"),
             ("grpc-metadata-hasleader", "true"),

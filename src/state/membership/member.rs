@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_told_apart() {
+    fn promote_and_add_contexts_are_distinguished() {
         let context = Member::promote_context(MemberId::new(7));
         let promote: ChangeContext = serde_json::from_str(&context).unwrap();
         assert!(promote.is_promote && promote.member.id == MemberId::new(7));

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_of_the_same_name_dir_and_lineage_is_taken_over() {
+    fn only_a_node_of_the_same_name_dir_and_generation_is_adopted() {
         assert_eq!(variables("t").get("A").map(String::as_str), Some("b=c"));
         assert!(is_same_node(&variables("t"), &variables("t")));
         assert!(!is_same_node(&variables("t"), &variables("t-2")), "R3: another lineage");

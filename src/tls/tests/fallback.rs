@@ -1,4 +1,4 @@
-//! Leaves of version 1 or with `CA:TRUE`: accepted as by Go, and checked like all others.
+//! X.509 v1 and `CA:TRUE` leaf certificates are accepted as in Go, and checked like all others.
 
 mod anchors;
 

@@ -175,7 +175,7 @@ fn records_missing_at_the_end_of_a_segment_break_the_chain() {
     let path = dir().join(&segments[0]);
     let mut frames = Frames::open(&disk, &path).unwrap();
     while let Frame::Record(_) = frames.next().unwrap() {}
-    // Remove the whole last record, so that the segment looks valid by itself.
+    // Remove the whole last record, so that the segment is valid in isolation.
     disk.open(&path, Open::Write).unwrap().set_len(frames.previous()).unwrap();
     let (file, offset, what) = corrupt_at(&disk);
     assert_eq!((file, offset), (segments[1].clone(), 0));

@@ -148,7 +148,7 @@ proptest! {
 
 /// Records may end just before the end of a segment of any length.
 #[test]
-fn a_record_that_ends_close_to_the_end_of_its_segment_is_whole() {
+fn a_record_that_ends_close_to_the_end_of_its_segment_is_intact() {
     let records_end = |segment_bytes| {
         let (disk, mut wal) = new_wal(segment_bytes);
         wal.append(&super::entries(1..=3), Some(&state(1, 3)), true).unwrap();

@@ -71,7 +71,7 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
 /// output that it keeps a record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "a failing disk damages and loses files so")]
-async fn a_damaged_record_holds_its_node_and_a_lost_one_is_made_anew() -> Result<()> {
+async fn a_damaged_record_blocks_its_node_and_a_lost_one_is_rebuilt() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let elsewhere = managed.root().join("elsewhere");
     std::os::unix::fs::symlink(oracle::server(Kind::Ours)?, &elsewhere)?;

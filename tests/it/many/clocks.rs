@@ -57,7 +57,7 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
 /// With a clock far behind, no certificate is valid yet, and the agent suggests checking the clock.
 /// R14: it keeps supervising its node.
 #[test]
-fn an_agent_whose_clock_is_before_its_certificate_keeps_its_node_and_says_why() -> Result<()> {
+fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, &flags(5000))?;
     hosts.apply()?;
     let before = hosts.await_converged(15)?;

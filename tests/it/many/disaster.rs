@@ -248,7 +248,7 @@ fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
 
 /// R1: an unreachable host may still be running, and one agent of three has no quorum.
 #[test]
-fn one_agent_of_three_touches_nothing_and_says_what_would_help() -> Result<()> {
+fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     let mut hosts = Hosts::new(3, &auto(""))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;

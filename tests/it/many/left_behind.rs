@@ -54,7 +54,7 @@ fn switch_on(hosts: &mut Hosts) -> Result<()> {
 
 /// Together they would be a quorum of the old cluster.
 #[test]
-fn two_lost_hosts_that_are_switched_on_together_serve_nobody_and_join_again() -> Result<()> {
+fn two_lost_hosts_powered_on_together_serve_no_clients_and_rejoin() -> Result<()> {
     let mut hosts = formed(3)?;
     let before = pids(&hosts.status_of(15)?);
     switch_off(&mut hosts)?;

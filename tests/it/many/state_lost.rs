@@ -55,7 +55,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
 
     let restore = hosts.run_at(15, &["restore", "--from-snapshot", &snapshot, "--dry-run"])?;
     ensure!(restore.code == 5 && restore.err.contains("etcd-manager adopt"), "{restore:?}");
-    // This forms a control group and records the spec, which must not get in the way.
+    // This forms a control group and records the spec, which must not block the adoption.
     let apply = hosts.run(&["apply", "--timeout", "20s"])?;
     ensure!(apply.code != 0, "{apply:?}");
     let status = hosts.run_at(15, &["status"])?.out;
@@ -82,7 +82,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
 /// The agents detect that they lost their state, and do not form a group for a new cluster.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses a directory")]
-fn stock_etcd_with_tls_is_taken_back_after_the_control_logs_are_lost() -> Result<()> {
+fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<()> {
     let mut hosts = Hosts::with_tls_of(oracle::tool(Version::V35, "etcd")?, 3, "")?;
     hosts.apply()?;
     let before = hosts.await_converged(15)?;
@@ -96,7 +96,7 @@ fn stock_etcd_with_tls_is_taken_back_after_the_control_logs_are_lost() -> Result
 }
 
 #[test]
-fn a_stopped_cluster_is_taken_back_and_started() -> Result<()> {
+fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     let stock = oracle::tool(Version::V35, "etcd")?;
     let mut hosts = Hosts::new(3, &flags(5000))?;
     hosts.allow = format!("binaries = \"{}\"", stock.display());

@@ -81,7 +81,7 @@ fn stock_member_on_its_own_disk_is_replaced() -> Result<()> {
 /// R4: stock etcd would delete the directory's contents, and then fail to rename another directory
 /// over it.
 #[test]
-fn a_real_etcd_is_not_begun_with_a_mount_point_as_its_wal_dir() -> Result<()> {
+fn stock_etcd_is_not_created_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "")?;
     let log = managed.root().join("fast");
@@ -128,7 +128,7 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
 
 /// The disk is not mounted, and no data may be created on the wrong one.
 #[test]
-fn no_cluster_is_formed_on_a_link_that_leads_nowhere() -> Result<()> {
+fn no_cluster_is_formed_on_a_dangling_symlink() -> Result<()> {
     let managed = Managed::new(2, "")?;
     let (link, real) = (managed.root().join("data/n2"), managed.root().join("disk/etcd"));
     fs::create_dir_all(managed.root().join("data"))?;

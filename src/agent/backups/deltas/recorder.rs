@@ -74,7 +74,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Returns when the spec, the lineage, the keys or the set of usable directories has changed.
+    /// Returns when the spec, the cluster generation, the keys or the set of usable directories has changed.
     async fn until_outdated(&self) {
         let (places, mut checked) = (self.places, Instant::now());
         while !is_outdated(places) {
@@ -182,7 +182,7 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// Whether the spec or the lineage has changed since `places` was determined, or a recovery has started.
+/// Whether the spec or the generation has changed since `places` was determined, or a recovery has started.
 pub(super) fn is_outdated(places: &Places) -> bool {
     let cluster = &places.cluster;
     let state = cluster.control.state();

@@ -142,7 +142,7 @@ impl RecoveryDriver {
         done
     }
 
-    /// The time until the next turn, if a recovery has just begun or is about to, and no other work should delay it.
+    /// The time until the next turn, if a recovery has just started or is about to, and no other work should delay it.
     pub(crate) fn due_in(&self) -> Option<Duration> {
         let recovery = self.cluster.control.state().recovery.as_ref().map(|it| it.phase);
         if recovery == Some(Phase::Gathering) {

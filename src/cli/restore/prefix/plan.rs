@@ -39,7 +39,7 @@ pub(super) enum Current {
     },
 }
 
-/// What happens to a key.
+/// The restore's effect on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Create,

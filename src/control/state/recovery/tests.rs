@@ -85,7 +85,7 @@ fn begin(state: &mut ControlState, epoch: u64) -> Result<(), Rejected> {
 }
 
 #[test]
-fn no_lineage_opens_before_its_image_is_verified() {
+fn no_generation_opens_before_its_image_is_verified() {
     let (mut state, attempt) = (formed(), attempt(2));
     begin(&mut state, 2).unwrap();
     let lineage = lineage(2, &["n1", "n2", "n3"]);
@@ -143,7 +143,7 @@ fn refused(result: Result<(), Rejected>) -> String {
 }
 
 #[test]
-fn one_recovery_is_under_way_and_no_epoch_is_used_twice() {
+fn only_one_recovery_runs_at_a_time_and_no_epoch_is_reused() {
     let mut state = formed();
     assert!(refused(begin(&mut state, 1)).contains("epoch 1 was already used"));
     begin(&mut state, 4).unwrap();

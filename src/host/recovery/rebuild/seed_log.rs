@@ -50,7 +50,7 @@ impl SeedLog {
         &self.draft
     }
 
-    /// Replaces the draft with the state at the end of the log, or before the first entry that leads beyond revision `until`.
+    /// Replaces the draft with the state at the end of the log, or before the first entry that raises the revision above `until`.
     ///
     /// # Errors
     /// The log is not the one that was chosen, or the disk fails.

@@ -217,7 +217,7 @@ mod tests {
         let after = |revision: i64, choice: &Choice| {
             revision + i64::try_from(bump(choice, revision, 0)).unwrap()
         };
-        // Of two generations built from the same log, the later one starts above the earlier one.
+        // If two generations are built from the same log, the later one starts above the earlier one.
         assert!(after(8, &choice(4, 100)) >= after(8, &choice(3, 100)) + 1_000_000_000);
         // Restore an old backup, then a backup of the result, then a log, then the old backup
         // again.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::server::Server;
 
-/// What tonic's generated servers return.
+/// The return type of tonic's generated servers.
 type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
 /// All gRPC services. Cheap to clone.

@@ -136,7 +136,7 @@ fn any_request() -> impl Strategy<Value = InternalRaftRequest> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
     #[test]
-    fn what_is_stored_is_what_is_in_memory(requests in prop::collection::vec(any_request(), 1..40)) {
+    fn stored_state_matches_the_state_in_memory(requests in prop::collection::vec(any_request(), 1..40)) {
         let mut world = World::new();
         for request in &requests {
             // Some requests are expected to be rejected.

@@ -14,7 +14,7 @@ fn expired(params: &mut CertificateParams) {
 }
 
 #[tokio::test]
-async fn a_trusted_certificate_that_is_no_authority_issues_nothing() {
+async fn a_trusted_non_ca_certificate_is_not_accepted_as_an_issuer() {
     let ca_false = draft(Kind::Ordinary, "ann").with(|params| params.is_ca = IsCa::ExplicitNoCa);
     let without_constraints = draft(Kind::Ordinary, "ann");
     let without_key_usage = draft(Kind::CaTrue, "ann")
@@ -32,7 +32,7 @@ async fn a_trusted_certificate_that_is_no_authority_issues_nothing() {
 }
 
 #[tokio::test]
-async fn an_authority_issues_nothing_outside_its_validity_period() {
+async fn a_ca_is_not_accepted_outside_its_validity_period() {
     for kind in KINDS {
         let old = draft(kind, "root").with(expired);
         let new = draft(kind, "root").with(|params| params.not_before = (now() + HOUR / 2).into());
@@ -82,7 +82,7 @@ async fn a_renewed_ca_with_the_same_key_works_alongside_its_expired_copy() {
 }
 
 #[test]
-fn an_authority_expires_while_its_bundle_is_in_use() {
+fn a_ca_expires_while_its_bundle_is_in_use() {
     let root = draft(Kind::CaTrue, "root");
     let root = root.with(|params| params.not_after = (now() + HOUR / 4).into()).sign(None);
     let bundle = || roots::load(&root.files.certificate).unwrap();
@@ -103,7 +103,7 @@ fn an_authority_expires_while_its_bundle_is_in_use() {
 }
 
 #[tokio::test]
-async fn an_ordinary_leaf_in_the_bundle_is_accepted_whoever_signed_it() {
+async fn an_ordinary_leaf_in_the_bundle_is_accepted_regardless_of_its_issuer() {
     let root = root();
     let leaf = || draft(Kind::Ordinary, "leaf");
     let client_only = |params: &mut CertificateParams| {

@@ -199,7 +199,7 @@ fn nothing_is_archived_until_the_staged_member_is_complete() {
 }
 
 #[test]
-fn a_host_whose_fence_is_of_a_later_lineage_installs_nothing_r3() {
+fn a_host_fenced_at_a_later_generation_installs_nothing_r3() {
     let (disk, work) = host(Layout::Inside, OWN);
     let folder = record_dir(&work.records, CLUSTER, "n1").unwrap();
     let record = Record::look(work.disk.clone(), &folder);

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn unfit_bodies_are_refused_with_etcds_codes_and_words() {
+    fn invalid_bodies_are_refused_with_etcds_codes_and_messages() {
         let refused = |kind: &'static str, body: &str| parsed(kind, body).unwrap_err();
         let (code, text) = refused("text/plain", "{}");
         assert_eq!(

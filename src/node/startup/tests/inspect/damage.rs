@@ -140,7 +140,7 @@ async fn a_log_that_lost_what_was_applied_is_named() {
     set_consistent(&started, 9);
     end(started);
     let report = inspect_unchanged(&disk);
-    // R17
+    // Covers safety rule R17 (docs/invariants.md).
     assert_eq!(report.verdict, Verdict::Damaged);
     assert!(report.findings[0].contains("acknowledged entries are missing"), "{report:?}");
 }

@@ -61,7 +61,7 @@ async fn every_field_is_documented() {
 }
 
 #[test]
-fn every_word_is_documented() {
+fn every_enum_value_is_documented() {
     let page = include_str!("../../../../../docs/inspect-json.md");
     let kinds = [
         Kind::Absent,

@@ -1,4 +1,4 @@
-//! The `etcd-client` crate against the endpoint HOST:PORT: one line for each thing that a program may rely on.
+//! Exercises the `etcd-client` crate against the endpoint HOST:PORT, and prints one line per result.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use etcd_client::{
     WatchStream,
 };
 
-/// How long the whole walk may take.
+/// Timeout for the whole run.
 const WALK_MAX: Duration = Duration::from_secs(60);
 
-/// What was seen, line by line.
+/// The results, one per output line.
 #[derive(Debug, Default)]
 struct Seen(Vec<String>);
 
@@ -70,7 +70,7 @@ async fn keys(client: &mut Client, seen: &mut Seen) -> Result<()> {
     Ok(())
 }
 
-/// Takes so many events, whatever else is said between them.
+/// Reads at least `count` events, skipping responses that have none.
 async fn events(stream: &mut WatchStream, count: usize) -> Result<Vec<String>> {
     let mut seen = Vec::new();
     while seen.len() < count {
