@@ -229,9 +229,9 @@ fn by_time<'a>(
     }
     let note = match moment.certainty {
         Certainty::Exact => None,
-        Certainty::Close(next) => {
-            Some(format!("Not included: {next}, too close to the requested time to order."))
-        }
+        Certainty::Close(next) => Some(format!(
+            "Not included: {next}, which may have been written before or after the requested time."
+        )),
         Certainty::LastOfEpoch if request.time != TimeRule::LastOfAnyEpoch => {
             let reason = format!(
                 "the state at {} is not known exactly: the cluster may have been recovered or restored by then",

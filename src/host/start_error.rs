@@ -21,7 +21,7 @@ pub enum StartError {
     #[error("{reason}")]
     Superseded { reason: String },
     /// R17: a member that has lost its data or WAL must not vote again.
-    #[error("the data in {} is missing. If its disk is not mounted, mount it; the node then starts automatically", path.display())]
+    #[error("the data in {} is missing. If its disk is not mounted, mount it; the node then starts automatically. If this is a new member whose first start failed, fix the cause and run `etcd-manager apply`", path.display())]
     DataMissing { path: PathBuf },
     #[error(transparent)]
     RecordForbids(#[from] RecordRefusal),

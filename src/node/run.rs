@@ -279,7 +279,7 @@ async fn wait(
         reason = server.stopping() => match reason {
             StopReason::Removed => removed(),
             StopReason::Failed(text) => Ended::Failed(text),
-            StopReason::Asked => Ended::Failed("the server stopped by itself".to_owned()),
+            StopReason::Asked => Ended::Failed("the server stopped unexpectedly".to_owned()),
         },
     }
 }

@@ -128,9 +128,7 @@ impl<'a> Assessment<'a> {
                 format!("it is an initial member and has no data yet ({ended})")
             }
             Some(NodeDecision::StartJoin) => {
-                format!(
-                    "it has been added to the cluster and must start for the first time ({ended})"
-                )
+                "it has been added to the cluster and must start for the first time".to_owned()
             }
             _ => format!("it is not running: {ended}"),
         }

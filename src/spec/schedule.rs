@@ -43,7 +43,7 @@ pub(crate) enum ScheduleError {
     Command,
     #[error("unknown time zone {0:?}")]
     Zone(String),
-    #[error("it has {0} of five fields: minute, hour, day, month, weekday")]
+    #[error("expected five fields (minute, hour, day, month, weekday), found {0}")]
     MissingFields(usize),
     #[error(transparent)]
     Field(cronexpr::Error),

@@ -339,7 +339,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
         Verdict::Join(_) => {
-            let reason = "an operator chose the side that was recovered without it".to_owned();
+            let reason = "an operator chose to join the recovered control group".to_owned();
             let others = calls::members(cluster, group);
             let others = others.iter().filter(|other| other.member != found.own);
             // An agent that misses this call needs its own `control recover`. Agents in another
@@ -353,7 +353,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
             });
             for refused in join_all(told).await.into_iter().filter_map(Result::err) {
                 tracing::warn!(
-                    "cannot tell another agent of this group to join the recovered side: {refused}"
+                    "cannot ask another agent to join the recovered control group: {refused}"
                 );
             }
             return decide(cluster, group, found.group, false, reason).map_err(Status::from);

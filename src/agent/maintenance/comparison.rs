@@ -272,7 +272,7 @@ impl Comparer {
             ))
         } else if !barred.is_empty() && latest.majority().is_none() {
             Some(format!(
-                "the initial corruption check of {} found a peer with different data, and there is no majority to decide who is right. Start every voter: {GUIDE}",
+                "the initial corruption check of {} found a peer with different data, and there is no majority to determine which data is correct. Start every voter: {GUIDE}",
                 barred.join(", ")
             ))
         } else if is_unexplained {

@@ -43,6 +43,11 @@ fn cluster_lines(report: &StatusReport) -> String {
     if let Some(pause) = &report.paused {
         line(format!("{}: run `etcd-manager resume` to allow changes", pause.text));
     }
+    if let Some(last) = report.last.as_ref().filter(|_| !report.converged && report.goal.is_none())
+        && last.rolled_back.is_some()
+    {
+        line(format!("the last change was rolled back: {}", last.reason));
+    }
     for trial in &report.trials {
         line(trial_line(trial));
     }

@@ -42,7 +42,7 @@ pub(super) fn refuse_time(catalog: &Catalog, at: SystemTime, error: &TimeError) 
             Failure::new(
                 USAGE,
                 format!(
-                    "{reason}. {FIND_REVISION}. The following is right only for a directory that one host with a correct clock has written.{lines}"
+                    "{reason}. {FIND_REVISION}. Each suggestion below is valid only if a single host with a correct clock wrote that directory.{lines}"
                 ),
             )
         }

@@ -129,7 +129,7 @@ pub(super) fn deletion(rank: usize, deletion: &Deletion, command: Option<&str>, 
         "  {count} with prefix \"{prefix}\" in {revisions} ({})",
         time(*since_ms, *at_ms)
     ));
-    let unavailable = "No command: --revision cannot reach the state before it. `etcd-manager backup list` shows the backups for --id.";
+    let unavailable = "No command: the preceding state is not available to --revision. Pass a backup from `etcd-manager backup list` to --id.";
     meter.line(&format!("    {}", command.unwrap_or(unavailable)));
 }
 
