@@ -154,7 +154,7 @@ impl Keyring {
     fn lack(&self) -> &str {
         match &self.fault {
             Some(fault) => fault,
-            None if self.own.is_empty() => "no key file was given",
+            None if self.own.is_empty() => "no key file was given, or it cannot be read",
             None => "the key file does not contain that key",
         }
     }

@@ -18,7 +18,7 @@ use crate::{
     screen::{self, Screen},
 };
 
-const NO_LOG: &str = "no member's log remains, so the cluster can only be restored from a backup";
+const NO_LOG: &str = "no member has usable data, so the cluster can only be restored from a backup";
 const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--output json` to see which backup it would restore";
 
 #[derive(Debug, Args)]
@@ -197,7 +197,7 @@ async fn from_backup(
 ) -> Result<Outcome, Failure> {
     let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
     if !arguments.dry_run && !accepts && (arguments.yes || !screen.can_ask()) {
-        let text = "nothing was changed: no member's log remains, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
+        let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
         return Err(Failure::new(REFUSED, text));
     }
     let verb = if arguments.dry_run { "would restore" } else { "will restore" };
@@ -261,7 +261,7 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
         return Ok(());
     }
     let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
-                permanently off, pass `--confirm-lost HOST`. If no member's log remains, run \
+                permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
                 `etcd-manager restore`";
     Err(Failure::new(REFUSED, text))
 }
@@ -316,9 +316,8 @@ fn consent(
     }
     announce(arguments, cluster, screen);
     screen.confirm_name(cluster, None, "recover it")?;
-    // The operator agreed to the loss that was shown, and no more. A gap is within the bound, but
-    // the other objections would stop the recovery again.
-    Ok(loss.filter(|_| shown.objections.iter().all(|it| it.kind == "gap")))
+    // The operator agreed to the loss that was shown, and no more.
+    Ok(loss)
 }
 
 fn announce(arguments: &Recover, cluster: &str, screen: &mut Screen) {

@@ -357,11 +357,8 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
         (Some(NodeDecision::Replace), _) => BlockReason::LostDisk,
         _ => BlockReason::NotAMember,
     };
-    let mount = if obstacle == BlockReason::LostDisk {
-        "mount its disk if it is unmounted; otherwise "
-    } else {
-        ""
-    };
+    let is_lost = obstacle == BlockReason::LostDisk;
+    let mount = if is_lost { "mount its disk if it is unmounted; otherwise " } else { "" };
     let remedy = format!("{mount}run `etcd-manager apply` to add it as a new member");
     Note {
         remedy,

@@ -233,10 +233,10 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
 
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     let said = managed.ended(&["recover", "--dry-run"], 0)?;
-    ensure!(said.contains("no member's log remains") && said.contains("revision "), "{said}");
+    ensure!(said.contains("no member has usable data") && said.contains("revision "), "{said}");
     ensure!(said.contains("would restore this backup"), "{said}");
     let json = managed.run(&["recover", "--dry-run", "--output", "json"])?;
-    ensure!(json.code == 5 && json.err.contains("no member's log remains"), "{json:?}");
+    ensure!(json.code == 5 && json.err.contains("no member has usable data"), "{json:?}");
     // An agent given by `--agent` may not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
     let said =

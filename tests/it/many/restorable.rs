@@ -275,9 +275,9 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     etcdctl(&hosts, &["put", "k", GOOD])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 3))?;
     flip::value(&flip::store(Kind::Real35, &hosts.disk_of(17).join("n17")))?;
-    // etcd serves its latest write from a cache until the next one. A lease makes no revision.
-    etcdctl(&hosts, &["lease", "grant", "600"])?;
     wait::until_blocking(SOON, "n17 serves the flipped value", || {
+        // etcd may serve a recent write from a cache until later writes. A lease makes no revision.
+        etcdctl(&hosts, &["lease", "grant", "600"])?;
         let endpoint = format!("--endpoints=http://{}:2379", hosts.host(17));
         let get = [&*endpoint, "get", "k"];
         let said = joined(hosts.run_on(OPERATOR, oracle::tool(Version::V35, "etcdctl")?, &get))?;

@@ -68,7 +68,8 @@ impl RecoveryDriver {
             Verdict::Adopt { choice, loss } => {
                 self.choose(&recovery, spec, choice, loss, true).await
             }
-            Verdict::Wait { .. } if self.lasted() < GATHERING_MAX => Ok(Next::Wait),
+            // A report is final, so only a voter that has not reported can change the verdict.
+            Verdict::Wait { .. } if silent && self.lasted() < GATHERING_MAX => Ok(Next::Wait),
             Verdict::Wait { missing } => {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 let mut reason = missing.join("; ");
