@@ -208,7 +208,7 @@ mod tests {
             ("*-*-* 02:30:00", "systemd"),
             ("30 2 * * * root /bin/backup", "command"),
             ("30 2 * * * Europe/Bonn", "unknown time zone"),
-            ("", "0 of five"),
+            ("", "found 0"),
             ("30 2 31 2 *", "never matches"),
         ] {
             let error = next_time(expression, 0, UNIX_EPOCH).unwrap_err().to_string();

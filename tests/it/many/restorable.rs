@@ -287,9 +287,10 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     // Each member writes its own value again, as revision 4.
     etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 4))?;
-    // The backup has the members compared. It fails if it replays the wrong delta.
+    // The backup may reveal the difference; otherwise the regular comparison does, a minute later.
+    // The command fails if it replays the wrong delta.
     hosts.run(&["backup", "create"])?;
-    wait::until_blocking(SOON, "n17 is outvoted, and all deltas agree", || {
+    wait::until_blocking(SOON * 3, "n17 is outvoted, and all deltas agree", || {
         let status = hosts.status_of(15)?;
         ensure!(status["divergent"][0] == "n17", "{status:#}");
         ended(&hosts, &["backup", "list", "--read-data"], 0)
