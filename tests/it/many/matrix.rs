@@ -180,7 +180,7 @@ fn two_members_of_five_that_lost_their_data_are_replaced() -> Result<()> {
     walk(&case, &mut random).map(drop)
 }
 
-/// The scenarios whose times docs/performance.md reports.
+/// The scenarios whose write outage is printed.
 const SCENARIOS: [(&str, [Option<Fault>; 3]); 4] = [
     ("two data dirs wiped", [None, Some(Fault::Wiped), Some(Fault::Wiped)]),
     ("two logs damaged", [None, Some(Fault::LogDamaged), Some(Fault::LogDamaged)]),
