@@ -82,7 +82,7 @@ mod tests {
             "another agent of its host"
         );
         assert!(!vouches(&greeting(1, 49, &[]), group, applied, &subject(4)), "it lags");
-        assert!(vouches(&greeting(2, 3, &[1]), group, applied, &subject(4)), "it counts anew");
+        assert!(vouches(&greeting(2, 3, &[1]), group, applied, &subject(4)), "indexes restart");
         assert!(!vouches(&greeting(2, 70, &[]), group, applied, &subject(4)), "any other group");
     }
 }
