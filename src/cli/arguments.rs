@@ -9,15 +9,18 @@ mod tests;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::{
-    adopt, archives, backups, control, defrag, destroy, events,
+    adopt,
+    apply::{Apply, Plan},
+    archives, backups, control, defrag, destroy, events,
     explain::Explain,
     logs::Logs,
     member,
     pki::Pki,
     recover,
-    requests::{Apply, Check, Pause, Plan, Restart, Resume, Spec, Start, Status, Stop},
+    requests::{Check, Pause, Restart, Resume, Spec, Start, Stop},
     restore,
     run_agent::Agent,
+    status::Status,
     variables::{self, Env, Flags},
 };
 

@@ -12,6 +12,7 @@
 //! thread blocks on file reads.
 
 mod adopt;
+mod apply;
 mod archives;
 mod arguments;
 mod backups;
@@ -40,6 +41,7 @@ mod restore;
 mod run;
 mod run_agent;
 mod screen;
+mod status;
 mod variables;
 
 #[cfg(test)]

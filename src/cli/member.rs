@@ -17,10 +17,10 @@ use spec::{
 use wire::agentpb::SpecResponse;
 
 use crate::{
+    apply::{self, HowToApply},
     connect,
     options::{AgentOption, Asking, Environment, Output},
     outcome::{Failure, OK, Outcome, REFUSED, USAGE},
-    requests::{self, HowToApply},
     screen::Screen,
 };
 
@@ -169,7 +169,7 @@ pub(crate) async fn member(
         return dry_run(&diff, &after, how, environment, screen).await;
     }
     if !how.no_apply {
-        let plan = requests::plan_of(&after, &how.request.reach, environment).await?;
+        let plan = apply::plan_of(&after, &how.request.reach, environment).await?;
         if plan.refused || plan.is_stuck(edit.name()) {
             let text = format!("{}\nnothing was written", plan.text_for(screen));
             return Err(Failure::new(REFUSED, text));
@@ -197,7 +197,7 @@ pub(crate) async fn member(
     };
     let is_edited = own.text != after.text;
     let (text, wanted) = (after.text.clone(), after.spec.clone());
-    let ended = requests::apply_loaded(after, how, environment, screen).await;
+    let ended = apply::apply_loaded(after, how, environment, screen).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     if is_edited && code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;
@@ -323,7 +323,7 @@ async fn dry_run(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let plan = requests::plan_of(after, &how.request.reach, environment).await?;
+    let plan = apply::plan_of(after, &how.request.reach, environment).await?;
     match how.request.output {
         Output::Text => {
             show(diff, how.request.output, screen);

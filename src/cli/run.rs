@@ -7,14 +7,14 @@ use supervise::shim::{self, ShimArguments};
 use wire::agentpb::PauseRequest;
 
 use crate::{
-    adopt, archives,
+    adopt, apply, archives,
     arguments::{Arguments, Command, command},
     backups, control, defrag, destroy, events, explain, logs, member,
     options::Environment,
     outcome::{self, Failure, Outcome},
     pki, recover, requests, restore, run_agent,
     screen::Screen,
-    variables,
+    status, variables,
 };
 
 /// Runs one command; returns its exit code (docs/exit-codes.md).
@@ -77,18 +77,17 @@ async fn dispatch(
 ) -> Result<Outcome, Failure> {
     match command {
         Command::Apply(apply) if apply.dry_run => {
-            requests::plan(&apply.spec.file(), &apply.reach, apply.output, environment, screen)
-                .await
+            apply::plan(&apply.spec.file(), &apply.reach, apply.output, environment, screen).await
         }
-        Command::Apply(apply) => requests::apply(&apply, environment, screen).await,
+        Command::Apply(apply) => apply::apply(&apply, environment, screen).await,
         Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
         Command::Plan(plan) => {
-            requests::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
+            apply::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
         }
         Command::Check(check) => requests::check(&check.spec.file(), screen),
         Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
-        Command::Status(status) => requests::status(&status, screen).await,
+        Command::Status(status) => status::status(&status, screen).await,
         Command::Env(env) => variables::environment(&env, environment, screen).await,
         Command::Flags(flags) => variables::flags(&flags, environment, screen).await,
         Command::Logs(logs) => logs::logs(&logs, screen).await,

@@ -8,12 +8,11 @@ use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome a
 
 use super::Restore;
 use crate::{
-    connect,
+    apply, connect,
     listed::is_workstation,
     offline,
     options::{AgentOption, Environment},
     outcome::{Failure, Outcome, REFUSED},
-    requests,
     screen::{self, Screen},
     variables,
 };
@@ -69,7 +68,7 @@ async fn check_plan(
     if lineage.is_some() {
         return Ok(());
     }
-    let shown = requests::plan_of(loaded, reach, environment).await?;
+    let shown = apply::plan_of(loaded, reach, environment).await?;
     let plan: serde_json::Value = serde_json::from_str(&shown.json).unwrap_or_default();
     let has_note = |kind: &str| {
         plan["notes"].as_array().is_some_and(|notes| notes.iter().any(|note| note["kind"] == kind))

@@ -1,0 +1,215 @@
+//! The `apply` and `plan` commands.
+
+use std::{path::Path, time::Duration};
+
+use clap::Args;
+use host::remote_hosts;
+use plan::{NoteKind, render};
+use spec::Loaded;
+use wire::agentpb::{ApplyRequest, HelloRequest, PlanRequest};
+
+use crate::{
+    connect, offline,
+    options::{AgentOption, Environment, Output, SpecArgument},
+    outcome::{Failure, Outcome},
+    screen::{self, Screen},
+};
+
+/// The default `--timeout` of `apply`.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Args)]
+pub(crate) struct Apply {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Apply only if the current spec revision (see `status`) is this one. Guards against
+    /// concurrent changes
+    #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
+    pub(crate) expect: Option<u64>,
+    /// Start no new steps after this duration; finish the current step and list the rest [default:
+    /// from the spec, else none]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) deadline: Option<Duration>,
+    /// Do not wait for a maintenance window
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) now: bool,
+    /// Time limit [default: 5m, or 5m past the deadline]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) reach: AgentOption,
+}
+
+impl Apply {
+    /// `--timeout`, or the default counted from the deadline.
+    pub(crate) fn timeout(&self) -> Duration {
+        let given = || self.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
+        self.timeout.unwrap_or_else(given)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Plan {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    #[command(flatten)]
+    pub(crate) reach: AgentOption,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) output: Output,
+}
+
+/// Loads the spec and prints its warnings.
+pub(crate) fn load(file: &Path, screen: &mut Screen) -> Result<Loaded, Failure> {
+    let loaded = spec::load(file)?;
+    screen.warnings(&loaded.warnings);
+    Ok(loaded)
+}
+
+fn source(loaded: &Loaded) -> String {
+    loaded.spec.source.to_string_lossy().into_owned()
+}
+
+pub(crate) async fn apply(
+    apply: &Apply,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let loaded = load(&apply.spec.file(), screen)?;
+    let how = HowToApply {
+        timeout: apply.timeout(),
+        output: apply.output,
+        reach: &apply.reach,
+        expect: apply.expect,
+        deadline: apply.deadline,
+        now: apply.now,
+    };
+    apply_loaded(loaded, how, environment, screen).await
+}
+
+#[derive(Debug)]
+pub(crate) struct HowToApply<'a> {
+    pub(crate) timeout: Duration,
+    pub(crate) output: Output,
+    pub(crate) reach: &'a AgentOption,
+    /// The revision that the applied spec must have.
+    pub(crate) expect: Option<u64>,
+    /// No new step starts after this duration.
+    pub(crate) deadline: Option<Duration>,
+    /// Whether to ignore maintenance windows.
+    pub(crate) now: bool,
+}
+
+pub(crate) async fn apply_loaded(
+    loaded: Loaded,
+    how: HowToApply<'_>,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let mut agent = connect::find_or_start_agent(&loaded.spec, how.reach, environment).await?;
+    let hello = agent.hello(HelloRequest {}).await?.into_inner();
+    if hello.version != control::BUILD {
+        screen.error(&format!(
+            "the agent (pid {}) is version {}, but this program is {}. To upgrade the agent, \
+             send it SIGTERM (nodes keep running) and run `apply` again",
+            hello.pid,
+            hello.version,
+            control::BUILD
+        ));
+    }
+    let request = ApplyRequest {
+        source: source(&loaded),
+        text: loaded.text,
+        timeout_ms: base::millis(how.timeout),
+        expect: how.expect,
+        deadline_ms: how.deadline.map_or(0, base::millis),
+        now: how.now,
+    };
+    let lines = agent.apply(request).await?.into_inner();
+    screen::follow(lines, how.output, screen).await
+}
+
+pub(crate) async fn plan(
+    file: &Path,
+    reach: &AgentOption,
+    output: Output,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let loaded = load(file, screen)?;
+    let plan = plan_of(&loaded, reach, environment).await?;
+    let shown = if output == Output::Json { plan.json.clone() } else { plan.text_for(screen) };
+    screen.line(shown.trim_end());
+    Ok(plan.outcome())
+}
+
+/// A plan, rendered as text and as JSON.
+#[derive(Debug)]
+pub(crate) struct Shown {
+    pub(crate) text: String,
+    pub(crate) json: String,
+    pub(crate) refused: bool,
+}
+
+impl Shown {
+    /// The plan as text. With `--verbose`, it ends with the safety rules behind its notes.
+    pub(crate) fn text_for(&self, screen: &Screen) -> String {
+        let text = self.text.trim_end();
+        if !screen.is_verbose {
+            return text.to_owned();
+        }
+        let plan: serde_json::Value = serde_json::from_str(&self.json).unwrap_or_default();
+        let line = |note: &serde_json::Value| {
+            let node = note["node"].as_str().map(|node| format!("{node}: ")).unwrap_or_default();
+            Some(format!("\n  - R{}: {node}{}", note["rule"].as_u64()?, note["text"].as_str()?))
+        };
+        let rules: String =
+            plan["notes"].as_array().into_iter().flatten().filter_map(line).collect();
+        if rules.is_empty() {
+            return text.to_owned();
+        }
+        format!("{text}\n\nSafety rules (docs/invariants.md):{rules}")
+    }
+
+    pub(crate) fn outcome(&self) -> Outcome {
+        let refusal = wire::agentpb::progress::Outcome::Refused;
+        if self.refused { Outcome::Verdict(refusal) } else { Outcome::Done }
+    }
+
+    /// Whether this node is blocked and the plan has no step for it.
+    pub(crate) fn is_stuck(&self, node: &str) -> bool {
+        let plan: serde_json::Value = serde_json::from_str(&self.json).unwrap_or_default();
+        let list = |key: &str| plan[key].as_array().cloned().unwrap_or_default();
+        list("notes").iter().any(|note| note["kind"] == "blocked" && note["node"] == node)
+            && !list("steps").iter().any(|step| step["action"]["node"] == node)
+    }
+}
+
+/// Gets the plan from an agent, or computes it from the records on disk if none answers.
+pub(crate) async fn plan_of(
+    loaded: &Loaded,
+    reach: &AgentOption,
+    environment: &Environment,
+) -> Result<Shown, Failure> {
+    let found = connect::find_agent(&loaded.spec, reach).await;
+    if found.is_none() && (reach.agent.is_some() || !remote_hosts(&loaded.spec).is_empty()) {
+        connect::require_agent(&loaded.spec, reach).await?;
+    }
+    if let Some(mut agent) = found {
+        let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
+        let plan = agent.plan(request).await?.into_inner();
+        return Ok(Shown { text: plan.text, json: plan.json, refused: !plan.refused.is_empty() });
+    }
+    let (plan, backup_notes) = offline::plan(&loaded.spec, environment).await?;
+    Ok(Shown {
+        text: render::text(&plan) + &backup_notes,
+        json: render::json(&plan),
+        refused: plan.has(NoteKind::Refused),
+    })
+}
