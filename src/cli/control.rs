@@ -4,13 +4,16 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
+use serde_json::Value;
 use spec::ClusterSpec;
-use wire::agentpb::{MajorityRequest, MajorityResponse};
+use tonic::transport::Channel;
+use wire::agentpb::{MajorityRequest, MajorityResponse, agent_client::AgentClient};
 
 use crate::{
     connect,
     options::{AgentOption, Output, SpecArgument},
     outcome::{Failure, HELD, Outcome, REFUSED},
+    recover::names,
     screen::Screen,
 };
 
@@ -49,7 +52,7 @@ pub(crate) struct Recover {
     pub(crate) dry_run: bool,
     /// Confirm that this host is permanently off and will be wiped before it boots again.
     /// Repeatable. Refused if the host answers
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", num_args = 1..)]
     pub(crate) confirm_lost: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]
@@ -71,13 +74,11 @@ pub(crate) async fn control(arguments: &Control, screen: &mut Screen) -> Result<
 }
 
 async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let spec = spec::load_despite_mistakes(&arguments.spec.file())?;
-    let answers = connect::answering(&spec, &arguments.confirm_lost, &arguments.reach);
-    let (found, answers) = tokio::join!(inspect_group(arguments, &spec), answers);
-    let (mut found, reach) = found?;
-    if found.refused.is_empty() {
-        found.refused = answers.unwrap_or_default();
-    }
+    let mut file = arguments.spec.file();
+    let lost = names::split(&arguments.confirm_lost, &mut file);
+    let spec = spec::load_despite_mistakes(&file)?;
+    let group = Group::inspect(&spec, &lost, &arguments.reach).await?;
+    let found = &group.found;
     match arguments.output {
         Output::Json => screen.line(&found.json),
         Output::Text => screen.line(found.text.trim_end()),
@@ -86,7 +87,7 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
         return Ok(Outcome::Done);
     }
     if !found.refused.is_empty() {
-        return Err(Failure::new(REFUSED, found.refused));
+        return Err(Failure::new(REFUSED, found.refused.clone()));
     }
     let joins = found.verdict == "join";
     if found.verdict != "successor" && !joins {
@@ -102,7 +103,7 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
         if joins {
             screen.error(JOINS);
         } else {
-            announce(arguments, screen);
+            announce(&lost, screen);
         }
         if !screen.can_ask() {
             let text = "nothing was changed: cannot ask for confirmation without a terminal; pass `--yes` to continue";
@@ -112,39 +113,46 @@ async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Fa
             if joins { "dissolve the local control group" } else { "recover the control group" };
         screen.confirm_name(&spec.name, None, what)?;
     }
-    let mut agent = connect::require_agent(&spec, &reach).await?;
-    let group = agent.begin_successor(request(arguments, &spec)).await?.into_inner().group;
+    let number = group.begin().await?;
     if joins {
         screen.error("this agent is joining the newer group; run `etcd-manager status` to follow its progress");
         return Ok(Outcome::Done);
     }
     screen.error(&format!(
-        "the agent on {} is starting control group {group:x}",
+        "the agent on {} is starting control group {number:x}",
         found.successor_host
     ));
-    follow(arguments, &spec, &reach, group, screen).await
+    group.await_agents(number, arguments.timeout).await?;
+    screen.error(
+        "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
+    );
+    Ok(Outcome::Done)
 }
 
-fn request(arguments: &Recover, spec: &ClusterSpec) -> MajorityRequest {
+fn request(lost: &[String], spec: &ClusterSpec) -> MajorityRequest {
     let hosts: BTreeSet<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
     let agents = hosts.into_iter().map(|host| format!("{host}:{}", spec.agent.port));
-    MajorityRequest { confirm_lost: arguments.confirm_lost.clone(), agents: agents.collect() }
+    MajorityRequest { confirm_lost: lost.to_vec(), agents: agents.collect() }
 }
 
 /// Gets the state of the group from the agent that would start the new one, and returns how to
 /// reach that agent.
 async fn inspect_group(
-    arguments: &Recover,
     spec: &ClusterSpec,
+    lost: &[String],
+    reach: &AgentOption,
 ) -> Result<(MajorityResponse, AgentOption), Failure> {
-    let AgentOption { agent, means } = &arguments.reach;
+    let AgentOption { agent, means } = reach;
     let at = |agent: Option<String>| AgentOption { agent, means: means.clone() };
-    let request = request(arguments, spec);
+    let request = request(lost, spec);
     let mut reach = at(agent.clone());
     let mut found = ask(spec, &reach, &request).await;
     if agent.is_none() {
         // This machine's agent may have lost its state. Another agent then knows the group.
-        for address in &request.agents {
+        let is_lost = |address: &str| {
+            address.rsplit_once(':').is_some_and(|(host, _)| lost.iter().any(|it| it == host))
+        };
+        for address in request.agents.iter().filter(|address| !is_lost(address)) {
             if !found.as_ref().is_err_and(|failure| failure.code == REFUSED) {
                 break;
             }
@@ -165,7 +173,7 @@ async fn ask(
     reach: &AgentOption,
     request: &MajorityRequest,
 ) -> Result<MajorityResponse, Failure> {
-    let mut agent = connect::require_agent(spec, reach).await?;
+    let mut agent = Box::pin(connect::require_agent(spec, reach)).await?;
     match agent.majority(request.clone()).await {
         Ok(found) => Ok(found.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
@@ -176,72 +184,112 @@ async fn ask(
     }
 }
 
-fn announce(arguments: &Recover, screen: &mut Screen) {
+fn announce(lost: &[String], screen: &mut Screen) {
     screen.error(
         "The old control group will be abandoned permanently. Nodes keep running and no data is \
          changed. Never restore the lost agents' state directories: the old group could run \
          alongside the new one.",
     );
-    if !arguments.confirm_lost.is_empty() {
+    if !lost.is_empty() {
         screen.error(&format!(
             "You confirm that {} is permanently off and will be wiped before it boots again. Otherwise two control groups may manage the same nodes.",
-            arguments.confirm_lost.join(", ")
+            lost.join(", ")
         ));
     }
 }
 
-/// Waits until the new group has a leader and includes the agents of all hosts that are not lost.
-async fn follow(
-    arguments: &Recover,
-    spec: &ClusterSpec,
-    reach: &AgentOption,
-    group: u64,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let mut awaited = None;
-    let all_there = async {
-        loop {
-            if let Some(missing) = missing(arguments, spec, reach, group).await {
-                let is_over = missing.is_empty();
-                awaited = Some(missing);
-                if is_over {
-                    return;
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let is_in_time = tokio::time::timeout(arguments.timeout, all_there).await.is_ok();
-    match awaited {
-        Some(_) if is_in_time => {
-            screen.error(
-                "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
-            );
-            Ok(Outcome::Done)
-        }
-        Some(missing) => {
-            let text = format!(
-                "the control group is recovered, but is still waiting for {}",
-                missing.join(", ")
-            );
-            Err(Failure::new(HELD, text))
-        }
-        None => Err(Failure::failed(format!(
-            "control group {group:x} has no leader after {:?}. Check the agent's log, then run the same command to resume",
-            arguments.timeout
-        ))),
-    }
+/// The control group, as seen by the agent that would start the next one.
+pub(crate) struct Group<'a> {
+    spec: &'a ClusterSpec,
+    /// The hosts that the operator confirms to be permanently off.
+    lost: &'a [String],
+    reach: AgentOption,
+    pub(crate) found: MajorityResponse,
 }
 
-/// The hosts whose agents have not joined yet, or `None` until the group has a leader.
-async fn missing(
-    arguments: &Recover,
-    spec: &ClusterSpec,
-    reach: &AgentOption,
-    group: u64,
-) -> Option<Vec<String>> {
-    let found = ask(spec, reach, &MajorityRequest::default()).await.ok()?;
-    let mut awaited = found.awaited;
-    awaited.retain(|host| !arguments.confirm_lost.contains(host));
-    (found.group == group && found.verdict == "majority").then_some(awaited)
+impl<'a> Group<'a> {
+    /// Polls the agents. Changes nothing.
+    pub(crate) async fn inspect(
+        spec: &'a ClusterSpec,
+        lost: &'a [String],
+        reach: &AgentOption,
+    ) -> Result<Self, Failure> {
+        let answers = Box::pin(connect::answering(spec, lost, reach));
+        let (found, answers) = tokio::join!(Box::pin(inspect_group(spec, lost, reach)), answers);
+        let (mut found, reach) = found?;
+        if found.refused.is_empty() {
+            found.refused = answers.unwrap_or_default();
+        }
+        Ok(Self { spec, lost, reach, found })
+    }
+
+    pub(crate) async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
+        Box::pin(connect::require_agent(self.spec, &self.reach)).await
+    }
+
+    /// Abandons the group. Returns the ID of the new one.
+    pub(crate) async fn begin(&self) -> Result<u64, Failure> {
+        let mut agent = self.agent().await?;
+        Ok(agent.begin_successor(request(self.lost, self.spec)).await?.into_inner().group)
+    }
+
+    /// The reasons for the verdict `wait`.
+    pub(crate) fn obstacles(&self) -> Vec<String> {
+        let obstacles = self.listed("unblocked_by");
+        obstacles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    }
+
+    /// Whether an agent answers that has lost its control state.
+    pub(crate) fn has_replaced_agents(&self) -> bool {
+        self.listed("agents").iter().any(|agent| agent["state"] == "replaced")
+    }
+
+    /// Whether the agent of a remaining host has yet to join.
+    pub(crate) fn awaits_agents(&self) -> bool {
+        self.found.awaited.iter().any(|host| !self.lost.contains(host))
+    }
+
+    fn listed(&self, field: &str) -> Vec<Value> {
+        let document: Value = serde_json::from_str(&self.found.json).unwrap_or_default();
+        document[field].as_array().cloned().unwrap_or_default()
+    }
+
+    /// Waits until group `number` has a leader and includes the agents of all hosts that are not lost.
+    pub(crate) async fn await_agents(&self, number: u64, limit: Duration) -> Result<(), Failure> {
+        let mut awaited = None;
+        let all_there = async {
+            loop {
+                if let Some(missing) = self.missing(number).await {
+                    let is_over = missing.is_empty();
+                    awaited = Some(missing);
+                    if is_over {
+                        return;
+                    }
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let is_in_time = tokio::time::timeout(limit, all_there).await.is_ok();
+        match awaited {
+            Some(_) if is_in_time => Ok(()),
+            Some(missing) => {
+                let text = format!(
+                    "the control group is recovered, but is still waiting for {}",
+                    missing.join(", ")
+                );
+                Err(Failure::new(HELD, text))
+            }
+            None => Err(Failure::failed(format!(
+                "control group {number:x} has no leader after {limit:?}. Check the agent's log, then run the same command to resume"
+            ))),
+        }
+    }
+
+    /// The hosts whose agents have not joined yet, or `None` until the group has a leader.
+    async fn missing(&self, number: u64) -> Option<Vec<String>> {
+        let found = ask(self.spec, &self.reach, &MajorityRequest::default()).await.ok()?;
+        let mut awaited = found.awaited;
+        awaited.retain(|host| !self.lost.contains(host));
+        (found.group == number && found.verdict == "majority").then_some(awaited)
+    }
 }

@@ -1,13 +1,25 @@
 //! `recover` shows the evidence and the possible data loss, asks for confirmation and follows the
 //! recovery. `report` prints the result of a past one.
 
-use std::{io, path::PathBuf, time::Duration};
+mod document;
+mod lost;
+pub(crate) mod names;
+mod verdict;
 
-use agent::LossView;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
 use clap::Args;
-use serde::Deserialize;
-use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest};
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::{
+    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
+};
 
+use self::document::{AcceptedLoss, Plan};
 use crate::{
     chosen::Which,
     connect,
@@ -25,6 +37,10 @@ const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--o
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
+    /// The nodes or hosts that are permanently lost, separated by commas. Recovers the control group
+    /// too, if necessary. Refused if a named host answers
+    #[arg(long, value_name = "NODE|HOST", num_args = 1..)]
+    pub(crate) lost: Vec<String>,
     /// Show the state of each voter and the recovery plan, and change nothing
     ///
     /// No node is stopped, so the figures for a running node come from its own status or its member
@@ -33,7 +49,7 @@ pub(crate) struct Recover {
     pub(crate) dry_run: bool,
     /// Confirm that this host is permanently off and that its node will never run on its old data
     /// again. Repeatable. Refused if the host answers
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", num_args = 1..)]
     pub(crate) confirm_lost: Vec<String>,
     /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
     #[arg(long, value_name = "FILE")]
@@ -52,15 +68,6 @@ pub(crate) struct Recover {
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
-}
-
-/// The value of `--accept-loss`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AcceptedLoss {
-    /// At most this many log entries.
-    Entries(u64),
-    /// Any loss, even an unknown one.
-    Any,
 }
 
 fn accepted_loss(text: &str) -> Result<AcceptedLoss, String> {
@@ -89,43 +96,53 @@ pub(crate) async fn recover(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let spec = spec::load_despite_mistakes(&arguments.spec.file())?;
-    let mut agent = if arguments.from_snapshot.is_some() && arguments.reach.agent.is_none() {
-        // The file is on this machine, so this machine's agent must read it.
-        connect::agent_here(&spec, &arguments.reach, environment).await?
-    } else if arguments.dry_run {
-        // A dry run must not start an agent, because that would start nodes.
-        connect::require_agent(&spec, &arguments.reach).await?
-    } else {
-        connect::find_or_start_agent(&spec, &arguments.reach, environment).await?
-    };
-    let confirm_lost = arguments.confirm_lost.clone();
-    let file = snapshot_file(arguments);
-    let snapshot = file.as_ref().ok().cloned().unwrap_or_default();
-    let request = EvidenceRequest {
-        confirm_lost: confirm_lost.clone(),
-        snapshot: snapshot.clone(),
-        ..EvidenceRequest::default()
-    };
-    let probes = connect::answering(&spec, &confirm_lost, &arguments.reach);
-    let (evidence, answers) = tokio::join!(agent.evidence(request), probes);
-    let mut evidence = evidence?.into_inner();
-    if evidence.verdict != "serves" && evidence.refused.is_empty() {
-        evidence.refused = answers.unwrap_or_default();
+    let mut file = arguments.spec.file();
+    let hosts = names::split(&arguments.confirm_lost, &mut file);
+    let named = names::split(&arguments.lost, &mut file);
+    let spec = &spec::load_despite_mistakes(&file)?;
+    let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
+    if arguments.lost.is_empty() {
+        return Box::pin(job.recover(screen)).await;
     }
-    let follow = if arguments.dry_run { 0 } else { evidence.under_way };
-    let max_loss = if follow != 0 {
-        screen.error(&format!("recovery {follow} is already in progress; following it"));
-        None
-    } else {
-        file?;
-        if spec.backup.is_some() && needs_backup(arguments, &evidence) {
+    let named = [named.as_slice(), hosts.as_slice()].concat();
+    Box::pin(lost::recover(Job { hosts: &[], ..job }, &named, screen)).await
+}
+
+/// One run of `recover`.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    arguments: &'a Recover,
+    spec: &'a ClusterSpec,
+    /// The spec file, which may be absent.
+    file: &'a Path,
+    /// The hosts that the operator confirms to be permanently off.
+    hosts: &'a [String],
+    environment: &'a Environment,
+}
+
+impl Job<'_> {
+    /// Recovers the cluster alone, and shows the whole evidence.
+    async fn recover(&self, screen: &mut Screen) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, hosts, .. } = *self;
+        let mut agent = self.agent().await?;
+        let probes = connect::answering(spec, hosts, &arguments.reach);
+        let (evidence, answers) = tokio::join!(self.evidence(&mut agent), probes);
+        let mut evidence = evidence?;
+        if evidence.verdict != "serves" && evidence.refused.is_empty() {
+            evidence.refused = answers.unwrap_or_default();
+        }
+        if evidence.under_way != 0 && !arguments.dry_run {
+            return self.resume(&mut agent, evidence.under_way, screen).await;
+        }
+        snapshot_file(arguments)?;
+        let plan = Plan::parse(&evidence.json)?;
+        if self.needs_backup(&evidence, &plan) {
             if arguments.output == Output::Text {
-                return Box::pin(from_backup(arguments, &spec.name, environment, screen)).await;
+                return Box::pin(self.restore_backup(screen)).await;
             }
             screen.error(&format!("{NO_LOG}. {PREVIEW_RESTORE}"));
         }
-        let is_last = arguments.dry_run || evidence.verdict == "serves";
+        let is_last = arguments.dry_run || plan.serves();
         match arguments.output {
             Output::Json if is_last => screen.line(&evidence.json),
             Output::Json => {}
@@ -134,31 +151,138 @@ pub(crate) async fn recover(
         if is_last {
             return check_possible(&evidence).map(|()| Outcome::Done);
         }
-        let agreed = check_possible(&evidence)
-            .and_then(|()| consent(arguments, &spec.name, &evidence, screen));
+        let agreed = check_possible(&evidence).and_then(|()| {
+            let limit = consent(arguments, &plan, screen)?;
+            if !arguments.yes {
+                announce(hosts, &spec.name, screen);
+                screen.confirm_name(&spec.name, None, "recover it")?;
+            }
+            Ok(limit)
+        });
         if agreed.is_err() && arguments.output == Output::Json {
             screen.line(&evidence.json);
         }
-        agreed?
-    };
-    let timeout_ms = base::millis(arguments.timeout);
-    let request = RecoverRequest {
-        confirm_lost,
-        max_loss,
-        timeout_ms,
-        follow,
-        snapshot,
-        snapshot_host: evidence.host,
-        ..RecoverRequest::default()
-    };
-    let lines = agent.recover(request).await?.into_inner();
-    let interrupted = "interrupted; the recovery continues. Run the same command to follow it";
-    let followed = screen::follow_with_message(interrupted, lines, arguments.output, screen).await;
-    followed.map_err(|failure| {
-        let text =
-            format!("{}. Nodes may still be stopped; run the same command to resume", failure.text);
-        Failure { text, ..failure }
-    })
+        self.start(&mut agent, evidence.host, agreed?, screen).await
+    }
+
+    async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
+        let Self { arguments, spec, environment, .. } = *self;
+        if arguments.from_snapshot.is_some() && arguments.reach.agent.is_none() {
+            // The file is on this machine, so this machine's agent must read it.
+            Box::pin(connect::agent_here(spec, &arguments.reach, environment)).await
+        } else if arguments.dry_run {
+            // A dry run must not start an agent, because that would start nodes.
+            Box::pin(connect::require_agent(spec, &arguments.reach)).await
+        } else {
+            Box::pin(connect::find_or_start_agent(spec, &arguments.reach, environment)).await
+        }
+    }
+
+    /// A bad `--from-snapshot` is ignored here, because a recovery in progress does not need it.
+    async fn evidence(
+        &self,
+        agent: &mut AgentClient<Channel>,
+    ) -> Result<EvidenceResponse, Failure> {
+        let request = EvidenceRequest {
+            confirm_lost: self.hosts.to_vec(),
+            snapshot: snapshot_file(self.arguments).unwrap_or_default(),
+            ..EvidenceRequest::default()
+        };
+        Ok(agent.evidence(request).await?.into_inner())
+    }
+
+    /// Starts a recovery that may lose `max_loss` log entries, and follows it.
+    async fn start(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        snapshot_host: String,
+        max_loss: Option<u64>,
+        screen: &mut Screen,
+    ) -> Result<Outcome, Failure> {
+        let request = RecoverRequest {
+            confirm_lost: self.hosts.to_vec(),
+            max_loss,
+            snapshot: snapshot_file(self.arguments)?,
+            snapshot_host,
+            ..RecoverRequest::default()
+        };
+        self.follow(agent, request, screen).await
+    }
+
+    async fn resume(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        id: u64,
+        screen: &mut Screen,
+    ) -> Result<Outcome, Failure> {
+        screen.error(&format!("recovery {id} is already in progress; following it"));
+        self.follow(agent, RecoverRequest { follow: id, ..RecoverRequest::default() }, screen).await
+    }
+
+    async fn follow(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        request: RecoverRequest,
+        screen: &mut Screen,
+    ) -> Result<Outcome, Failure> {
+        let Recover { timeout, output, .. } = *self.arguments;
+        let request = RecoverRequest { timeout_ms: base::millis(timeout), ..request };
+        let lines = agent.recover(request).await?.into_inner();
+        let interrupted = "interrupted; the recovery continues. Run the same command to follow it";
+        let followed = screen::follow_with_message(interrupted, lines, output, screen).await;
+        followed.map_err(|failure| {
+            let text = format!(
+                "{}. Nodes may still be stopped; run the same command to resume",
+                failure.text
+            );
+            Failure { text, ..failure }
+        })
+    }
+
+    /// Whether every voter has lost its data and the operator named no other source. Not with
+    /// `--agent`, which may belong to a different cluster from this machine's backups.
+    fn needs_backup(&self, evidence: &EvidenceResponse, plan: &Plan) -> bool {
+        let Self { arguments, spec, hosts, .. } = *self;
+        let is_asked = arguments.from_snapshot.is_none()
+            && hosts.is_empty()
+            && arguments.reach.agent.is_none();
+        let is_possible = spec.backup.is_some()
+            && evidence.has_majority
+            && evidence.refused.is_empty()
+            && (evidence.under_way == 0 || arguments.dry_run);
+        is_asked
+            && is_possible
+            && !plan.voters.is_empty()
+            && plan.voters.iter().all(|voter| voter.class == "LOST")
+    }
+
+    /// Restores the latest restorable state, starting from the last verified backup.
+    async fn restore_backup(&self, screen: &mut Screen) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, file, environment, .. } = *self;
+        let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
+        if !arguments.dry_run && !accepts && (arguments.yes || !screen.can_ask()) {
+            let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
+            return Err(Failure::new(REFUSED, text));
+        }
+        let verb = if arguments.dry_run { "would restore" } else { "will restore" };
+        screen.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
+        let restore = Restore {
+            which: Which::latest_restorable(),
+            from_snapshot: None,
+            prefix: None,
+            overwrite: false,
+            skip_hash_check: false,
+            no_backup: true,
+            again: true,
+            allow_weaker_auth: accepts,
+            dry_run: arguments.dry_run,
+            confirm: accepts.then(|| spec.name.clone()),
+            timeout: arguments.timeout,
+            output: arguments.output,
+            place: Where::of_spec(file.to_owned(), arguments.reach.means.clone()),
+        };
+        restore::restore(&restore, environment, screen).await
+    }
 }
 
 /// The absolute path of `--from-snapshot`, or an empty string. With `--agent`, the path may be on
@@ -188,61 +312,6 @@ fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
     Ok(whole.map_err(told)?.display().to_string())
 }
 
-/// Restores the latest restorable state, starting from the last verified backup.
-async fn from_backup(
-    arguments: &Recover,
-    cluster: &str,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
-    if !arguments.dry_run && !accepts && (arguments.yes || !screen.can_ask()) {
-        let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
-        return Err(Failure::new(REFUSED, text));
-    }
-    let verb = if arguments.dry_run { "would restore" } else { "will restore" };
-    screen.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
-    let restore = Restore {
-        which: Which::latest_restorable(),
-        from_snapshot: None,
-        prefix: None,
-        overwrite: false,
-        skip_hash_check: false,
-        no_backup: true,
-        again: true,
-        allow_weaker_auth: accepts,
-        dry_run: arguments.dry_run,
-        confirm: accepts.then(|| cluster.to_owned()),
-        timeout: arguments.timeout,
-        output: arguments.output,
-        place: Where::of_spec(arguments.spec.file(), arguments.reach.means.clone()),
-    };
-    restore::restore(&restore, environment, screen).await
-}
-
-/// Whether every voter has lost its data and the operator named no other source. Not with
-/// `--agent`, which may belong to a different cluster from this machine's backups.
-fn needs_backup(arguments: &Recover, evidence: &EvidenceResponse) -> bool {
-    /// The part of the evidence document that is needed here.
-    #[derive(Deserialize)]
-    struct Shown {
-        voters: Vec<ShownVoter>,
-    }
-    #[derive(Deserialize)]
-    struct ShownVoter {
-        class: String,
-    }
-    let is_asked = arguments.from_snapshot.is_none()
-        && arguments.confirm_lost.is_empty()
-        && arguments.reach.agent.is_none();
-    let is_possible = evidence.has_majority && evidence.refused.is_empty();
-    is_asked
-        && is_possible
-        && serde_json::from_str::<Shown>(&evidence.json).is_ok_and(|shown| {
-            !shown.voters.is_empty() && shown.voters.iter().all(|voter| voter.class == "LOST")
-        })
-}
-
 /// Fails if a recovery is needed but not possible.
 fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if !evidence.refused.is_empty() {
@@ -253,7 +322,8 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     }
     if !evidence.has_majority {
         let text = "nothing was changed: the agents have no quorum. Start the agent on each \
-                    host. If most have permanently lost their state directories or hosts, run \
+                    host. If hosts are permanently lost, run `etcd-manager recover --lost \
+                    HOST,HOST`. If most agents have lost their state directories, run \
                     `etcd-manager control recover`";
         return Err(Failure::new(NO_QUORUM, text));
     }
@@ -266,71 +336,36 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     Err(Failure::new(REFUSED, text))
 }
 
-/// Gets the operator's consent. Returns the maximum number of log entries that may be lost, or
-/// `None` for any loss.
-fn consent(
-    arguments: &Recover,
-    cluster: &str,
-    evidence: &EvidenceResponse,
-    screen: &mut Screen,
-) -> Result<Option<u64>, Failure> {
-    /// The part of the evidence document that is needed here.
-    #[derive(Deserialize)]
-    struct Shown {
-        loss: Option<LossView>,
-        #[serde(default)]
-        objections: Vec<ShownObjection>,
-    }
-    #[derive(Deserialize)]
-    struct ShownObjection {
-        kind: String,
-    }
-    let shown: Shown = serde_json::from_str(&evidence.json).map_err(|error| {
-        Failure::failed(format!("cannot parse the agent's recovery plan: {error}"))
-    })?;
-    // No number of entries covers a lost change to access control.
-    let weakens_access = shown.objections.iter().any(|it| it.kind == "access-control");
-    let loss = shown.loss.and_then(|loss| loss.entries).filter(|_| !weakens_access);
-    let enough = loss.map_or_else(|| "any".to_owned(), |loss| loss.to_string());
-    let refused = |text: &str| {
-        let text =
-            format!("nothing was changed: {text} Pass `--yes --accept-loss {enough}` to recover");
-        Err(Failure::new(REFUSED, text))
+/// Checks that the options, or a confirmation at the terminal that the caller has yet to ask for,
+/// cover the plan. Returns the maximum number of log entries that may be lost, or `None` for any loss.
+fn consent(arguments: &Recover, plan: &Plan, screen: &Screen) -> Result<Option<u64>, Failure> {
+    let limit = if arguments.yes {
+        plan.limit_for(arguments.accept_loss)
+    } else if screen.can_ask() {
+        plan.limit_at_terminal()
+    } else {
+        Err("cannot ask for confirmation without a terminal".to_owned())
     };
-    if arguments.yes {
-        let accepted = match arguments.accept_loss {
-            AcceptedLoss::Any => return Ok(None),
-            AcceptedLoss::Entries(accepted) => accepted,
-        };
-        return match loss {
-            Some(loss) if loss <= accepted => Ok(Some(accepted)),
-            Some(loss) => refused(&format!("up to {loss} log entries may be lost.")),
-            None if weakens_access => {
-                refused("a change to users, roles or authentication may be lost.")
-            }
-            None => refused("the amount of data loss is unknown."),
-        };
-    }
-    if !screen.can_ask() {
-        return refused("cannot ask for confirmation without a terminal.");
-    }
-    announce(arguments, cluster, screen);
-    screen.confirm_name(cluster, None, "recover it")?;
-    // The operator agreed to the loss that was shown, and no more.
-    Ok(loss)
+    limit.map_err(|reason| {
+        let enough = plan.enough();
+        let text = format!(
+            "nothing was changed: {reason}. Pass `--yes --accept-loss {enough}` to recover"
+        );
+        Failure::new(REFUSED, text)
+    })
 }
 
-fn announce(arguments: &Recover, cluster: &str, screen: &mut Screen) {
+fn announce(hosts: &[String], cluster: &str, screen: &mut Screen) {
     screen.error(&format!(
         "All nodes of cluster {cluster} will be stopped and rebuilt with a new cluster ID. This \
          cannot be undone. The old data directories will be archived. The data loss shown above \
          may occur."
     ));
-    if !arguments.confirm_lost.is_empty() {
+    if !hosts.is_empty() {
         screen.error(&format!(
             "You confirm that {} is permanently off. If its node ever runs on its old data \
              again, two separate clusters may serve clients.",
-            arguments.confirm_lost.join(", ")
+            hosts.join(", ")
         ));
     }
 }

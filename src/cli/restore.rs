@@ -440,7 +440,9 @@ async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
 }
 
 /// The recovery in progress, or else the last one.
-async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
+pub(crate) async fn last_recovery(
+    agent: &mut AgentClient<Channel>,
+) -> Result<Option<Recovery>, Failure> {
     match agent.report(ReportRequest { id: 0 }).await {
         Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
             Failure::failed(format!("cannot parse the agent's recovery report: {error}"))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lineage::{Loss, Objection};
 
 use crate::{
-    recovery::{Recovery, RecoveryRequest},
+    recovery::{ANY_AMOUNT, Recovery, RecoveryRequest},
     salvage::Salvage,
 };
 
@@ -43,7 +43,7 @@ impl RecoveryRequest {
         let is_within = match loss {
             Loss::None => true,
             Loss::AtMost { entries, .. } => entries <= allowed,
-            Loss::Unknown => false,
+            Loss::Unknown => self.by_hand && allowed == ANY_AMOUNT,
         };
         (!is_within).then(|| {
             if self.by_hand {

@@ -23,6 +23,10 @@ pub const RECOVERY_VERSION: u32 = 7;
 /// intact.
 pub const RESTORE_VERSION: u32 = 9;
 
+/// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
+/// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
+pub const ANY_AMOUNT: u64 = u64::MAX;
+
 /// One recovery attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {

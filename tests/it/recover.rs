@@ -12,9 +12,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    ctl,
+    ctl, flip,
     manager::{Managed, kill_all, pids_or_null},
-    oracle::{self, Version},
+    oracle::{self, Kind, Version},
     wait,
 };
 
@@ -72,6 +72,10 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     classes.sort_unstable();
     assert_eq!(classes, ["LIVE", "LOST", "LOST"], "{shown:#}");
     assert_eq!(shown["configurations"][0]["blocked"], true, "{shown:#}");
+    let text = managed.ended(&["recover", "--dry-run"], 0)?;
+    assert_eq!(text.matches("this machine").count(), 3, "{text}");
+    managed.ended(&["recover", "--lost", "n2,n3", "--dry-run"], 0)?;
+    managed.ended(&["recover", "--lost", "n1,n2", "--dry-run"], 5)?;
     // Without a terminal or explicit confirmation, nothing changes.
     let status = managed.status()?;
     managed.ended(&["recover"], 5)?;
@@ -86,6 +90,44 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
         let found = ctl::ok(Version::V35, &endpoint, &["get", "a"])?;
         ensure!(found.contains("kept"), "{endpoint}: {found}");
     }
+    Ok(())
+}
+
+/// A running node is assumed to have its log. Only the attempt finds that it has none.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
+fn an_attempt_that_finds_no_log_is_aborted_without_waiting() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    managed.ended(&["apply"], 0)?;
+    strike(&managed, &["n2", "n3"])?;
+    fs::remove_dir_all(managed.root().join("data/n1/member/wal"))?;
+    // Shorter than the minute for which an attempt waits for missing reports.
+    managed.ended(&[&ANY[..], &["--timeout", "40s"]].concat(), 1)?;
+    let report: Value = serde_json::from_str(&managed.run(&["report", "--output", "json"])?.out)?;
+    ensure!(report["phase"] == "aborted" && report["chosen"].is_null(), "{report:#}");
+    Ok(())
+}
+
+/// Covers safety rule R7 (docs/invariants.md).
+#[test]
+fn an_outvoted_sole_survivor_is_not_recovered_from() -> Result<()> {
+    let managed =
+        Managed::new(3, "[defaults.flags]\nexperimental-initial-corrupt-check = false\n")?;
+    managed.ended(&["apply"], 0)?;
+    ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", flip::GOOD])?;
+    managed.ended(&["stop", "n1"], 0)?;
+    flip::value(&flip::store(Kind::Ours, &managed.root().join("data/n1")))?;
+    managed.run(&["start", "n1", "--timeout", "3s"])?;
+    wait::until_blocking(SOON * 4, "n1 is outvoted", || {
+        let status = managed.status()?;
+        ensure!(status["divergent"][0] == "n1", "{status:#}");
+        Ok(())
+    })?;
+    strike(&managed, &["n2", "n3"])?;
+    let shown = dry_run(&managed, 5)?;
+    ensure!(shown["seed"].is_null() && shown["voters"][0]["class"] == "LOST", "{shown:#}");
+    managed.ended(&ANY, 5)?;
+    managed.ended(&["report"], 5)?;
     Ok(())
 }
 

@@ -2,10 +2,10 @@
 
 use control::{
     ControlState,
-    recovery::{Phase, Recovery},
+    recovery::{Phase, Recovery, evidence},
     salvage::{SALVAGE_VERSION, SourceReach},
 };
-use lineage::{Objection, VoterReport};
+use lineage::{Class, Objection, Point, VoterReport};
 use serde::Serialize;
 
 use crate::{
@@ -46,8 +46,14 @@ pub(crate) struct Outlook {
     pub(crate) unread_sources: Vec<String>,
     /// The revision that the seed's log and the sources are expected to lead to.
     pub(crate) expected_revision: Option<i64>,
+    /// The revision that the seed is known to have reached. Its log may hold more.
+    pub(crate) seed_revision: Option<i64>,
+    /// The highest revision that a file or a lost member's high-water mark shows to have been committed.
+    pub(crate) highest_revision: Option<i64>,
     /// The reasons for which an automatic recovery stops.
     pub(crate) objections: Vec<Objection>,
+    /// The last attempt, if it stopped at an objection that only reading the files can confirm or clear.
+    pub(crate) stopped_attempt: Option<u64>,
     /// Why the sources are not used at all.
     pub(crate) sources_unused: Option<String>,
 }
@@ -64,6 +70,7 @@ impl Outlook {
         let state = cluster.control.state();
         let has_backups = cluster.spec().ok().flatten().is_some_and(|spec| spec.backup.is_some());
         let sources_unused = unused(&state).filter(|_| has_backups);
+        let seed_revision = seed.and_then(|seed| marked_revision(preview, seed));
         let seed = seed.filter(|_| sources_unused.is_none() && !sources.reaches.is_empty());
         let estimate =
             seed.and_then(|seed| Some(sources.estimate(marked_revision(preview, seed)?)));
@@ -83,11 +90,30 @@ impl Outlook {
                 && recovery.question.replaces == preview.question.replaces
                 && seed.is_some_and(|seed| end >= Some(seed.end))
         };
-        let earlier =
-            state.recoveries.last().filter(is_same_log).and_then(|it| it.salvage.as_ref());
-        let found = earlier.into_iter().flat_map(|salvage| &salvage.objections);
-        objections.extend(found.filter(|it| !matches!(it, Objection::Gap { .. })).cloned());
+        let earlier = state.recoveries.last().filter(is_same_log);
+        let salvage = earlier.and_then(|it| it.salvage.as_ref());
+        let mut stopped_attempt = None;
+        for objection in salvage.into_iter().flat_map(|salvage| &salvage.objections) {
+            match objection {
+                Objection::Gap { .. } => {}
+                // A backup that holds the change may have come back since.
+                Objection::AccessControl { recovered, observed } => {
+                    let revision = salvage.map_or(0, |salvage| salvage.log_revision);
+                    let point = Point { revision, access: *recovered };
+                    let current = sources.estimate_from(point, vec![*observed]).objections;
+                    let is_access = |it: &Objection| matches!(it, Objection::AccessControl { .. });
+                    objections.extend(current.into_iter().filter(is_access));
+                }
+                Objection::Conflict { .. } | Objection::Unusable { .. } => {
+                    stopped_attempt = earlier.map(|it| it.id);
+                }
+            }
+        }
+        let in_files = sources.reaches.iter().filter_map(|source| source.highest).max();
         Self {
+            seed_revision,
+            highest_revision: in_files.max(lost_revision(preview)).max(seed_revision),
+            stopped_attempt,
             sources: sources.reaches,
             unread_sources: sources.unread,
             expected_revision,
@@ -102,9 +128,8 @@ impl Outlook {
         Self {
             sources: salvage.sources.clone(),
             unread_sources: salvage.unread_sources.clone(),
-            expected_revision: None,
             objections: salvage.objections.clone(),
-            sources_unused: None,
+            ..Self::default()
         }
     }
 
@@ -125,7 +150,10 @@ impl Outlook {
             format!("With backups and deltas, the recovery is expected to reach revision {revision}. {lost}.")
         });
         let objections = self.objections.iter().map(|it| format!("Needs a decision: {it}"));
-        expected.into_iter().chain(self.sources_unused.clone()).chain(objections)
+        let stopped = self.stopped_attempt.map(|id| {
+            format!("Recovery {id} stopped at a problem in the backups, which only a new attempt can check again. See `etcd-manager report {id}`.")
+        });
+        expected.into_iter().chain(self.sources_unused.clone()).chain(objections).chain(stopped)
     }
 }
 
@@ -139,6 +167,17 @@ pub(crate) fn unused(state: &ControlState) -> Option<String> {
             earlier.join(", ")
         )
     })
+}
+
+/// The highest high-water mark of a voter whose log is lost.
+fn lost_revision(preview: &Preview) -> Option<i64> {
+    let evidence = evidence(&preview.question, preview.attempt, preview.words.clone());
+    let marks =
+        preview.words.iter().filter_map(|(member, word)| match (evidence.class(*member), word) {
+            (Class::Lost(_), VoterReport::Attested(word)) => Some(word.mark?.revision.get()),
+            _ => None,
+        });
+    marks.max()
 }
 
 fn marked_revision(preview: &Preview, seed: Seed<'_>) -> Option<i64> {

@@ -20,7 +20,8 @@ impl View {
         let mut text = format!("Cluster {}, epoch {}\n\n", self.cluster, self.replaces);
         line(&mut text, &format!("{:<12} {:<16} {:<10} DETAILS", "VOTER", "HOST", "DATA"));
         for voter in &self.voters {
-            let (node, host, reason) = (&voter.node, &voter.host, &voter.reason);
+            let (node, reason) = (&voter.node, &voter.reason);
+            let host = if voter.host.is_empty() { "this machine" } else { &voter.host };
             let class = class_text(voter.class);
             let running = if voter.runs { " (running)" } else { "" };
             line(&mut text, &format!("{node:<12} {host:<16} {class:<10} {reason}{running}"));

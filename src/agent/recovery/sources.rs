@@ -84,7 +84,12 @@ impl Sources {
 
     /// The expected result for a log that ends at a revision. No file is read, and access control is not considered.
     pub(crate) fn estimate(&self, revision: i64) -> Combination {
-        let point = Point { revision, access: Access::default() };
+        self.estimate_from(Point { revision, access: Access::default() }, Vec::new())
+    }
+
+    /// The expected result for a log that ends at `point`, given the versions of access control that are known to have existed.
+    pub(crate) fn estimate_from(&self, point: Point, access: Vec<Access>) -> Combination {
+        let revision = point.revision;
         let start = BackupId { epoch: self.epoch, revision, at_s: 0 };
         let reach = |route: Route<'_>| BackupReach {
             point: point_of(route.manifest),
@@ -94,6 +99,7 @@ impl Sources {
             chain_end: self.catalog.reach_from(start).revision,
             backup: self.newest_backup(revision).map(reach),
             highest: self.highest(),
+            access,
             ..Recorded::default()
         };
         combine(SeedState { committed: point, end: point }, &recorded)

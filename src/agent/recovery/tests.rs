@@ -246,6 +246,10 @@ fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_t
     let (recovered, observed) = (Access::default(), Access { revision: None, enabled: true });
     let access = || salvaged(50, vec![Objection::AccessControl { recovered, observed }]);
     assert!(refuses(true, Some(100), access()) && !refuses(true, None, access()));
+    let any_amount = bounded(true, Some(control::recovery::ANY_AMOUNT));
+    assert!(any_amount.question.excess(Loss::Unknown).is_none());
+    assert!(bounded(true, Some(100)).question.excess(Loss::Unknown).is_some());
+    assert!(any_amount.refusal(&access()).is_some() && any_amount.refusal(&unusable()).is_some());
 }
 
 #[test]

@@ -47,7 +47,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("destroy", "Destroy the cluster named staging without a prompt",
         "destroy staging.toml --confirm staging"),
     ("recover", "Show the recovery plan and the possible data loss", "recover --dry-run"),
-    ("recover", "Recover when one host is permanently off", "recover --confirm-lost 10.0.0.3"),
+    ("recover", "Recover when two hosts are permanently off", "recover --lost n1,n2"),
     ("control", "Check whether the control group needs recovery", "control recover --dry-run"),
     ("control recover", "Show which agents answer", "control recover --dry-run"),
     ("control recover", "Re-form the group when two hosts are permanently off",

@@ -258,6 +258,12 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
     let stopped = hosts.run(&recover)?;
     ensure!(stopped.code != 0 && stopped.err.contains("--accept-loss any"), "{stopped:?}");
     fs::File::options().create_new(true).write(true).mode(0o600).open(&key)?.write_all(&secret)?;
+    wait::until_blocking(SOON, "the dry run objects no more", || {
+        let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
+        let plan: Value = serde_json::from_str(&plan)?;
+        ensure!(plan["objections"] == json!([]) && plan["stopped_attempt"] == 1, "{plan:#}");
+        Ok(())
+    })?;
     wait::until_blocking(SOON, "it recovers", || run(&hosts, &recover.map(str::to_owned)))?;
     assert_eq!(read(&hosts, 15)?.0.len(), 20);
     Ok(())
@@ -359,6 +365,9 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
         ensure!(refused.code == 5 && refused.err.contains("--accept-loss any"), "{refused:?}");
         Ok(())
     })?;
+    let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
+    let plan: Value = serde_json::from_str(&plan)?;
+    assert_eq!(plan["objections"], json!([]), "the backup is back: {plan:#}");
     run(&hosts, &command)?;
     let report = await_recovery(&hosts, 15)?;
     ensure!(report["salvage"]["backup"].is_string(), "{report:#}");

@@ -1,10 +1,12 @@
 //! Most agents are lost permanently, and a surviving agent re-forms the control group.
 
+mod lost;
+
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, agent, flags, pids};
-use crate::harness::{hosts::Hosts, note, wait};
+use crate::harness::{ctl::Said, hosts::Hosts, note, wait};
 
 /// Waits until the given agent reports that there is no majority.
 pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
@@ -30,6 +32,20 @@ fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// Runs `control recover --yes`, and adds the agents' logs to a failure. The command's default
+/// timeout is as long as the test's, which would leave no diagnostics.
+fn recover_group(hosts: &Hosts, options: &[&str]) -> Result<Said> {
+    let said =
+        hosts.run(&[&["control", "recover", "--yes", "--timeout", "90s"], options].concat())?;
+    note(&format!("{}{}", said.out, said.err));
+    let logs = || {
+        let logs = hosts.numbers.iter().map(|it| format!("--- {it}\n{}", hosts.log_of(*it)));
+        logs.collect::<Vec<_>>().join("\n")
+    };
+    ensure!(said.code == 0, "{said:?}\n{}", logs());
+    Ok(said)
+}
+
 /// The hosts' system disks were replaced, but their data disks were kept.
 #[test]
 fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
@@ -51,9 +67,8 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     ensure!(said.code == 9, "{said:?}");
     let said = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
     ensure!(said.code == 5 && said.err.contains("without a terminal"), "{said:?}");
-    let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(19)])?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains("the control group is recovered"), "{said:?}");
+    let said = recover_group(&hosts, &["--agent", &agent(19)])?;
+    ensure!(said.err.contains("the control group is recovered"), "{said:?}");
     let again = hosts.run(&["control", "recover", "--agent", &agent(17)])?;
     ensure!(again.code == 0 && again.out.contains("nothing to recover"), "{again:?}");
     // An agent gets its vote independently of taking its node over, and reports no pid until then.
@@ -147,15 +162,43 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);
+    // Both are stopped first. Otherwise the remaining majority may readmit the first one.
     for number in [15, 16] {
         hosts.kill_agent(number);
         hosts.lose_state(number)?;
+    }
+    for number in [15, 16] {
         hosts.start_agent(number)?;
     }
     undecided(&hosts, 17)?;
-    let said = hosts.run(&["control", "recover", "--yes"])?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains("the control group is recovered"), "{said:?}");
+    let said = recover_group(&hosts, &[])?;
+    ensure!(said.err.contains("the control group is recovered"), "{said:?}");
     assert_eq!(pids(&hosts.await_converged(16)?), before, "no node was touched");
     Ok(())
+}
+
+/// The second agent loses its state at each step of the readmission of the first.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the delay is the test's input")]
+fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
+    let mut hosts = Hosts::new(3, "")?;
+    hosts.apply()?;
+    for round in 0..12 {
+        hosts.await_converged(17)?;
+        wait::until_blocking(SOON, "all agents vote", || {
+            let said = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
+            ensure!(said.out.matches("answers: ").count() == 3, "{said:?}");
+            Ok(())
+        })?;
+        for (number, delay_ms) in [(15, round * 450), (16, 0)] {
+            hosts.kill_agent(number);
+            hosts.lose_state(number)?;
+            std::fs::remove_dir_all(hosts.state_dir(number).with_extension("lost"))?;
+            hosts.start_agent(number)?;
+            std::thread::sleep(std::time::Duration::from_millis(delay_ms));
+        }
+        note(&format!("round {round}"));
+        recover_group(&hosts, &["--agent", &agent(17)])?;
+    }
+    hosts.await_converged(17).map(drop)
 }

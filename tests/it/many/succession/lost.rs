@@ -1,0 +1,142 @@
+//! `recover --lost`: one command and one confirmation after most hosts are permanently lost.
+
+use std::{
+    fs::{self, File},
+    io::Write as _,
+    process::Command,
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::super::{
+    SOON, agent,
+    disaster::{put, read},
+};
+use crate::harness::{
+    ctl::Said,
+    hosts::{Hosts, OPERATOR, joined},
+    note, oracle, wait,
+};
+
+/// Runs the manager on the operator's machine, in an empty directory, and types one line at its terminal.
+#[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
+fn at_terminal(hosts: &Hosts, arguments: &[&str], typed: &str) -> Result<Said> {
+    let (terminal, directory) = (nix::pty::openpty(None, None)?, tempfile::tempdir()?);
+    let mut keyboard = File::from(terminal.master);
+    // A second question would read the empty line, and fail.
+    keyboard.write_all(format!("{typed}\n\n").as_bytes())?;
+    let mut command = Command::new(oracle::manager());
+    command.args(arguments).current_dir(directory.path()).stdin(terminal.slave);
+    joined(hosts.network.on(OPERATOR, move || Ok(command.output()?.into())))
+}
+
+/// Sets a host up as a package does, and removes the only spec file.
+#[expect(clippy::disallowed_methods, reason = "the operator has no spec file")]
+fn without_spec_file(hosts: &Hosts, number: u8) -> Result<()> {
+    let directory = hosts.own_etc(number)?.join("etcd-manager");
+    fs::create_dir_all(&directory)?;
+    let config = hosts.spec().with_file_name(format!("agent{number}.toml"));
+    fs::copy(config, directory.join("agent.toml"))?;
+    Ok(fs::remove_file(hosts.spec())?)
+}
+
+fn lose(hosts: &mut Hosts, number: u8) -> Result<()> {
+    hosts.network.cut(number)?;
+    hosts.power_off(number)
+}
+
+#[test]
+fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 0, "")?;
+    put(&hosts, 17, 0..10)?;
+    without_spec_file(&hosts, 17)?;
+    let run = |hosts: &Hosts, more: &[&str]| hosts.run_at(17, &[&["recover"], more].concat());
+    assert_eq!(run(&hosts, &["--lost", "n15,n99"])?.code, 2);
+    for name in ["n15", "10.0.34.15"] {
+        let said = run(&hosts, &["--lost", name, "--yes", "--accept-loss", "any"])?;
+        ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
+    }
+    lose(&mut hosts, 15)?;
+    lose(&mut hosts, 16)?;
+    let said = run(&hosts, &["--lost", "n15", "10.0.34.16", "--yes", "--output", "json"])?;
+    ensure!(said.code == 5, "the loss is not accepted: {said:?}");
+    let plan: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+    assert_eq!(plan["lost_hosts"], json!(["10.0.34.15", "10.0.34.16"]), "{plan:#}");
+    assert_eq!(plan["control_group"]["verdict"], "successor", "{plan:#}");
+
+    let own = agent(17);
+    let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    note(&format!("{}{}", said.out, said.err));
+    ensure!(said.code == 0, "{said:?}");
+    ensure!(said.err.contains("new control group"), "the refusal changed nothing: {said:?}");
+    ensure!(said.out.contains("member move n16 --host"), "{said:?}");
+    assert_eq!(read(&hosts, 17)?.0.len(), 10);
+    let report = hosts.run_at(17, &["report", "--output", "json"])?;
+    assert_eq!(serde_json::from_str::<Value>(&report.out)?["phase"], "closed", "{report:?}");
+    Ok(())
+}
+
+/// The first run is replaced by `control recover`, which is where an interruption would leave it.
+#[test]
+fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -> Result<()> {
+    let mut hosts = Hosts::formed_apart(3, 2, "[backup]\nto = \"data/backups\"\n")?;
+    put(&hosts, 17, 0..10)?;
+    without_spec_file(&hosts, 17)?;
+    lose(&mut hosts, 15)?;
+    lose(&mut hosts, 16)?;
+    let expect = |words: &str, code: i32| {
+        let said = hosts.run_at(17, &words.split(' ').collect::<Vec<_>>())?;
+        note(&format!("$ {words}\n{}{}", said.out, said.err));
+        ensure!(said.code == code, "{words}: {said:?}");
+        Ok(said)
+    };
+    let said = expect("recover --lost n15 --yes --accept-loss any", 5)?;
+    ensure!(said.err.contains("--lost 10.0.34.16"), "n16 may be running: {said:?}");
+    expect("recover --lost n15,n16 --dry-run --verbose", 0)?;
+    expect("recover --lost n15,n16", 5)?;
+    let own = agent(17);
+    let declined = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "no")?;
+    ensure!(declined.code == 5, "{declined:?}");
+    let said = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
+    ensure!(said.err.contains("is starting control group"), "nothing changed before: {said:?}");
+    let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    ensure!(said.code == 0 && !said.err.contains("new control group"), "{said:?}");
+    let again = expect("recover --lost n15,n16 --yes --accept-loss any", 0)?;
+    assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
+    for line in again.out.lines().filter_map(|line| line.strip_prefix("  etcd-manager ")) {
+        // The spare hosts already run an agent.
+        let line = line.replace(" --ssh root", "");
+        expect(&line.replace("NEW-HOST-1", "10.0.34.18").replace("NEW-HOST-2", "10.0.34.19"), 0)?;
+    }
+    wait::until_blocking(SOON, "the cluster has its full size", || {
+        let status = hosts.status_of(17)?;
+        ensure!(status["converged"] == true && status["quorum"]["healthy"] == 3, "{status:#}");
+        Ok(())
+    })?;
+    assert_eq!(read(&hosts, 17)?.0.len(), 10);
+    wait::until_blocking(SOON, "a backup is taken", || expect("backup create", 0))?;
+    expect("backup export saved.db", 0)?;
+    expect("restore --from-snapshot saved.db --dry-run", 0).map(drop)
+}
+
+/// Two agents of three remain, but one of their nodes has lost its data.
+#[test]
+fn soak_a_lost_host_and_a_lost_disk_are_recovered_unattended() -> Result<()> {
+    let mut hosts = Hosts::with_tls(3, "")?;
+    hosts.apply()?;
+    lose(&mut hosts, 15)?;
+    hosts.power_off(16)?;
+    super::super::disaster::wipe(&hosts.data_dir(16))?;
+    hosts.start_agent(16)?;
+    let recover = ["recover", "--lost", "n15,n16", "--yes", "--accept-loss", "10000"];
+    let said = wait::until_blocking(SOON, "the cluster is recovered", || {
+        let said = hosts.run(&recover)?;
+        note(&format!("{}{}", said.out, said.err));
+        ensure!(said.code == 0, "{said:?}");
+        Ok(said)
+    })?;
+    ensure!(said.out.contains("member move n15") && !said.out.contains("move n16"), "{said:?}");
+    assert_eq!(hosts.status_of(17)?["quorum"]["healthy"], 2);
+    Ok(())
+}
