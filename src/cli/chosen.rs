@@ -276,7 +276,13 @@ fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<Chosen<'a>, 
     }
     let usable = routes.into_iter().filter(|route| route.is_verified || !request.needs_verified);
     let route = usable.max_by_key(rank);
-    let route = route.ok_or_else(|| with_hint("no intact, verified backup was found"))?;
+    let route = route.ok_or_else(|| {
+        let reason = "no intact, verified backup was found";
+        if catalog.faults().is_empty() {
+            return with_hint(reason);
+        }
+        refuse(catalog, reason.to_owned(), furthest.state)
+    })?;
     if position(furthest.state) > position(route.state) {
         let (newer, revision) = (furthest.manifest.id, furthest.state.revision);
         let later = format!(
