@@ -8,8 +8,8 @@ use crate::{delta::DeltaId, id::BackupId};
 /// The number of small deltas that are merged into one. Without merging, a delta every ten seconds
 /// would create thousands of files a day.
 const MERGED: usize = 60;
-/// Deltas of this size or more are not merged.
-const SMALL_BYTES: u64 = 1 << 20;
+/// Deltas of this size or more, stored or uncompressed, are not merged.
+pub(crate) const SMALL_BYTES: u64 = 1 << 20;
 /// The assumed compression ratio of a delta.
 const PACKED: u64 = 8;
 

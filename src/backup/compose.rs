@@ -462,6 +462,31 @@ mod tests {
     }
 
     #[test]
+    fn merging_is_limited_by_the_uncompressed_size() {
+        let (store, _) = recorded(&SimDisk::new(), &puts(2), 2, 1);
+        let mut position = store.ends().unwrap()[0].1;
+        let mut add = |value_bytes: usize| {
+            let mod_revision = position.revision + 1;
+            let value = vec![0; value_bytes].into();
+            let kv = KeyValue { key: "k".into(), value, mod_revision, ..KeyValue::default() };
+            let events = vec![Event { kv: Some(kv), ..Event::default() }];
+            let parts = vec![wire::backuppb::Part { events, ..Default::default() }];
+            let delta = crate::Delta { after: position, parts };
+            position = delta.end();
+            store.add_delta(delta, 1, "h1").unwrap();
+            store.merge_deltas("h1").unwrap();
+        };
+        (0..130).for_each(|_| add(200 << 10));
+        (0..200).for_each(|_| add(10));
+        let deltas = store.deltas().unwrap();
+        let sizes = deltas.iter().map(|(id, _)| store.read_delta(*id).unwrap().bytes());
+        assert!(sizes.max() < Some(9 << 20));
+        assert!(deltas.len() < 65, "small deltas after large ones are still merged");
+        assert!(deltas.windows(2).all(|pair| pair[0].0.end.revision == pair[1].0.after));
+        assert_eq!(deltas.last().unwrap().0.end.revision, position.revision);
+    }
+
+    #[test]
     fn missing_deltas_are_filled_and_two_writers_store_no_duplicates() {
         let disk = SimDisk::new();
         let (store, _) = recorded(&disk, &puts(60), 5, 10);

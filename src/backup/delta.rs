@@ -19,6 +19,8 @@ use crate::{id::BackupId, keyring::ENCRYPTED, snapshot::damaged};
 const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
 const DIGEST_BYTES: usize = 32;
+/// The field number of `parts` in `backuppb::Delta`.
+const PARTS_FIELD: u32 = 2;
 /// The last second of the year 9999, the latest time that a name can hold.
 pub(crate) const AT_MS_MAX: u64 = 253_402_300_799_000;
 
@@ -188,8 +190,10 @@ impl Delta {
     /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let message = backuppb::Delta { previous: self.after.puts, parts: self.parts.clone() };
-        let mut content = message.encode_to_vec();
+        let head = backuppb::Delta { previous: self.after.puts, parts: Vec::new() };
+        let mut content = head.encode_to_vec();
+        // Appending the parts avoids a copy of every event.
+        prost::encoding::message::encode_repeated(PARTS_FIELD, &self.parts, &mut content);
         let digest = Sha256::digest(&content);
         content.extend_from_slice(&digest);
         content
@@ -239,7 +243,7 @@ fn end(after: Position, parts: &[Part]) -> Position {
 }
 
 /// Approximate memory use of an event. For small events the struct is much larger than the content.
-fn memory_of(event: &Event) -> usize {
+pub(crate) fn memory_of(event: &Event) -> usize {
     size_of::<Event>() + event.encoded_len()
 }
 

@@ -25,15 +25,17 @@ pub use remote::{PIECE_BYTES, RemoteFiles};
 pub use survey::Survey;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use bucket::Bucket;
 use disk::Disk;
+use parking_lot::Mutex;
 
 use self::names::folder_name;
-use crate::keyring::Keyring;
+use crate::{delta::DeltaId, keyring::Keyring};
 
 /// One cluster's backups in one location. Backups are written to directories, and an
 /// [`crate::Uploader`] copies them to object stores.
@@ -45,6 +47,8 @@ pub struct Store {
     /// Set if the files are read through an agent.
     remote: Option<Arc<dyn RemoteFiles>>,
     keyring: Keyring,
+    /// Deltas that compress to a small file but were found too large to merge.
+    unmergeable: Arc<Mutex<BTreeSet<DeltaId>>>,
 }
 
 impl Store {
@@ -80,7 +84,8 @@ impl Store {
     }
 
     fn in_folder(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder, bucket: None, remote: None, keyring: Keyring::default() }
+        let (keyring, unmergeable) = (Keyring::default(), Arc::default());
+        Self { disk, folder, bucket: None, remote: None, keyring, unmergeable }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {

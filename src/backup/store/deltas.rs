@@ -11,8 +11,8 @@ use disk::Open;
 
 use super::{NOT_READ_BACK, Store};
 use crate::{
-    chain::to_merge,
-    delta::{Delta, DeltaId, Position},
+    chain::{SMALL_BYTES, to_merge},
+    delta::{Delta, DeltaId, Position, memory_of},
     id::BackupId,
     keyring::NO_KEY,
     packing::LEVEL,
@@ -24,8 +24,8 @@ const PART: &str = "delta.part-";
 /// The largest uncompressed delta that is read. Large deltas are merged ones or hold one large
 /// revision.
 const BYTES_MAX: u64 = 1 << 30;
-/// The size limit for merging.
-const MERGED_BYTES_MAX: u64 = 16 << 20;
+/// A merge reads no further delta once it holds this much in memory.
+const MERGED_BYTES_MAX: usize = 8 << 20;
 /// Replaces the extension `zst` or `age` of a delta that does not lead to the next backup.
 const WRONG: &str = "wrong";
 /// Appended to the name of a delta that fails its checksum.
@@ -60,6 +60,11 @@ impl Store {
     /// # Errors
     /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
     pub fn read_delta(&self, id: DeltaId) -> io::Result<Delta> {
+        Delta::decode(id, &self.read_content(id, BYTES_MAX)?)
+    }
+
+    /// Returns the uncompressed content of a delta, or its first `bytes_max` bytes.
+    fn read_content(&self, id: DeltaId, bytes_max: u64) -> io::Result<Vec<u8>> {
         let stored = self.read_file(&id.to_string())?;
         let describe = |error: io::Error| match error.kind() {
             NO_KEY => io::Error::new(NO_KEY, format!("{id} is encrypted: {error}")),
@@ -71,8 +76,8 @@ impl Store {
         }
         let decoder = zstd::stream::read::Decoder::new(packed).map_err(describe)?;
         let mut content = Vec::new();
-        decoder.take(BYTES_MAX).read_to_end(&mut content).map_err(describe)?;
-        Delta::decode(id, &content)
+        decoder.take(bytes_max).read_to_end(&mut content).map_err(describe)?;
+        Ok(content)
     }
 
     /// Renames a damaged delta, so that no listing offers it any more.
@@ -194,14 +199,26 @@ impl Store {
     ) -> io::Result<()> {
         // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
-        let deltas: Vec<_> = known.clone().into_iter().filter(is_open).collect();
+        let mut deltas: Vec<_> = known.clone().into_iter().filter(is_open).collect();
+        {
+            let mut unmergeable = self.unmergeable.lock();
+            unmergeable.retain(|id| known.contains_key(id));
+            let large = deltas.iter_mut().filter(|(id, _)| unmergeable.contains(id));
+            large.for_each(|(_, bytes)| *bytes = SMALL_BYTES);
+        }
         let (mut merged, mut bytes, mut replaced) = (None::<Delta>, 0, Vec::new());
         for (id, _) in to_merge(&deltas) {
-            let delta = self.read_delta(*id)?;
-            bytes += delta.bytes();
             if bytes > MERGED_BYTES_MAX && replaced.len() > 1 {
                 break;
             }
+            // The stored size is no limit: repetitive values compress a thousandfold.
+            let content = self.read_content(*id, SMALL_BYTES)?;
+            if content.len() as u64 == SMALL_BYTES {
+                self.unmergeable.lock().insert(*id);
+                break;
+            }
+            let delta = Delta::decode(*id, &content)?;
+            bytes += delta.events().map(memory_of).sum::<usize>();
             replaced.push(*id);
             // A delta that starts no later than the merged one contains all of it.
             let Some(merged) = merged.as_mut().filter(|it| it.after.revision < id.after) else {
