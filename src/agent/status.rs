@@ -5,6 +5,8 @@ mod advice;
 pub(crate) mod backups;
 mod comparison;
 pub(crate) mod gather;
+pub mod layout;
+pub(crate) mod problems;
 mod recovery;
 mod restorable;
 mod space;
@@ -68,6 +70,9 @@ pub struct StatusReport {
     /// Whether the agents have no quorum. Read it through [`StatusReport::agents_lack_quorum`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control_quorum_lost: bool,
+    /// Whether the reporting agent was removed from the cluster, so that its view is out of date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// The agent that produced the report.
     pub agent: AgentReport,
     /// The agents of all hosts, in the order of the spec; empty for an embedded agent.
@@ -99,7 +104,7 @@ const LEGACY_NO_QUORUM_NOTE: &str = "the agents have no quorum: nodes run on and
 
 impl StatusReport {
     /// Like `control_quorum_lost`, but also understands the reports of older agents.
-    fn agents_lack_quorum(&self) -> bool {
+    pub(crate) fn agents_lack_quorum(&self) -> bool {
         self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
     }
 }

@@ -42,6 +42,20 @@ impl Screen {
         self.out.is_terminal()
     }
 
+    /// Whether standard output may use colour (<https://no-color.org>).
+    pub(crate) fn has_colour(&self) -> bool {
+        let is_declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
+        self.is_terminal() && !is_declined && !is_dumb
+    }
+
+    /// Prints a value as indented JSON.
+    pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(value);
+        self.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        Ok(())
+    }
+
     /// Prints a line on standard output.
     pub(crate) fn line(&mut self, text: &str) {
         self.print(&format!("{text}\n"));

@@ -1,18 +1,29 @@
 //! The `status` command.
 
+use std::path::{Path, PathBuf};
+
+use agent::{StatusReport, StatusView, layout::quoted};
 use clap::Args;
+use host::MemberReport;
 
 use crate::{
     connect,
-    options::{AgentOption, Output, SpecArgument},
-    outcome::{Failure, Outcome},
+    options::{AgentOption, Output},
+    outcome::{Failure, Outcome, USAGE},
     screen::Screen,
 };
 
 #[derive(Debug, Args)]
 pub(crate) struct Status {
-    #[command(flatten)]
-    pub(crate) spec: SpecArgument,
+    /// A node or host to show in detail, or the spec file
+    #[arg(value_name = "NODE|FILE")]
+    argument: Option<PathBuf>,
+    /// Spec file [default: cluster.toml]
+    #[arg(short = 'f', long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Show all columns and notes, and do not wrap lines
+    #[arg(long)]
+    wide: bool,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
     /// Output format; docs/status-json.md describes the JSON
@@ -20,15 +31,54 @@ pub(crate) struct Status {
     pub(crate) output: Output,
 }
 
-pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let mut agent = connect::agent_for(&status.spec.file(), &status.reach).await?;
-    let report = connect::status(&mut agent).await?;
-    match status.output {
-        Output::Text => screen.print(&agent::status_table(&report)),
-        Output::Json => {
-            let pretty = serde_json::to_string_pretty(&report);
-            screen.line(&pretty.map_err(|error| Failure::failed(error.to_string()))?);
+impl Status {
+    /// The spec file and the node, if they were given.
+    fn file_and_node(&self) -> (Option<&Path>, Option<&str>) {
+        let Some(argument) = &self.argument else { return (self.file.as_deref(), None) };
+        let name = argument.to_str().filter(|it| !it.contains('/') && !it.ends_with(".toml"));
+        if self.file.is_some() || name.is_some() && !argument.is_file() {
+            return (self.file.as_deref(), Some(argument.to_str().unwrap_or_default()));
         }
+        (Some(argument), None)
     }
+}
+
+pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outcome, Failure> {
+    let (file, node) = status.file_and_node();
+    let default = Path::new(connect::DEFAULT);
+    let mut agent = connect::agent_for(file.unwrap_or(default), &status.reach).await?;
+    let mut report = connect::status(&mut agent).await?;
+    let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
+    if status.output == Output::Json {
+        report.members.retain(|member| members.is_empty() || members.contains(&member.name));
+        screen.json(&report)?;
+        return Ok(Outcome::Done);
+    }
+    let file = file.filter(|file| *file != default);
+    let view = StatusView {
+        is_wide: status.wide,
+        has_colour: screen.has_colour(),
+        members,
+        file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
+        options: status.reach.agent.iter().map(|it| format!("--agent {}", quoted(it))).collect(),
+    };
+    screen.print(&agent::status_table(&report, &view));
     Ok(Outcome::Done)
+}
+
+/// The member with this name, or the members on this host.
+fn members_named(report: &StatusReport, name: &str) -> Result<Vec<String>, Failure> {
+    let is_named = |it: &&MemberReport| it.name == name || it.host.as_deref() == Some(name);
+    let named: Vec<String> =
+        report.members.iter().filter(is_named).map(|member| member.name.clone()).collect();
+    if !named.is_empty() {
+        return Ok(named);
+    }
+    let all: Vec<&str> = report.members.iter().map(|member| member.name.as_str()).collect();
+    let known = if all.is_empty() {
+        "The agent manages no nodes; `etcd-manager status` shows why".to_owned()
+    } else {
+        format!("The nodes are {}", all.join(", "))
+    };
+    Err(Failure::new(USAGE, format!("{name:?} is not a node, a host or a spec file. {known}")))
 }

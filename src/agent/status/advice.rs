@@ -8,7 +8,8 @@ use crate::{
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
     status::{
-        Advice, StatusReport,
+        Advice, QuorumReport, StatusReport,
+        layout::quoted,
         recovery::{STOCK_GUIDE, has_stock_etcd},
         space::is_quota_full,
     },
@@ -22,8 +23,12 @@ pub(super) struct Situation {
     quorum_loss: Option<QuorumLoss>,
     /// Whether the agents are handling the problem, or will.
     is_handled: bool,
-    /// Whether the operator stopped a node.
-    has_stopped_nodes: bool,
+    /// The nodes that the operator stopped.
+    stopped: Vec<String>,
+    /// Those of them that `start` cannot bring back, because they have no usable data.
+    unstartable: Vec<String>,
+    /// Whether a member runs stock etcd, which `recover` does not support.
+    has_stock_etcd: bool,
     /// Whether `apply` would change something now.
     has_steps: bool,
     /// Whether changes wait for a maintenance window.
@@ -76,10 +81,18 @@ impl Situation {
             let dir = observation.node(name).and_then(|node| node.data_dir.known());
             voters.contains(name) && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
         };
+        let stopped = spec.nodes.iter().map(|node| &node.name).filter(|it| stopped.contains(*it));
+        let stopped: Vec<String> = stopped.cloned().collect();
+        let cannot_start = |name: &&String| {
+            let dir = observation.node(name).and_then(|node| node.data_dir.known());
+            voters.is_empty() || dir.is_some_and(|dir| !matches!(dir, DataDir::Formed { .. }))
+        };
         Self {
             quorum_loss: grounds.map(|grounds| QuorumLoss { grounds, recovery }),
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
-            has_stopped_nodes: spec.nodes.iter().any(|node| stopped.contains(&node.name)),
+            unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
+            stopped,
+            has_stock_etcd: has_stock_etcd(observation),
             without_data: suspicion::lost_beside_a_quorum(observation)
                 .into_iter()
                 .filter(lacks_data)
@@ -113,16 +126,33 @@ fn total_loss(
         .filter(|it| it.lost.len() + it.silent.len() == it.voters)
 }
 
-/// `is_current`: whether this agent's state is up to date.
-pub(super) fn next_step(
-    report: &StatusReport,
-    situation: &Situation,
-    is_current: bool,
-) -> Option<Advice> {
-    let unreachable = report.hosts.iter().filter(|host| !host.answers);
-    let unreachable = unreachable.map(|host| host.host.as_str()).collect::<Vec<_>>().join(", ");
+/// Adds the next step to the report, and removes the statements that contradict it. `is_current`:
+/// whether this agent's state is up to date.
+pub(super) fn add(report: &mut StatusReport, situation: &Situation, is_current: bool) {
+    for node in &situation.unstartable {
+        let start = format!("; next step: run `etcd-manager start {node}`");
+        for note in &mut report.notes {
+            *note = note.replace(&start, ", and has no usable data");
+        }
+        let members = report.members.iter_mut().filter(|member| member.name == *node);
+        for exit in members.flat_map(|it| &mut it.last_exit).filter(|it| it.cause == "stopped") {
+            "it has no usable data, so it cannot be started".clone_into(&mut exit.remedy);
+        }
+    }
+    // The other agents may refuse a removed one, which says nothing about the cluster.
+    if report.removed && report.quorum.tolerance < 0 {
+        report.quorum = QuorumReport { voters: 0, healthy: 0, tolerance: 0 };
+        report.warnings.clear();
+    }
+    report.advice = next_step(report, situation, is_current);
+}
+
+fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> Option<Advice> {
+    if report.removed {
+        return Some(after_removal(report));
+    }
     if report.agents_lack_quorum() {
-        return Some(without_control_group(&unreachable));
+        return Some(without_control_group(report, situation.has_stock_etcd));
     }
     if !is_current || report.converged || situation.is_handled {
         return None;
@@ -138,21 +168,26 @@ pub(super) fn next_step(
         let text = "replace the member whose data differs from the majority's";
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
+    let apply =
+        format!("apply {}", quoted(report.spec_source.as_deref().unwrap_or("cluster.toml")));
     if situation.has_steps {
-        let source = report.spec_source.as_deref().unwrap_or("cluster.toml");
-        let is_plain = source.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-        let file = if is_plain {
-            source.to_owned()
-        } else {
-            format!("'{}'", source.replace('\'', r"'\''"))
-        };
-        return Some(Advice::run(
-            apply_text(&situation.without_data, report),
-            &format!("apply {file}"),
-        ));
+        return Some(Advice::run(apply_text(&situation.without_data, report), &apply));
     }
-    if situation.has_stopped_nodes {
-        return Some(Advice::run("start the nodes that were stopped", "start"));
+    let Situation { stopped, unstartable, .. } = situation;
+    let startable = stopped.iter().filter(|node| !unstartable.contains(node));
+    let startable: String = startable.map(|node| format!(" {node}")).collect();
+    if !startable.is_empty() {
+        let nodes = if unstartable.is_empty() { "" } else { &startable };
+        return Some(Advice::run("start the nodes that were stopped", &format!("start{nodes}")));
+    }
+    if !unstartable.is_empty() {
+        let is_formed = report.bootstrap.as_deref() == Some("formed");
+        let text = if is_formed {
+            apply_text(unstartable, report)
+        } else {
+            "create the cluster".to_owned()
+        };
+        return Some(Advice::run(text, &apply));
     }
     is_quota_full(report).then(|| {
         let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
@@ -181,26 +216,55 @@ fn apply_text(without_data: &[String], report: &StatusReport) -> String {
     )
 }
 
-fn without_control_group(unreachable: &str) -> Advice {
+fn after_removal(report: &StatusReport) -> Advice {
+    let text = format!(
+        "this host was removed from cluster {}, so its agent does not know the cluster's state",
+        report.cluster
+    );
+    let others = report.hosts.iter();
+    let others = others.filter(|host| host.host != report.agent.host && !host.address.is_empty());
+    match others.min_by_key(|host| !host.answers) {
+        Some(host) => Advice::run(
+            format!("{text}. Ask a remaining host"),
+            &format!("status --agent {}", quoted(&host.address)),
+        ),
+        None => Advice::manual(format!("{text}. Run the command on a remaining host")),
+    }
+}
+
+/// Declaring a host lost is the operator's decision, so the command is only part of the text.
+fn unless_lost(arguments: &str) -> Advice {
+    Advice::manual(format!(
+        "bring back the unreachable hosts and start their agents. Only if they are permanently lost, run `etcd-manager {arguments}`"
+    ))
+}
+
+pub(super) fn without_control_group(report: &StatusReport, has_stock_etcd: bool) -> Advice {
+    let unreachable = report.hosts.iter().filter(|host| !host.answers);
+    let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
     if unreachable.is_empty() {
         return Advice::run(
             "all agents are reachable, but have no quorum. Recover the control group",
             "control recover",
         );
     }
-    Advice::manual(format!(
-        "start the agents on {unreachable}. For hosts that are permanently lost, run `etcd-manager control recover --confirm-lost HOST`"
-    ))
+    if has_stock_etcd {
+        let options = unreachable.iter().map(|host| format!(" --confirm-lost {}", quoted(host)));
+        return unless_lost(&format!("control recover{}", options.collect::<String>()));
+    }
+    // One node identifies its host.
+    let names = unreachable.into_iter().map(|host| {
+        let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
+        member.map_or(host, |member| &member.name).as_str()
+    });
+    unless_lost(&format!("recover --lost {}", quoted(&names.collect::<Vec<_>>().join(","))))
 }
 
 fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice> {
     let Grounds { lost, silent, voters, depends_on_silent } = &loss.grounds;
     let has_no_data = lost.len() + silent.len() == *voters;
     if !silent.is_empty() && (*depends_on_silent || has_no_data) {
-        return Some(Advice::manual(format!(
-            "bring back the hosts of {}. For hosts that are permanently lost, run `etcd-manager recover --confirm-lost HOST`",
-            silent.join(", ")
-        )));
+        return Some(unless_lost(&format!("recover --lost {}", silent.join(","))));
     }
     let backup = report.backup.as_ref();
     Some(match (has_no_data, loss.recovery) {
@@ -242,6 +306,27 @@ mod tests {
     }
 
     #[test]
+    fn start_is_advised_only_for_nodes_that_have_data() {
+        let advise = |unstartable: &[&str]| {
+            let situation = Situation {
+                quorum_loss: None,
+                is_handled: false,
+                stopped: vec!["n1".to_owned(), "n2".to_owned()],
+                unstartable: unstartable.iter().map(|&node| node.to_owned()).collect(),
+                has_stock_etcd: false,
+                has_steps: false,
+                has_windows: false,
+                without_data: Vec::new(),
+            };
+            let report = StatusReport { paused: None, ..report() };
+            next_step(&report, &situation, true).unwrap().command.unwrap()
+        };
+        assert_eq!(advise(&[]), "etcd-manager start");
+        assert_eq!(advise(&["n1"]), "etcd-manager start n2");
+        assert_eq!(advise(&["n1", "n2"]), "etcd-manager apply cluster.toml");
+    }
+
+    #[test]
     fn quorum_loss_has_one_remedy_per_situation() {
         let advise = |lost: usize, silent: usize, recovery| {
             let names = |count| vec!["n".to_owned(); count];
@@ -262,8 +347,8 @@ mod tests {
         for (lost, silent, recovery, text) in [
             (2, 0, Recovery::ByHand, "manually"),
             (3, 0, Recovery::Automatic, "the data is gone"),
-            (2, 1, Recovery::ByCommand, "bring back the hosts"),
-            (1, 1, Recovery::Automatic, "bring back the hosts"),
+            (2, 1, Recovery::ByCommand, "recover --lost n`"),
+            (1, 1, Recovery::Automatic, "recover --lost n`"),
         ] {
             let advice = advise(lost, silent, recovery).unwrap();
             assert!(advice.text.contains(text) && advice.command.is_none(), "{advice:?}");

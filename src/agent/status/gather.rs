@@ -114,6 +114,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.builds = several_builds(&report.hosts);
     let is_current = current.is_ok();
     report.control_quorum_lost = current == Err(current::StaleState::NoQuorum);
+    report.removed = current == Err(current::StaleState::Removed);
     report.notes.splice(0..0, current.err().map(|stale| stale_note(&stale)));
     report.notes.extend(answers.iter().flat_map(agent_notes));
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
@@ -130,7 +131,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     add_comparison(&mut report, &state, &spec, &answers);
     mark_full_quota(&mut report);
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
-    report.advice = advice::next_step(&report, &situation, is_current);
+    advice::add(&mut report, &situation, is_current);
     report
 }
 
@@ -187,6 +188,7 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         comparison: None,
         divergent: Vec::new(),
         control_quorum_lost: false,
+        removed: false,
         quorum: QuorumReport { voters: 0, healthy: 0, tolerance: -1 },
         agent: AgentReport {
             pid: std::process::id(),
@@ -308,6 +310,13 @@ fn members(
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, seen));
             placed(&mut member, spec, listed);
+            let keeper = answers.iter().find(|it| it.reports().any(|it| it.name == name));
+            let hosts = [
+                keeper.map(|answer| answer.host.clone()),
+                state.node(name).and_then(|record| record.host.clone()),
+                spec.node(name).map(|node| node.host.clone()),
+            ];
+            member.host = hosts.into_iter().flatten().find(|host| !host.is_empty());
             if let (Some(furthest), Some(applied)) = (furthest, member.applied) {
                 member.lag = Some(furthest.saturating_sub(applied));
             }

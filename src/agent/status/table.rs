@@ -1,103 +1,255 @@
 //! Renders the status document as text.
 
-use std::{
-    fmt::Write,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::{Duration, UNIX_EPOCH};
 
 use base::shown_bytes;
 use host::MemberReport;
 
-use crate::status::{Advice, BackupReport, StatusReport, TrialReport, space::is_quota_full};
+use crate::status::{
+    Advice, BackupReport, StatusReport, TrialReport,
+    layout::{Page, Tone, WIDTH},
+    problems::{Problems, certificate_warnings, host_of},
+    space::is_quota_full,
+};
 
-const COLUMNS: [&str; 12] = [
+/// The columns of the default layout. The last ones are dropped until the table fits.
+const COLUMNS: [&str; 8] =
+    ["MEMBER", "HOST", "STATE", "ROLE", "HEALTH", "DB SIZE", "VERSION", "RESTARTS"];
+/// The number of columns that are never dropped.
+const COLUMNS_MIN: usize = 5;
+const WIDE_COLUMNS: [&str; 14] = [
     "MEMBER", "ID", "STATE", "ROLE", "HEALTH", "TERM", "INDEX", "LAG", "DB SIZE", "VERSION", "PID",
-    "UPTIME",
+    "UPTIME", "RESTARTS", "HOST",
 ];
 
-/// Renders a heading, one row per member, and then warnings, notes and the next step.
+/// How the status is shown.
+#[derive(Debug, Clone, Default)]
+pub struct StatusView {
+    /// Show every column and note, and do not wrap lines.
+    pub is_wide: bool,
+    pub has_colour: bool,
+    /// Show the details of these members instead of the table.
+    pub members: Vec<String>,
+    /// The `--file` option that the next command needs to find the same cluster.
+    pub file_option: Option<String>,
+    /// The other options that it needs, such as `--agent`.
+    pub options: Vec<String>,
+}
+
+/// Renders a summary, one row per member, the problems, and the next step.
 #[must_use]
-pub fn status_table(report: &StatusReport) -> String {
-    let advice = report.advice.as_ref().map(advice_lines).unwrap_or_default();
-    // An unmanaged cluster, or a cloned machine.
-    if report.members.is_empty() && !advice.is_empty() {
-        return advice;
+pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
+    let width = if view.is_wide { usize::MAX } else { WIDTH };
+    let mut page = Page::new(width, view.has_colour);
+    // An unmanaged cluster, a cloned machine, or a removed host.
+    if let Some(advice) = &report.advice
+        && (report.members.is_empty() || report.removed)
+    {
+        add_advice(&mut page, None, advice, view);
+        return page.finish();
     }
-    let separator = if advice.is_empty() { "" } else { "\nNext: " };
-    format!("{}{separator}{advice}", cluster_lines(report))
+    add_summary(&mut page, report, view);
+    page.gap();
+    if view.members.is_empty() {
+        add_table(&mut page, &report.members, view);
+    }
+    for member in report.members.iter().filter(|member| view.members.contains(&member.name)) {
+        add_details(&mut page, member);
+    }
+    let problems = if view.is_wide { everything(report) } else { Problems::of(report) };
+    add_problems(&mut page, &problems);
+    if let Some(advice) = report.advice.clone().or_else(|| default_advice(report, &problems)) {
+        page.gap();
+        add_advice(&mut page, Some("Next:"), &advice, view);
+    }
+    format!("{}\n", page.finish().trim_end())
 }
 
-fn advice_lines(Advice { text, command }: &Advice) -> String {
-    command
-        .as_ref()
-        .map_or_else(|| format!("{text}.\n"), |command| format!("{text}:\n  {command}\n"))
+/// The next step if the agent names none.
+fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> {
+    if report.cluster.is_empty() {
+        let text = "to take over a running cluster, use `etcd-manager adopt`. To create one";
+        return report.destroyed.is_none().then(|| Advice::run(text, "apply"));
+    }
+    if report.goal.is_some() {
+        return Some(Advice::run("follow the change in progress", "events --since 5m --follow"));
+    }
+    if report.paused.is_some() {
+        return Some(Advice::run("to allow changes again", "resume"));
+    }
+    (!problems.is_empty()).then(|| Advice::run("check the hosts for the cause", "doctor"))
 }
 
-fn cluster_lines(report: &StatusReport) -> String {
-    let mut text = String::new();
-    let mut line = |line: String| {
-        text.push_str(line.trim_end());
-        text.push('\n');
+fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice, view: &StatusView) {
+    // A command that needs the operator's judgement is only in the text, at its end.
+    let conditional = || advice.text.strip_suffix('`')?.rsplit_once(" `");
+    let (text, command) = match (&advice.command, conditional()) {
+        (Some(command), _) => (format!("{}:", advice.text), Some(command.as_str())),
+        (None, Some((text, command))) if command.starts_with("etcd-manager ") => {
+            (format!("{text}:"), Some(command))
+        }
+        (None, _) => (format!("{}.", advice.text), None),
     };
-    line(heading(report));
-    if let Some(pause) = &report.paused {
-        line(format!("{}: run `etcd-manager resume` to allow changes", pause.text));
+    match label {
+        Some(label) => page.labelled(label, Tone::Strong, &text),
+        None => page.paragraph(&text, Tone::Plain),
     }
+    let Some(command) = command else { return };
+    let words: Vec<&str> = command.split(' ').collect();
+    let has_file = matches!(words[..], [_, "apply" | "adopt", _, ..]);
+    let options = view.file_option.iter().filter(|_| !has_file).chain(&view.options);
+    let is_new = |option: &&String| !words.contains(&option.split(' ').next().unwrap_or_default());
+    page.command(&options.filter(is_new).fold(command.to_owned(), |all, it| all + " " + it));
+}
+
+fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
+    if report.cluster.is_empty() {
+        page.paragraph(&without_cluster(report), Tone::Plain);
+        return;
+    }
+    let tone = if report.quorum.tolerance < 0 || is_quota_full(report) {
+        Tone::Bad
+    } else if report.converged {
+        Tone::Good
+    } else {
+        Tone::Warning
+    };
+    page.paragraph(&heading(report, view), tone);
+    let mut lines = vec![progress_line(report, view)];
+    lines.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
     if let Some(last) = report.last.as_ref().filter(|_| !report.converged && report.goal.is_none())
         && last.rolled_back.is_some()
     {
-        line(format!("the last change was rolled back: {}", last.reason));
+        lines.push(format!("the last change was rolled back: {}", last.reason));
     }
-    for trial in &report.trials {
-        line(trial_line(trial));
+    lines.extend(report.trials.iter().map(trial_line));
+    lines.extend(report.backup.iter().flat_map(backup_lines));
+    lines.extend(report.builds.clone());
+    for line in lines {
+        page.paragraph(&line, Tone::Plain);
     }
-    if let Some(backup) = report.backup.as_ref().and_then(backup_line) {
-        line(backup);
+}
+
+fn add_problems(page: &mut Page, problems: &Problems) {
+    page.gap();
+    for problem in problems.agents.iter().chain(&problems.members) {
+        page.labelled("problem:", Tone::Bad, problem);
     }
-    line(String::new());
-    let mut rows: Vec<Vec<String>> =
-        vec![COLUMNS.iter().chain(&["RESTARTS"]).map(|&name| name.to_owned()).collect()];
-    rows.extend(report.members.iter().map(row));
-    line(base::table(&rows));
-    for member in report.members.iter().filter(|member| member.health != "healthy") {
-        let reason = member.reason.as_deref().unwrap_or("reason unknown");
-        line(format!("\n{}: {reason}", member.name));
-        // A requested stop explains nothing about a process that runs again.
-        let explains = |end: &&host::LastExit| member.pid.is_none() || end.cause != "stopped";
-        if let Some(end) = member.last_exit.as_ref().filter(explains) {
-            line(format!("  last exit: {} ({})", end.text, end.remedy));
+    for warning in &problems.warnings {
+        page.labelled("warning:", Tone::Warning, warning);
+    }
+    if !problems.differences.is_empty() {
+        page.gap();
+        page.line("Differences from the spec:");
+    }
+    for note in &problems.differences {
+        page.labelled("-", Tone::Plain, note);
+    }
+}
+
+/// Everything that the document says about problems, including the repetitions.
+fn everything(report: &StatusReport) -> Problems {
+    let unknown = "reason unknown";
+    let agents = report.hosts.iter().filter(|host| !host.answers).map(|host| {
+        let reason = host.reason.as_deref().unwrap_or(unknown);
+        format!("agent on {} is unreachable: {reason}", host.host)
+    });
+    let members = report.members.iter().filter(|member| member.health != "healthy").map(|member| {
+        let exit = member.last_exit.as_ref().filter(|exit| exit.cause != "stopped");
+        let exit = exit.map(|exit| format!("; last exit: {} ({})", exit.text, exit.remedy));
+        let reason = member.reason.as_deref().unwrap_or(unknown);
+        format!("{}: {reason}{}", member.name, exit.unwrap_or_default())
+    });
+    Problems {
+        agents: agents.collect(),
+        members: members.collect(),
+        warnings: all_warnings(report),
+        differences: report.notes.clone(),
+    }
+}
+
+fn add_table(page: &mut Page, members: &[MemberReport], view: &StatusView) {
+    if members.is_empty() {
+        return;
+    }
+    let width_of = |column: &&str| {
+        let cells = members.iter().map(|member| cell(member, column).chars().count());
+        cells.fold(column.len(), usize::max)
+    };
+    let mut columns = if view.is_wide { WIDE_COLUMNS.to_vec() } else { COLUMNS.to_vec() };
+    while !view.is_wide && columns.iter().map(|it| width_of(it) + 2).sum::<usize>() > WIDTH + 2 {
+        if columns.len() == COLUMNS_MIN {
+            // Names are never truncated, because operators copy them into commands.
+            for member in members {
+                let [name, host, state, role, health] =
+                    [0, 1, 2, 3, 4].map(|at| cell(member, COLUMNS[at]));
+                let text = format!("{name} on {host}: {state}, {role}, {health}");
+                page.paragraph(&text.replace(", -,", ","), tone_of(member));
+            }
+            return;
         }
+        columns.pop();
     }
-    for (at, warning) in all_warnings(report).into_iter().enumerate() {
-        line(format!("{}warning: {warning}", if at == 0 { "\n" } else { "" }));
+    let padded = |text: &str, column: &&str| format!("{text:0$}", width_of(column));
+    page.line(&columns.iter().map(|it| padded(it, it)).collect::<Vec<_>>().join("  "));
+    for member in members {
+        let cells = columns.iter().map(|column| {
+            let text = cell(member, column);
+            let tone = if *column == "HEALTH" { tone_of(member) } else { Tone::Plain };
+            padded(&text, column).replacen(&text, &page.paint(&text, tone), 1)
+        });
+        let row = cells.collect::<Vec<_>>().join("  ");
+        page.line(&row);
     }
-    for host in report.hosts.iter().filter(|host| !host.answers) {
-        let reason = host.reason.as_deref().unwrap_or("reason unknown");
-        line(format!("\nagent on {} is unreachable: {reason}", host.host));
+}
+
+fn add_details(page: &mut Page, member: &MemberReport) {
+    let columns = WIDE_COLUMNS.iter().map(|it| (it.to_lowercase(), cell(member, it)));
+    let more = [
+        ("zone", member.zone.clone()),
+        ("client urls", Some(member.client_urls.join(" "))),
+        ("peer urls", Some(member.peer_urls.join(" "))),
+        ("data dir", member.data_dir.clone()),
+        ("disk free", member.disk_free_bytes.map(shown_bytes)),
+        ("log", member.log.clone()),
+        ("cert expiry", member.certificate.as_ref().and_then(|it| it.expires.clone())),
+        ("last exit", member.last_exit.as_ref().map(|exit| exit.text.clone())),
+    ];
+    let more = more.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    page.gap();
+    for (name, value) in columns.chain(more).filter(|(_, value)| !["", "-"].contains(&&**value)) {
+        page.labelled(&format!("{:12}", name + ":"), Tone::Strong, &value);
     }
-    if let Some(leader) = report.hosts.iter().find(|host| host.role == "leader") {
-        let (all, there) =
-            (report.hosts.len(), report.hosts.iter().filter(|it| it.answers).count());
-        // Without a quorum, the recorded leader is stale.
-        let is_led = !report.agents_lack_quorum();
-        let leads = if is_led {
-            format!("; leader: {}", leader.host)
-        } else {
-            "; no quorum. If a majority is permanently lost, run `etcd-manager control recover`"
-                .to_owned()
-        };
-        line(format!("\n{there} of {all} agents reachable{leads}"));
+}
+
+fn tone_of(member: &MemberReport) -> Tone {
+    match member.health.as_str() {
+        "healthy" => Tone::Good,
+        "unhealthy" => Tone::Bad,
+        _ => Tone::Warning,
     }
-    if let Some(builds) = &report.builds {
-        line(builds.clone());
-    }
-    if !report.notes.is_empty() {
-        line("\nDifferences from the spec:".to_owned());
-    }
-    for note in &report.notes {
-        line(format!("  {note}"));
-    }
-    text
+}
+
+fn cell(member: &MemberReport, column: &str) -> String {
+    let number = |value: Option<u64>| value.map(|value| value.to_string());
+    let text = match column {
+        "MEMBER" => Some(member.name.clone()),
+        "HOST" => host_of(member).map(str::to_owned),
+        "ID" => member.id.clone(),
+        "STATE" => Some(member.state.clone()),
+        "ROLE" => member.role.clone(),
+        "HEALTH" => Some(member.health.clone()),
+        "TERM" => number(member.term),
+        "INDEX" => number(member.index),
+        "LAG" => number(member.lag),
+        "DB SIZE" => member.db_bytes.map(shown_bytes),
+        "VERSION" => member.version.clone(),
+        "PID" => member.pid.map(|pid| pid.to_string()),
+        "UPTIME" => member.uptime_s.map(duration),
+        "RESTARTS" => number(Some(member.restarts).filter(|_| member.state != "unknown")),
+        _ => None,
+    };
+    text.unwrap_or_else(|| "-".to_owned())
 }
 
 fn trial_line(trial: &TrialReport) -> String {
@@ -112,36 +264,28 @@ fn trial_line(trial: &TrialReport) -> String {
 
 /// The certificate warnings, each with its owner, followed by all other warnings.
 pub(crate) fn all_warnings(report: &StatusReport) -> Vec<String> {
-    let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
-    let agents = report.hosts.iter();
-    let agents = agents.map(|it| (format!("agent on {}", it.host), &it.certificate));
-    let certificates = members.chain(agents).filter_map(|(whose, certificate)| {
-        let warning = certificate.as_ref()?.warning.as_ref()?;
-        Some(format!("{whose}: {warning}"))
-    });
+    let certificates = certificate_warnings(report).into_iter();
+    let certificates = certificates.map(|(owner, warning)| format!("{owner}: {warning}"));
     certificates.chain(report.warnings.iter().cloned()).collect()
 }
 
-fn heading(report: &StatusReport) -> String {
-    if let Some(destroyed) = report.destroyed.as_ref().filter(|_| report.cluster.is_empty()) {
-        let at = UNIX_EPOCH + Duration::from_millis(destroyed.at_ms);
-        let at = humantime::format_rfc3339_seconds(at);
-        let (cluster, uuid) = (&destroyed.cluster, &destroyed.uuid);
-        return if destroyed.released {
-            format!("cluster {cluster} was released at {at} and is no longer managed")
-        } else {
-            format!(
-                "cluster {cluster} (UUID {uuid}) was destroyed at {at}; its data is in the archives"
-            )
-        };
+fn without_cluster(report: &StatusReport) -> String {
+    let Some(destroyed) = &report.destroyed else { return "no cluster yet".to_owned() };
+    let at = UNIX_EPOCH + Duration::from_millis(destroyed.at_ms);
+    let at = humantime::format_rfc3339_seconds(at);
+    let (cluster, uuid) = (&destroyed.cluster, &destroyed.uuid);
+    if destroyed.released {
+        format!("cluster {cluster} was released at {at} and is no longer managed")
+    } else {
+        format!(
+            "cluster {cluster} (UUID {uuid}) was destroyed at {at}; its data is in the archives"
+        )
     }
-    if report.cluster.is_empty() {
-        return "no cluster yet. Create one with `etcd-manager apply cluster.toml`, or take over a running one with `etcd-manager adopt`".to_owned();
-    }
-    let mut heading = format!("cluster {}", report.cluster);
-    if let Some(id) = &report.cluster_id {
-        write!(heading, " ({id})").unwrap_or_default();
-    }
+}
+
+fn heading(report: &StatusReport, view: &StatusView) -> String {
+    let id = report.cluster_id.as_ref().filter(|_| view.is_wide);
+    let id = id.map(|id| format!(" ({id})")).unwrap_or_default();
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
         ..0 => "NO QUORUM".to_owned(),
@@ -150,45 +294,36 @@ fn heading(report: &StatusReport) -> String {
         1 => "survives 1 failure".to_owned(),
         more => format!("survives {more} failures"),
     };
-    let converged = match (&report.goal, report.converged) {
-        (Some(goal), _) => format!("{goal} in progress"),
-        (None, true) => "converged".to_owned(),
-        (None, false) => "not converged".to_owned(),
-    };
     let (healthy, voters) = (quorum.healthy, quorum.voters);
     let unknown = match report.members.iter().filter(|member| member.health == "unknown").count() {
         0 => String::new(),
         count => format!(" ({count} unknown)"),
     };
-    format!(
-        "{heading}: {healthy} of {voters} voters healthy{unknown}, {survives}; spec revision {}, {converged}",
-        report.spec_revision
-    )
+    let cluster = &report.cluster;
+    format!("cluster {cluster}{id}: {healthy} of {voters} voters healthy{unknown}, {survives}")
 }
 
-fn row(member: &MemberReport) -> Vec<String> {
-    let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
-    let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
-    vec![
-        member.name.clone(),
-        text(&member.id),
-        member.state.clone(),
-        text(&member.role),
-        member.health.clone(),
-        number(member.term),
-        number(member.index),
-        number(member.lag),
-        member.db_bytes.map_or_else(|| "-".to_owned(), shown_bytes),
-        text(&member.version),
-        member.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
-        member.uptime_s.map_or_else(|| "-".to_owned(), duration),
-        member.restarts.to_string(),
-    ]
+fn progress_line(report: &StatusReport, view: &StatusView) -> String {
+    let converged = match (&report.goal, report.converged) {
+        (Some(goal), _) => format!("{goal} in progress"),
+        (None, true) => "converged".to_owned(),
+        (None, false) => "not converged".to_owned(),
+    };
+    let mut line = format!("spec revision {}, {converged}", report.spec_revision);
+    if !report.hosts.is_empty() {
+        let reachable = report.hosts.iter().filter(|host| host.answers).count();
+        line += &format!("; {reachable} of {} agents reachable", report.hosts.len());
+    }
+    // Without a quorum, the recorded leader is stale.
+    let leader = report.hosts.iter().find(|host| host.role == "leader");
+    let leader = leader.filter(|_| view.is_wide && !report.agents_lack_quorum());
+    line.extend(leader.map(|leader| format!("; leader: {}", leader.host)));
+    line
 }
 
 /// The lines about backups and uploads. The backup's ID includes its time.
-fn backup_line(backup: &BackupReport) -> Option<String> {
-    let id = backup.id.as_ref()?;
+fn backup_lines(backup: &BackupReport) -> Vec<String> {
+    let Some(id) = &backup.id else { return Vec::new() };
     let mut line = match &backup.verified {
         Some(verified) if verified == id => format!("last backup {id}, verified"),
         Some(verified) => format!("last backup {id}; last verified {verified}"),
@@ -196,7 +331,7 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
     };
     if let Some(at_ms) = backup.recorded_ms {
         let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
-        line.push_str(&format!("; writes recorded until {at}"));
+        line.push_str(&format!("\nwrites recorded until {at}"));
     }
     if let Some(range) = backup.restorable {
         let since = UNIX_EPOCH + Duration::from_millis(range.first_ms);
@@ -214,7 +349,7 @@ fn backup_line(backup: &BackupReport) -> Option<String> {
         line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
         line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));
     }
-    Some(line)
+    line.lines().map(str::to_owned).collect()
 }
 
 /// `3d 4h`, `4h 5m`, `5m 6s`, `6s`

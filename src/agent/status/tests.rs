@@ -8,6 +8,7 @@ fn member(name: &str) -> MemberReport {
     MemberReport {
         name: name.to_owned(),
         id: Some("8a226de9f9616fcd".to_owned()),
+        host: None,
         zone: None,
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         peer_urls: vec!["http://127.0.0.1:2380".to_owned()],
@@ -97,6 +98,7 @@ pub(crate) fn report() -> StatusReport {
         comparison: Some(ComparisonReport::default()),
         divergent: Vec::new(),
         control_quorum_lost: false,
+        removed: false,
         unmanaged: Vec::new(),
         advice: None,
         spec_revision: 1,
@@ -214,50 +216,159 @@ fn the_document_reads_back() {
     assert_eq!(serde_json::from_str::<StatusReport>(&text).unwrap(), report());
 }
 
-#[test]
-fn the_table_shows_problems_and_their_remedies() {
-    let shown = table::status_table(&report());
-    let expected = "\
-cluster local (f39784fca07c9c3c): 1 of 2 voters healthy, NO QUORUM; spec revision 1, not converged
-paused since 1970-01-01T00:00:01Z (moving racks): run `etcd-manager resume` to allow changes
-n2 is being rolled back: ended
-last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7; writes recorded until 2026-12-23T04:35:00Z
-restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
+fn shown(report: &StatusReport) -> String {
+    table::status_table(report, &table::StatusView::default())
+}
 
-MEMBER  ID                STATE        ROLE    HEALTH     TERM  INDEX  LAG  DB SIZE   VERSION  PID   UPTIME  RESTARTS
-n1      8a226de9f9616fcd  running      leader  healthy    2     9      0    20.0 KiB  3.5.1    4711  1m 1s   1
-n2      8a226de9f9616fcd  backing-off  -       unhealthy  2     9      0    20.0 KiB  3.5.1    -     -       1
+/// Three healthy members on three hosts.
+fn healthy() -> StatusReport {
+    let base = report();
+    let host = |number: u8| format!("10.0.34.{}", 14 + number);
+    let members = [1, 2, 3].map(|number| MemberReport {
+        host: Some(host(number)),
+        role: Some(if number == 1 { "leader" } else { "follower" }.to_owned()),
+        certificate: None,
+        ..member(&format!("n{number}"))
+    });
+    let hosts = [1, 2, 3].map(|number| HostReport {
+        host: host(number),
+        answers: true,
+        certificate: None,
+        ..base.hosts[0].clone()
+    });
+    StatusReport {
+        converged: true,
+        trials: Vec::new(),
+        paused: None,
+        backup: None,
+        builds: None,
+        quorum: QuorumReport { voters: 3, healthy: 3, tolerance: 1 },
+        members: members.into(),
+        hosts: hosts.into(),
+        notes: Vec::new(),
+        warnings: Vec::new(),
+        ..base
+    }
+}
 
-n2: it ended
-  last exit: killed by a signal from outside: signal 9 (SIGKILL) (find out who sent the signal)
-
-warning: n1: /pki/peer.pem expires in 7 days
-warning: n2: /pki/peer.pem expires in 7 days
-warning: agent on 10.0.34.15: /pki/peer.pem expires in 7 days
-warning: n2 was restarted 3 times
-
-agent on 10.0.34.15 is unreachable: timed out
-
-0 of 1 agents reachable; leader: 10.0.34.15
-agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h
-
-Differences from the spec:
-  n2: starts again
-";
-    assert_eq!(shown, expected);
+/// The document of [`healthy`] after the hosts of n2 and n3 have failed.
+fn two_hosts_down() -> StatusReport {
+    let mut report = healthy();
+    report.notes.push(LEGACY_NO_QUORUM_NOTE.to_owned());
+    for (member, host) in report.members.iter_mut().zip(&mut report.hosts).skip(1) {
+        let reason = format!("the agent on {} is unreachable: timed out", host.host);
+        report.notes.push(format!("{}: cannot tell whether it runs: {reason}", member.name));
+        let unknown = host::unknown_member(&member.name);
+        *member = MemberReport { host: member.host.clone(), reason: Some(reason), ..unknown };
+        host.answers = false;
+    }
+    report.converged = false;
+    report.quorum = QuorumReport { voters: 3, healthy: 1, tolerance: -1 };
+    report.advice = Some(advice::without_control_group(&report, false));
+    report
 }
 
 #[test]
-fn the_heading_counts_members_of_unknown_health() {
-    let mut report = report();
-    report.members[1].health = "unknown".to_owned();
-    assert!(table::status_table(&report).contains("1 of 2 voters healthy (1 unknown), "));
+fn a_healthy_cluster_needs_no_next_step() {
+    let expected = "\
+cluster local: 3 of 3 voters healthy, survives 1 failure
+spec revision 1, converged; 3 of 3 agents reachable
+
+MEMBER  HOST        STATE    ROLE      HEALTH   DB SIZE   VERSION  RESTARTS
+n1      10.0.34.15  running  leader    healthy  20.0 KiB  3.5.1    1
+n2      10.0.34.16  running  follower  healthy  20.0 KiB  3.5.1    1
+n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
+";
+    assert_eq!(shown(&healthy()), expected);
+}
+
+#[test]
+fn each_failed_host_is_stated_once_and_the_command_comes_last() {
+    let expected = "\
+cluster local: 1 of 3 voters healthy (2 unknown), NO QUORUM
+spec revision 1, not converged; 1 of 3 agents reachable
+
+MEMBER  HOST        STATE    ROLE    HEALTH   DB SIZE   VERSION  RESTARTS
+n1      10.0.34.15  running  leader  healthy  20.0 KiB  3.5.1    1
+n2      10.0.34.16  unknown  -       unknown  -         -        -
+n3      10.0.34.17  unknown  -       unknown  -         -        -
+
+problem: agent on 10.0.34.16 (n2) is unreachable: timed out
+problem: agent on 10.0.34.17 (n3) is unreachable: timed out
+problem: the agents have no quorum, so nothing can be changed. Nodes keep
+  running, and are restarted if they crash
+
+Next: bring back the unreachable hosts and start their agents. Only if they are
+  permanently lost, run:
+  etcd-manager recover --lost n2,n3
+";
+    let report = two_hosts_down();
+    assert_eq!(shown(&report), expected);
+    assert_eq!(report.advice.unwrap().command, None, "a script must not declare hosts lost");
+}
+
+#[test]
+fn the_table_shows_problems_and_their_remedies() {
+    let expected = "\
+cluster local: 1 of 2 voters healthy, NO QUORUM
+spec revision 1, not converged; 0 of 1 agents reachable
+paused since 1970-01-01T00:00:01Z (moving racks)
+n2 is being rolled back: ended
+last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7
+writes recorded until 2026-12-23T04:35:00Z
+restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
+agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h
+
+MEMBER  HOST       STATE        ROLE    HEALTH     DB SIZE   VERSION  RESTARTS
+n1      127.0.0.1  running      leader  healthy    20.0 KiB  3.5.1    1
+n2      127.0.0.1  backing-off  -       unhealthy  20.0 KiB  3.5.1    1
+
+problem: agent on 10.0.34.15 is unreachable: timed out
+problem: n2: it ended; starts again; last exit: killed by a signal from outside:
+  signal 9 (SIGKILL); find out who sent the signal
+warning: n1, n2, agent on 10.0.34.15: /pki/peer.pem expires in 7 days
+warning: n2 was restarted 3 times
+
+Next: to allow changes again:
+  etcd-manager resume
+";
+    assert_eq!(shown(&report()), expected);
+}
+
+#[test]
+fn long_names_fit_and_stay_complete() {
+    for length in [12, 30, 63] {
+        let mut report = two_hosts_down();
+        report.cluster = "c".repeat(length);
+        let host = format!("{}.example.org", "h".repeat(length));
+        (report.members[0].name, report.members[0].host) = ("n".repeat(length), Some(host.clone()));
+        let text = shown(&report);
+        assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+        assert!(text.contains(&host) && text.contains(&report.members[0].name), "{text}");
+    }
+}
+
+#[test]
+fn the_next_command_finds_the_same_cluster() {
+    let view = table::StatusView {
+        file_option: Some("--file prod.toml".to_owned()),
+        options: vec!["--agent h:1".to_owned()],
+        ..table::StatusView::default()
+    };
+    for (advised, printed) in [
+        ("start", "start --file prod.toml --agent h:1"),
+        ("apply /a.toml", "apply /a.toml --agent h:1"),
+        ("status --agent i:1", "status --agent i:1 --file prod.toml"),
+    ] {
+        let report = StatusReport { advice: Some(Advice::run("do it", advised)), ..healthy() };
+        let text = table::status_table(&report, &view);
+        assert!(text.ends_with(&format!("\n  etcd-manager {printed}\n")), "{text}");
+    }
 }
 
 #[test]
 fn a_destroyed_cluster_is_shown_with_its_uuid() {
-    let report = StatusReport { cluster: String::new(), ..report() };
-    let text = table::status_table(&report);
-    let wanted = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at 1970-01-01T00:00:01Z";
+    let text = shown(&StatusReport { cluster: String::new(), ..report() });
+    let wanted = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at";
     assert!(text.starts_with(wanted), "{text}");
 }

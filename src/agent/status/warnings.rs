@@ -12,6 +12,8 @@ const UNSOUND: [&str; 3] = ["3.5.0", "3.5.1", "3.5.2"];
 /// A node is flapping after this many restarts, if the last one is recent.
 const RESTARTS_MAX: u64 = 3;
 const RECENT_S: u64 = 3600;
+/// The start of the warning about a cluster that tolerates no further failure.
+pub(super) const THIN: &str = "one more failure will stop the cluster";
 
 pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
     // A cluster of one or two members never survives a failure, so a warning would be noise.
@@ -22,10 +24,7 @@ pub(crate) fn warnings(report: &StatusReport) -> Vec<String> {
         };
         let rest = report.members.iter().filter(|member| !votes(member));
         let rest: Vec<&str> = rest.map(|member| member.name.as_str()).collect();
-        format!(
-            "one more failure will stop the cluster; unhealthy or not voting: {}",
-            rest.join(", ")
-        )
+        format!("{THIN}; unhealthy or not voting: {}", rest.join(", "))
     });
     let members = report
         .members
@@ -101,7 +100,7 @@ fn other_error(member: &MemberReport) -> Option<String> {
     Some(format!("{}: {error}. Check its log and its disk", member.name))
 }
 
-fn flapping(member: &MemberReport) -> Option<String> {
+pub(super) fn flapping(member: &MemberReport) -> Option<String> {
     let MemberReport { name, restarts, uptime_s, last_exit, .. } = member;
     let is_recent = uptime_s.is_none_or(|uptime| uptime < RECENT_S);
     let last = last_exit.as_ref().filter(|_| *restarts >= RESTARTS_MAX && is_recent)?;

@@ -97,6 +97,9 @@ pub struct MemberReport {
     pub name: String,
     /// Member id in hexadecimal; absent until the member has been seen.
     pub id: Option<String>,
+    /// The host that runs the node; absent in the reports of older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// Failure domain, if the spec names one.
     pub zone: Option<String>,
     pub client_urls: Vec<String>,
@@ -259,6 +262,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
     MemberReport {
         name: name.to_owned(),
         id: None,
+        host: None,
         zone: None,
         client_urls: Vec::new(),
         peer_urls: Vec::new(),

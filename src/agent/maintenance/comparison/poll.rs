@@ -57,6 +57,9 @@ impl Comparison {
 enum PollError {
     #[error("unreachable")]
     Unreachable,
+    /// The member runs, but rejects the manager's etcd user or requires one.
+    #[error("{0}")]
+    Denied(String),
     #[error(transparent)]
     NoClient(#[from] ConnectError),
     #[error(transparent)]
@@ -165,7 +168,11 @@ struct Voter {
 
 impl Voter {
     fn connect(cluster: &Cluster, node: &NodeObservation) -> Result<Self, PollError> {
-        let launch = std::slice::from_ref(answering(node).ok_or(PollError::Unreachable)?);
+        let cause = || match &node.missing_rights {
+            Some(Fact::Known(reason)) => PollError::Denied(reason.clone()),
+            _ => PollError::Unreachable,
+        };
+        let launch = std::slice::from_ref(answering(node).ok_or_else(cause)?);
         let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
         Ok(Self {
             quick: client(cluster, launch)?,

@@ -1,0 +1,129 @@
+//! Reduces the status document to a list that states each problem once. Pure.
+//!
+//! The document describes one fault from several angles: an unreachable host appears in `hosts`, in
+//! its members' `reason`, in `notes` and in `warnings`.
+
+use host::{MemberReport, tells_full_quota};
+use spec::host_and_port;
+
+use crate::status::{
+    LEGACY_NO_QUORUM_NOTE, StatusReport,
+    warnings::{THIN, flapping},
+};
+
+/// The problems of a cluster, as sentences.
+#[derive(Debug, Default)]
+pub(crate) struct Problems {
+    /// Unreachable agents, and the loss of their quorum.
+    pub(crate) agents: Vec<String>,
+    /// Unhealthy members on reachable hosts.
+    pub(crate) members: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    /// The remaining notes.
+    pub(crate) differences: Vec<String>,
+}
+
+impl Problems {
+    pub(crate) fn of(report: &StatusReport) -> Self {
+        let mut agents = Vec::new();
+        let mut notes: Vec<&str> = report.notes.iter().map(String::as_str).collect();
+        notes.retain(|note| *note != LEGACY_NO_QUORUM_NOTE);
+        let mut unhealthy: Vec<&MemberReport> =
+            report.members.iter().filter(|member| member.health != "healthy").collect();
+        for host in report.hosts.iter().filter(|host| !host.answers) {
+            let mention = format!("the agent on {} is unreachable", host.host);
+            let is_there = |member: &&MemberReport| host_of(member) == Some(&host.host);
+            let names: Vec<&str> =
+                report.members.iter().filter(is_there).map(|it| it.name.as_str()).collect();
+            let nodes =
+                if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
+            let reason = host.reason.as_deref().unwrap_or("reason unknown");
+            agents.push(format!("agent on {}{nodes} is unreachable: {reason}", host.host));
+            notes.retain(|note| !note.contains(&mention));
+            unhealthy.retain(|it| !it.reason.as_ref().is_some_and(|it| it.contains(&mention)));
+        }
+        if report.agents_lack_quorum() {
+            let text = "the agents have no quorum, so nothing can be changed. Nodes keep running, and are restarted if they crash";
+            agents.push(text.to_owned());
+        }
+        // The warning about the quota covers these members.
+        unhealthy.retain(|member| member.pid.is_none() || !tells_full_quota(&member.errors));
+        let mut members = Vec::new();
+        for member in &unhealthy {
+            let prefix = format!("{}: ", member.name);
+            let own = notes.iter().filter_map(|note| note.strip_prefix(&prefix));
+            let own = own.map(|note| without_advice(note, report)).collect();
+            members.push((member.name.clone(), describe(member, own)));
+            notes.retain(|note| !note.starts_with(&prefix));
+        }
+        let repeated: Vec<String> = unhealthy.iter().copied().filter_map(flapping).collect();
+        let is_new = |warning: &&String| !warning.starts_with(THIN) && !repeated.contains(warning);
+        let mut warnings = grouped(certificate_warnings(report));
+        warnings.extend(report.warnings.iter().filter(is_new).cloned());
+        let differences = notes.iter().map(|note| without_advice(note, report)).collect();
+        Self { agents, members: grouped(members), warnings, differences }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        let Self { agents, members, warnings, differences } = self;
+        [agents, members, warnings, differences].iter().all(|list| list.is_empty())
+    }
+}
+
+/// The member's host. Older agents do not report it, but it is usually in the peer URL.
+pub(crate) fn host_of(member: &MemberReport) -> Option<&str> {
+    member.host.as_deref().or_else(|| Some(host_and_port(member.peer_urls.first()?)?.0))
+}
+
+/// Each certificate warning, with the name of its owner.
+pub(crate) fn certificate_warnings(report: &StatusReport) -> Vec<(String, String)> {
+    let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
+    let agents = report.hosts.iter().map(|it| (format!("agent on {}", it.host), &it.certificate));
+    let all = members.chain(agents);
+    all.filter_map(|(owner, found)| Some((owner, found.as_ref()?.warning.clone()?))).collect()
+}
+
+/// Combines a member's notes, reason and last exit, leaving out the parts that repeat another.
+fn describe(member: &MemberReport, mut parts: Vec<String>) -> String {
+    let exit = member.last_exit.as_ref();
+    let was_stopped = exit.is_some_and(|exit| exit.cause == "stopped");
+    let reason = member.reason.as_deref().unwrap_or("reason unknown");
+    let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);
+    let is_explained = member.pid.is_none() && was_stopped && !parts.is_empty();
+    if !is_explained && !parts.iter().any(|part| part.contains(cause)) {
+        parts.insert(0, reason.to_owned());
+    }
+    if let Some(exit) = exit.filter(|_| !was_stopped) {
+        if !parts.iter().any(|part| part.contains(&exit.text)) {
+            parts.push(format!("last exit: {}", exit.text));
+        }
+        if !parts.iter().any(|part| part.contains("; next step: ") || part.contains(&exit.remedy)) {
+            parts.push(exit.remedy.clone());
+        }
+    }
+    parts.join("; ")
+}
+
+/// Removes the clauses of a note that name the command with which the output ends anyway.
+fn without_advice(note: &str, report: &StatusReport) -> String {
+    let Some(advice) = &report.advice else { return note.to_owned() };
+    let advised = advice.command.as_ref().unwrap_or(&advice.text);
+    let verb = advised.split("etcd-manager ").nth(1).and_then(|rest| rest.split([' ', '`']).next());
+    let Some(verb) = verb else { return note.to_owned() };
+    let mention = format!("`etcd-manager {verb}");
+    let clauses = note.split("; ").enumerate();
+    let kept = clauses.take_while(|(at, clause)| *at == 0 || !clause.contains(&mention));
+    kept.map(|(_, clause)| clause).collect::<Vec<_>>().join("; ")
+}
+
+/// Turns pairs of owner and text into one sentence per text.
+fn grouped(pairs: Vec<(String, String)>) -> Vec<String> {
+    let mut groups: Vec<(String, String)> = Vec::new();
+    for (owner, text) in pairs {
+        match groups.iter_mut().find(|(_, known)| *known == text) {
+            Some((owners, _)) => *owners += &format!(", {owner}"),
+            None => groups.push((owner, text)),
+        }
+    }
+    groups.into_iter().map(|(owners, text)| format!("{owners}: {text}")).collect()
+}
