@@ -19,6 +19,7 @@
 mod api;
 mod backups;
 mod cluster;
+pub mod doctor;
 mod error;
 mod execute;
 mod group;
@@ -51,4 +52,7 @@ pub use maintenance::upkeep::check_agent_file;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::SOCKET;
-pub use status::{StatusReport, table::status_table};
+pub use status::{
+    StatusReport, layout,
+    table::{StatusView, status_table},
+};

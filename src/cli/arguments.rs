@@ -63,6 +63,17 @@ pub(crate) enum Command {
     Spec(Spec),
     /// Show members, roles and health
     Status(Status),
+    /// Check ports, clocks, disks, permissions, certificates, backups and settings
+    ///
+    /// Checks every host of the cluster, and prints a remedy for each finding. Works without a
+    /// quorum, before the first apply, and on this host without an agent. Exits with status 1 if a
+    /// check finds a problem. See docs/operations/doctor.md.
+    Doctor(crate::doctor::Doctor),
+    /// Write an archive of status, checks, events, logs and configuration for a bug report
+    ///
+    /// Keys, passwords, credentials and stored values are left out. An existing file is never
+    /// overwritten. See docs/operations/doctor.md.
+    SupportBundle(crate::support::SupportBundle),
     /// Print a node's environment variables
     Env(Env),
     /// Print a node's settings as an etcd command line

@@ -22,6 +22,7 @@ mod control;
 mod defrag;
 mod destroy;
 mod diff;
+mod doctor;
 mod events;
 mod exact;
 mod explain;
@@ -42,6 +43,7 @@ mod run;
 mod run_agent;
 mod screen;
 mod status;
+mod support;
 mod variables;
 
 #[cfg(test)]

@@ -88,6 +88,10 @@ async fn dispatch(
         Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
         Command::Status(status) => status::status(&status, screen).await,
+        Command::Doctor(doctor) => crate::doctor::doctor(&doctor, environment, screen).await,
+        Command::SupportBundle(bundle) => {
+            crate::support::bundle(&bundle, environment, screen).await
+        }
         Command::Env(env) => variables::environment(&env, environment, screen).await,
         Command::Flags(flags) => variables::flags(&flags, environment, screen).await,
         Command::Logs(logs) => logs::logs(&logs, screen).await,

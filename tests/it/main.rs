@@ -12,6 +12,7 @@ mod crash;
 mod deltas;
 mod destroy;
 mod discovery;
+mod doctor;
 mod earlier;
 mod endpoints;
 mod endurance;

@@ -195,6 +195,17 @@ impl Agent for Service {
         Ok(Response::new(StatusResponse { json, lineage_json }))
     }
 
+    async fn diagnose(
+        &self,
+        request: Request<wire::agentpb::DiagnoseRequest>,
+    ) -> Result<Response<wire::agentpb::DiagnoseResponse>, Status> {
+        let may_forward = Origin::of(&request) == Origin::Operator;
+        let cluster = &self.router.cluster;
+        crate::doctor::serve::answer(cluster, request.into_inner(), may_forward)
+            .await
+            .map(Response::new)
+    }
+
     async fn events(
         &self,
         request: Request<EventsRequest>,

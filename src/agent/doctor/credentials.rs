@@ -1,0 +1,104 @@
+//! Checks a host's certificates, and the keys and credentials that its backups need.
+
+use std::{fs::File, io, path::Path};
+
+use backup::Keyring;
+use base::ErrorChain;
+use bucket::Credentials;
+use spec::ClusterSpec;
+
+use super::{Check, Finding, Subject};
+use crate::maintenance::upkeep::check_agent_file;
+
+const RENEW: &str = "renew or replace it as docs/operations/certificates.md describes";
+
+pub(super) fn certificates(subject: &Subject) -> Vec<Finding> {
+    let now = subject.clock.wall();
+    let mut findings = Vec::new();
+    let expiry = |file: &Path, trusted: Option<&Path>| {
+        let report = host::read_certificate(file, trusted, now);
+        let expires = report.expires.unwrap_or_default();
+        match report.warning {
+            Some(warning) => Finding::warning(Check::Certificates, warning, RENEW),
+            None => Finding::passed(
+                Check::Certificates,
+                format!("{} is valid until {expires}", report.file),
+            ),
+        }
+    };
+    if let Some(file) = &subject.agent_file
+        && let Some(tls) = &file.tls
+    {
+        findings.push(unreadable(subject, Check::Certificates, &tls.key).unwrap_or_else(|| {
+            match check_agent_file(file, now) {
+                Ok(()) => expiry(&tls.certificate, Some(&tls.trusted)),
+                Err(error) => {
+                    Finding::problem(Check::Certificates, ErrorChain(&error).to_string(), RENEW)
+                }
+            }
+        }));
+    }
+    // The check of the permissions covers the nodes' user.
+    let Some(spec) = subject.spec.as_deref() else { return findings };
+    let spec = ClusterSpec { user: None, ..spec.clone() };
+    for node in subject.nodes() {
+        let file = |flag: &str| node.flags.get(flag).filter(|it| !it.is_empty()).map(Path::new);
+        let mut keys = ["key-file", "peer-key-file"].into_iter().filter_map(file);
+        if let Some(finding) = keys.find_map(|key| unreadable(subject, Check::Certificates, key)) {
+            findings.push(finding);
+        } else if let Err(error) = host::check_certificates(&spec, node, now) {
+            let faults = error.faults.into_iter();
+            findings
+                .extend(faults.map(|fault| Finding::problem(Check::Certificates, fault, RENEW)));
+        } else {
+            for prefix in ["", "peer-"] {
+                let trusted = file(&format!("{prefix}trusted-ca-file"));
+                findings.extend(file(&format!("{prefix}cert-file")).map(|it| expiry(it, trusted)));
+            }
+        }
+    }
+    findings
+}
+
+pub(super) fn backups(subject: &Subject) -> Vec<Finding> {
+    let Some(backup) = subject.spec.as_ref().and_then(|spec| spec.backup.as_ref()) else {
+        return Vec::new();
+    };
+    let disk = &*subject.disk;
+    let mut findings = Vec::new();
+    if let Some(file) = &backup.key_file {
+        findings.push(unreadable(subject, Check::Backups, file).unwrap_or_else(|| {
+            match Keyring::load(disk, file, &backup.recipients) {
+                Ok(_) => Finding::passed(Check::Backups, format!("{} is usable", file.display())),
+                Err(error) => Finding::problem(
+                    Check::Backups,
+                    ErrorChain(&error).to_string(),
+                    "copy the cluster's key file to this host, with mode 0600",
+                ),
+            }
+        }));
+    }
+    let file = backup.credentials_file.as_deref();
+    // Without a file, the credentials are in the agent's environment.
+    for url in backup.stores.iter().filter(|_| subject.is_agent || file.is_some()) {
+        let denied = file.and_then(|file| unreadable(subject, Check::Backups, file));
+        findings.extend(denied.or_else(|| {
+            let error = Credentials::load(url, disk, file, &subject.variables).err()?;
+            let text = format!("{url}: {}", ErrorChain(&error));
+            Some(Finding::problem(
+                Check::Backups,
+                text,
+                "correct the credentials (docs/object-stores.md)",
+            ))
+        }));
+    }
+    findings
+}
+
+/// A file that the command line may not read can still be fine for the agent.
+fn unreadable(subject: &Subject, check: Check, file: &Path) -> Option<Finding> {
+    let error = File::open(file).err().filter(|_| !subject.is_agent)?;
+    let text = format!("cannot read {}: {error}", file.display());
+    (error.kind() == io::ErrorKind::PermissionDenied)
+        .then(|| Finding::not_checked(check, text, "run `doctor` as the agent's user"))
+}

@@ -1,0 +1,138 @@
+//! Checks the free space of each file system that the cluster uses, and the sync latency of those
+//! that hold a WAL.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
+
+use base::{Clock, shown_bytes};
+use nix::{
+    fcntl::OFlag,
+    sys::statfs::{TMPFS_MAGIC, statfs},
+};
+
+use super::{Check, Finding, Subject};
+
+/// Below this, a WAL cannot allocate its next 64 MiB segments.
+const FREE_MIN: u64 = 128 << 20;
+const FREE_LOW: u64 = 512 << 20;
+/// etcd's documentation recommends that WAL syncs take less than this.
+const SYNC_SLOW: Duration = Duration::from_millis(10);
+const SAMPLES_MAX: usize = 15;
+/// No further sample is taken after this time.
+const SAMPLING_MAX: Duration = Duration::from_secs(2);
+
+pub(super) fn check(subject: &Subject) -> Vec<Finding> {
+    let logs = subject.nodes().map(|node| node.wal_dir.as_ref().unwrap_or(&node.data_dir));
+    let others = subject.nodes().map(|node| &node.data_dir).chain(&subject.state_dir);
+    let others = others.chain(subject.backup_dirs());
+    let others = others.chain(subject.spec.iter().map(|spec| &spec.log.dir));
+    let (mut findings, mut devices) = (Vec::new(), BTreeSet::new());
+    for (dir, has_wal) in logs.map(|dir| (dir, true)).chain(others.map(|dir| (dir, false))) {
+        let measured = existing(dir).and_then(|(found, device)| {
+            Ok((found, devices.insert(device), subject.disk.free_bytes(found)?))
+        });
+        match measured {
+            Ok((_, false, _)) => {}
+            Ok((found, true, free)) => {
+                findings.push(space(dir, free));
+                findings.extend(has_wal.then(|| durability(dir, found, &*subject.clock)));
+            }
+            Err(error) => findings.push(not_measured("free space", dir, &error)),
+        }
+    }
+    findings
+}
+
+/// The directory, or its closest ancestor that exists, and the ID of its file system.
+fn existing(dir: &Path) -> io::Result<(&Path, u64)> {
+    for path in dir.ancestors() {
+        match fs::metadata(path) {
+            Ok(found) => return Ok((path, found.dev())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
+fn not_measured(quantity: &str, dir: &Path, error: &io::Error) -> Finding {
+    let text = format!("cannot measure the {quantity} of {}: {error}", dir.display());
+    let remedy = match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "run `doctor` as a user who may write there, such as root"
+        }
+        _ => "check the file system with another tool, such as df or fio",
+    };
+    Finding::not_checked(Check::Disks, text, remedy)
+}
+
+fn space(dir: &Path, free: u64) -> Finding {
+    let text = format!("the file system of {} has {} free", dir.display(), shown_bytes(free));
+    let remedy =
+        "free space or enlarge the file system; `etcd-manager archives list` shows old data";
+    match free {
+        ..FREE_MIN => Finding::problem(Check::Disks, text, remedy),
+        FREE_MIN..FREE_LOW => Finding::warning(Check::Disks, text, remedy),
+        _ => Finding::passed(Check::Disks, text),
+    }
+}
+
+fn durability(dir: &Path, found: &Path, clock: &dyn Clock) -> Finding {
+    if statfs(found).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC) {
+        let text = format!("{} is on tmpfs, so a reboot loses its data", dir.display());
+        return Finding::warning(Check::Disks, text, "move `data-dir` and `wal-dir` to a disk");
+    }
+    match unnamed_file(found).and_then(|file| median_sync(file, clock)) {
+        Ok(median) => latency(dir, median),
+        Err(error) => not_measured("sync latency", dir, &error),
+    }
+}
+
+fn latency(dir: &Path, median: Duration) -> Finding {
+    let ms = median.as_secs_f64() * 1000.0;
+    let text = format!("a sync on the file system of {} takes {ms:.1} ms (median)", dir.display());
+    if median <= SYNC_SLOW {
+        return Finding::passed(Check::Disks, text);
+    }
+    let remedy =
+        format!("put `wal-dir` on a faster or dedicated disk that syncs within {SYNC_SLOW:?}");
+    Finding::warning(Check::Disks, text, remedy)
+}
+
+/// Creates a file without a directory entry, because an entry would make an empty data directory
+/// look used.
+fn unnamed_file(dir: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits()).open(dir)
+}
+
+fn median_sync(mut file: File, clock: &dyn Clock) -> io::Result<Duration> {
+    let mut samples: Vec<Duration> = Vec::new();
+    while samples.len() < SAMPLES_MAX && samples.iter().sum::<Duration>() < SAMPLING_MAX {
+        file.write_all(&[1; 4096])?;
+        let started = clock.now();
+        file.sync_data()?;
+        samples.push(clock.now().saturating_duration_since(started));
+    }
+    samples.sort_unstable();
+    Ok(samples[samples.len() / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Verdict, *};
+
+    #[test]
+    fn low_space_and_slow_syncs_are_reported() {
+        let dir = Path::new("/d");
+        let results = [1 << 20, 200 << 20, 1 << 30].map(|free| space(dir, free).result);
+        assert_eq!(results, [Verdict::Problem, Verdict::Warning, Verdict::Passed]);
+        let results = [2, 40].map(|ms| latency(dir, Duration::from_millis(ms)).result);
+        assert_eq!(results, [Verdict::Passed, Verdict::Warning]);
+    }
+}

@@ -1,0 +1,150 @@
+//! The result of one check (docs/operations/doctor.md), and the findings that `status` implies. Pure.
+
+use std::fmt::Display;
+
+use serde::{Deserialize, Serialize};
+use spec::Diagnostic;
+
+use crate::status::{StatusReport, problems::Problems};
+
+/// A group of checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Check {
+    Agents,
+    Cluster,
+    Ports,
+    Clocks,
+    Disks,
+    Permissions,
+    Certificates,
+    Backups,
+    Settings,
+    /// A check that only a newer agent knows.
+    #[serde(other)]
+    Other,
+}
+
+/// The outcome of a check, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    Passed,
+    NotChecked,
+    Warning,
+    Problem,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub check: Check,
+    pub result: Verdict,
+    /// The host concerned; empty for the whole cluster and for a single machine.
+    pub host: String,
+    pub text: String,
+    /// The operator's next step; absent only if the check passed.
+    pub remedy: Option<String>,
+}
+
+impl Finding {
+    #[must_use]
+    pub fn passed(check: Check, text: impl Into<String>) -> Self {
+        Self {
+            check,
+            result: Verdict::Passed,
+            host: String::new(),
+            text: text.into(),
+            remedy: None,
+        }
+    }
+
+    #[must_use]
+    pub fn not_checked(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { result: Verdict::NotChecked, ..Self::problem(check, text, remedy) }
+    }
+
+    #[must_use]
+    pub fn warning(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { result: Verdict::Warning, ..Self::problem(check, text, remedy) }
+    }
+
+    #[must_use]
+    pub fn problem(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { result: Verdict::Problem, remedy: Some(remedy.into()), ..Self::passed(check, text) }
+    }
+
+    /// The same finding, about one host.
+    #[must_use]
+    pub fn on(self, host: &str) -> Self {
+        Self { host: host.to_owned(), ..self }
+    }
+
+    /// One finding for each error or warning in a configuration file.
+    #[must_use]
+    pub fn of_diagnostics(file: &dyn Display, all: &[Diagnostic], result: Verdict) -> Vec<Self> {
+        let finding = |it: &Diagnostic| {
+            let line = if it.line > 0 { format!(":{}", it.line) } else { String::new() };
+            let text = format!("{file}{line}: {} ({})", it.reason, it.code);
+            Self { result, ..Self::problem(Check::Settings, text, &it.remedy) }
+        };
+        all.iter().map(finding).collect()
+    }
+}
+
+/// The findings about the members and the backups. Unreachable agents are reported separately.
+#[must_use]
+pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
+    let advice = report.advice.as_ref().map(|advice| match &advice.command {
+        Some(command) => format!("{}: `{command}`", advice.text),
+        None => advice.text.clone(),
+    });
+    let next = |fallback: &str| advice.clone().unwrap_or_else(|| fallback.to_owned());
+    if report.members.is_empty() || report.removed {
+        let text = "the agent that answered manages no cluster";
+        let finding = if advice.is_some() { Finding::problem } else { Finding::not_checked };
+        return vec![finding(Check::Cluster, text, next("create it with `etcd-manager apply`"))];
+    }
+    let Problems { members, warnings, differences, .. } = Problems::of(report);
+    let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
+    let mut summary = format!("{healthy} of {voters} voters are healthy");
+    if report.quorum.tolerance < 0 {
+        summary += ", so the cluster has no quorum";
+    }
+    if report.agents_lack_quorum() {
+        summary += "; the agents have no quorum";
+    }
+    let is_well = healthy == voters && !report.agents_lack_quorum();
+    let logs = "fix the cause; `etcd-manager logs NODE` and `etcd-manager events` have details";
+    let mut findings = vec![if is_well {
+        Finding::passed(Check::Cluster, summary)
+    } else {
+        Finding::problem(Check::Cluster, summary, next("fix the other findings of this report"))
+    }];
+    findings.extend(members.into_iter().map(|text| Finding::problem(Check::Cluster, text, logs)));
+    let plan = next("run `etcd-manager plan` to see the remaining steps");
+    findings.extend(differences.into_iter().map(|it| Finding::warning(Check::Cluster, it, &plan)));
+    // Each host checks its own certificates.
+    let warnings = warnings.into_iter().filter(|warning| report.warnings.contains(warning));
+    findings.extend(warnings.map(|warning| of_warning(report, &warning)));
+    if let Some(backup) = &report.backup {
+        let create = "run `etcd-manager backup create`";
+        findings.push(match &backup.id {
+            Some(id) => Finding::passed(Check::Backups, format!("the last backup is {id}")),
+            None => Finding::warning(Check::Backups, "no backup has been taken yet", create),
+        });
+    }
+    findings
+}
+
+/// Most warnings of `status` state their remedy in their last sentences.
+fn of_warning(report: &StatusReport, warning: &str) -> Finding {
+    let failure = report.backup.as_ref().and_then(|backup| backup.failure.as_deref());
+    let (text, remedy) = warning.split_once(". ").map_or((warning, None), |(a, b)| (a, Some(b)));
+    if ["backup", "upload", "object store", "delta"].iter().any(|word| text.contains(word)) {
+        let remedy = remedy.unwrap_or("fix the cause, then run `etcd-manager backup create`");
+        let finding = if failure == Some(warning) { Finding::problem } else { Finding::warning };
+        return finding(Check::Backups, text, remedy);
+    }
+    let remedy = remedy.unwrap_or("see docs/operations/troubleshooting.md");
+    Finding::warning(Check::Cluster, text, remedy)
+}

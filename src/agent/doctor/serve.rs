@@ -1,0 +1,83 @@
+//! Answers `Diagnose`, for this host or by forwarding the request to another host of the spec.
+
+use std::sync::Arc;
+
+use spec::ClusterSpec;
+use tonic::{Code, Status};
+use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
+
+use super::{Subject, collect, examine};
+use crate::{
+    cluster::Cluster,
+    group::connection::{self, Target},
+    progress::{forwarded, precondition},
+};
+
+pub(crate) async fn answer(
+    cluster: &Cluster,
+    request: DiagnoseRequest,
+    may_forward: bool,
+) -> Result<DiagnoseResponse, Status> {
+    let own = cluster.host.name().unwrap_or_default();
+    let applied = cluster.spec().map_err(precondition)?;
+    if !request.host.is_empty() && request.host != own {
+        return forward(cluster, applied.as_deref().filter(|_| may_forward), request).await;
+    }
+    let settings = &cluster.host.settings;
+    let subject = Subject {
+        host: own.to_owned(),
+        // Without an applied spec there are no node logs, and a draft must not select files to read.
+        spec: if applied.is_some() || request.collect { applied } else { draft(own, &request)? },
+        agent_file: cluster.group.as_ref().map(|group| group.file.clone()),
+        state_dir: Some(settings.state_dir.clone()),
+        is_agent: true,
+        manager: settings.manager.clone(),
+        disk: settings.disk.clone(),
+        clock: settings.clock.clone(),
+        variables: cluster.backups.variables.clone(),
+    };
+    let json = if request.collect {
+        let files = tokio::task::spawn_blocking(move || collect(&subject)).await;
+        serde_json::to_string(&files.map_err(|error| Status::internal(error.to_string()))?)
+    } else {
+        serde_json::to_string(&Box::pin(examine(subject)).await)
+    };
+    Ok(DiagnoseResponse { json: json.map_err(|error| Status::internal(error.to_string()))? })
+}
+
+/// The operator's spec before the first apply. It must be a spec for this host.
+fn draft(own: &str, request: &DiagnoseRequest) -> Result<Option<Arc<ClusterSpec>>, Status> {
+    if request.text.is_empty() {
+        return Ok(None);
+    }
+    let loaded = spec::parse(request.source.as_ref(), &request.text);
+    let spec = loaded.map_err(|errors| Status::invalid_argument(errors.to_string()))?.spec;
+    let is_ours = if own.is_empty() {
+        host::remote_hosts(&spec).is_empty()
+    } else {
+        spec.nodes.iter().any(|node| node.host == own)
+    };
+    if !is_ours {
+        return Err(Status::failed_precondition("the spec does not describe this agent's host"));
+    }
+    Ok(Some(Arc::new(spec)))
+}
+
+async fn forward(
+    cluster: &Cluster,
+    spec: Option<&ClusterSpec>,
+    request: DiagnoseRequest,
+) -> Result<DiagnoseResponse, Status> {
+    let host = request.host.clone();
+    let address = spec.and_then(|spec| cluster.host.address_of(&host, Some(spec)));
+    let (Some(group), Some(address)) = (&cluster.group, address) else {
+        return Err(Status::not_found(format!("{host} is not a host of this agent's cluster")));
+    };
+    let agent = group.peers.agent(Target { host: &host, address: &address });
+    let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
+    match agent.diagnose(forwarded(request)).await {
+        Ok(answer) => Ok(answer.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => Err(status),
+        Err(status) => Err(Status::unavailable(connection::reason(&status))),
+    }
+}

@@ -1,0 +1,1 @@
+//! `status`, `doctor` and `support-bundle`.
