@@ -46,6 +46,8 @@ pub(crate) struct Cluster {
     pub(crate) backups: Backups,
     pub(crate) space: Space,
     pub(crate) comparison: Comparisons,
+    /// Why this host's certificates or revocation list are not kept up to date.
+    pub(crate) renewal_warnings: Mutex<Vec<String>>,
 }
 
 impl Cluster {
@@ -74,6 +76,7 @@ impl Cluster {
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
             comparison: Comparisons::default(),
+            renewal_warnings: Mutex::default(),
         })
     }
 

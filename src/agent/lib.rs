@@ -18,6 +18,7 @@
 
 mod api;
 mod backups;
+mod certificates;
 mod cluster;
 pub mod doctor;
 mod error;

@@ -150,6 +150,7 @@ fn spawn_background_tasks(tasks: &mut JoinSet<Result<(), AgentError>>, router: &
     tasks.spawn(never_finish(boot_check::run(cluster.clone())));
     tasks.spawn(never_finish(metrics::run(cluster.clone())));
     tasks.spawn(never_finish(upkeep::run(cluster.clone())));
+    tasks.spawn(never_finish(crate::certificates::renewal::run(cluster.clone())));
     tasks.spawn(never_finish(backups::run(cluster.clone())));
     tasks.spawn(never_finish(backups::keep_intact(cluster.clone())));
     tasks.spawn(never_finish(backups::resolve_conflicts(cluster.clone())));
@@ -220,6 +221,7 @@ async fn open_control(
         return Ok((Control::open(disk, clock, &dir).await?, None));
     };
     let now = clock.wall();
+    crate::certificates::renewal::at_start(&*disk, &file, now);
     let dialer = Dialer::of(&file);
 
     let transport = TransportThread::start().map_err(AgentError::Transport)?;

@@ -1,6 +1,6 @@
 //! `pki`: manages the directory of certificates. It works on files only and needs no agent.
 
-mod folder;
+pub(crate) mod folder;
 mod issue;
 mod rotate;
 mod show;
@@ -60,7 +60,7 @@ pub(crate) struct Place {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Spec file that supplies the PKI directory and the host names
-    #[arg(short = 'f', long, visible_alias = "file", value_name = "FILE")]
+    #[arg(short = 'f', long = "file", alias = "spec", value_name = "FILE")]
     pub(crate) spec: Option<PathBuf>,
 }
 

@@ -9,12 +9,15 @@ use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 
 use crate::{
-    backup::BackupEntry, divergence::DivergenceEntry, recovery::RecoveryEntry,
+    backup::BackupEntry,
+    divergence::DivergenceEntry,
+    recovery::RecoveryEntry,
     salvage::SALVAGE_VERSION,
+    trust::{TRUST_VERSION, TrustEntry},
 };
 
 /// The highest entry version that this build reads and writes.
-pub const ENTRY_VERSION: u32 = 12;
+pub const ENTRY_VERSION: u32 = 13;
 /// The entry version that introduced [`Trial`].
 pub const TRIAL_VERSION: u32 = 6;
 /// The entry version that every compatible build understands.
@@ -159,6 +162,8 @@ pub enum Entry {
         /// The change to the node's divergence record.
         entry: DivergenceEntry,
     },
+    /// A host's issuer, or a revocation. Since version 13.
+    Trust(TrustEntry),
     /// A member is being replaced automatically. Since version 7.
     AutoReplaced { node: String, why: String },
     /// An operator abandoned the previous control group after it lost quorum permanently. Since
@@ -369,6 +374,7 @@ impl Entry {
         match self {
             Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
+            Self::Trust(_) => TRUST_VERSION,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { question, .. }) if question.restores() => 9,

@@ -31,6 +31,7 @@ pub mod recovery;
 pub mod salvage;
 mod state;
 mod storage;
+mod trust;
 
 pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
@@ -49,6 +50,7 @@ pub use state::{
     lineage::Settled,
 };
 pub use storage::given_up::GivenUp;
+pub use trust::{TrustEntry, TrustRecord};
 
 /// The name of this build: `ETCD_MANAGER_BUILD` if it was set at compile time, else the version.
 pub const BUILD: &str = match option_env!("ETCD_MANAGER_BUILD") {

@@ -29,6 +29,7 @@ use crate::{
         events::Event,
         lineage::{Destroyed, Settled},
     },
+    trust::TrustRecord,
 };
 
 /// Journal lines kept.
@@ -119,6 +120,9 @@ pub struct ControlState {
     /// Outvoted members by node. A record outlives its member until the CORRUPT alarm is cleared. Since version 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub divergent: BTreeMap<String, Divergence>,
+    /// The hosts' issuers and the revoked certificates. Since version 13.
+    #[serde(default, skip_serializing_if = "TrustRecord::is_empty")]
+    pub trust: TrustRecord,
     /// The agents and their leader.
     pub group: GroupRecord,
     /// The pending task of each node.
@@ -416,6 +420,7 @@ impl ControlState {
             Entry::Trial { .. } | Entry::TrialEnded { .. } => self.apply_trial(envelope),
             Entry::Recovery(entry) => self.apply_recovery(envelope, entry)?,
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
+            Entry::Trust(entry) => self.trust.apply(entry),
             Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }
             | Entry::GroupGivenUp { .. }

@@ -2,6 +2,8 @@
 
 use std::{
     collections::BTreeSet,
+    fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -11,8 +13,10 @@ use spec::{
     ClusterSpec, Launch, NodeSpec,
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS, client_hosts, peer_hosts},
 };
-use supervise::child::Account;
-use tls::{Certificate, CertificateFiles, TlsError, Usage, authority};
+use supervise::{ShimOrder, child::Account};
+use tls::{Certificate, CertificateFiles, TlsError, Usage, authority, issuer};
+
+use crate::host::HostSettings;
 
 /// The environment variables that name a certificate, each paired with the one that names its CA
 /// bundle.
@@ -56,18 +60,10 @@ pub fn check_certificates(
     let mut faults = Vec::new();
     let user = spec.user.as_deref();
     let account = user.and_then(|user| Account::find(user).ok()).filter(|it| !it.is_own());
+    if let Some((user, account)) = user.zip(account) {
+        faults.extend(unreadable(user, &account, &pairs(node)));
+    }
     for pair in pairs(node) {
-        if let Some(account) = account.as_ref().filter(|_| pair.usage != Usage::Client) {
-            let files = [&pair.files.certificate, &pair.files.key].into_iter();
-            let refused = |file: &&PathBuf| matches!(account.may_read(file), Ok(false));
-            faults.extend(files.chain(&pair.authorities).find(refused).map(|file| {
-                format!(
-                    "user {} cannot read {}; change its owner with `chown`",
-                    user.unwrap_or_default(),
-                    file.display()
-                )
-            }));
-        }
         let hosts: Vec<String> = pair.hosts.into_iter().collect();
         let checked = match &pair.authorities {
             Some(authorities) => tls::check(&pair.files, authorities, pair.usage, &hosts, now),
@@ -84,6 +80,92 @@ pub fn check_certificates(
     Err(CertificateError { node: node.name.clone(), faults })
 }
 
+/// Names every directory and file that keeps a node's user from its certificates, and the commands
+/// that grant access.
+fn unreadable(user: &str, account: &Account, pairs: &[Pair]) -> Option<String> {
+    let mut obstacles = BTreeSet::new();
+    let mut first = None;
+    for pair in pairs.iter().filter(|pair| pair.usage != Usage::Client) {
+        // `prepare_files` gives such a key to the user.
+        let key = Some(&pair.files.key).filter(|key| !is_issued_here(key));
+        for file in [&pair.files.certificate].into_iter().chain(key).chain(&pair.authorities) {
+            let found = account.obstacles(file).unwrap_or_default();
+            first = first.or_else(|| Some((file, found.first()?.clone())));
+            obstacles.extend(found);
+        }
+    }
+    let (file, obstacle) = first?;
+    let (directories, files): (Vec<_>, Vec<_>) = obstacles.iter().partition(|path| path.is_dir());
+    let words = |paths: &[&PathBuf]| {
+        let quoted =
+            |path: &&PathBuf| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        paths.iter().map(quoted).collect::<Vec<_>>().join(" ")
+    };
+    let mut commands = Vec::new();
+    if !directories.is_empty() {
+        commands.push(format!("chmod a+x {}", words(&directories)));
+    }
+    if !files.is_empty() {
+        commands.push(format!("chown {user} {}", words(&files)));
+    }
+    let cause = if obstacle.is_dir() {
+        format!(", because it may not enter {}", obstacle.display())
+    } else {
+        String::new()
+    };
+    let (file, commands) = (file.display(), commands.join(" && "));
+    Some(format!("user {user} cannot read {file}{cause}. On that host, run `{commands}`"))
+}
+
+/// Whether this is a node's key that the agent created from the host's issuer.
+fn is_issued_here(key: &Path) -> bool {
+    issuer::NODE_KEYS.iter().any(|name| key.ends_with(name))
+        && key.with_file_name(issuer::ISSUER_FILE).exists()
+}
+
+/// Before a start, gives the keys that the agent created to the node's user, and creates the
+/// revocation list if it is missing.
+pub(crate) fn prepare_files(
+    settings: &HostSettings,
+    spec: &ClusterSpec,
+    order: &ShimOrder,
+) -> Result<(), CertificateError> {
+    let failed = |fault| CertificateError { node: order.node.clone(), faults: vec![fault] };
+    let file = |name: &str| order.launch.environment.get(name).map(Path::new);
+    let list = file("ETCD_PEER_CRL_FILE").filter(|_| spec.renewal.is_some());
+    if let Some(dir) = list.filter(|list| !list.exists()).and_then(Path::parent) {
+        let created = issuer::revoke(&*settings.disk, dir, &[], settings.clock.wall());
+        created.map_err(|error| failed(error.to_string()))?;
+    }
+    let Some(user) = &order.launch.user else { return Ok(()) };
+    let keys = ["ETCD_KEY_FILE", "ETCD_PEER_KEY_FILE"].into_iter().filter_map(file);
+    for key in keys.filter(|key| is_issued_here(key)) {
+        give(key, user).map_err(|error| failed(error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// Gives node keys that still belong to root to `user`, as after a host has enrolled again. A key
+/// of another user is left to the node that runs as that user.
+///
+/// # Errors
+/// The owner cannot be changed.
+pub fn share_new_keys(host_dir: &Path, user: Option<&str>) -> io::Result<()> {
+    let Some(user) = user else { return Ok(()) };
+    let is_roots = |key: &Path| fs::metadata(key).is_ok_and(|found| found.uid() == 0);
+    let keys = issuer::NODE_KEYS.map(|name| host_dir.join(name));
+    keys.iter()
+        .filter(|key| is_issued_here(key) && is_roots(key))
+        .try_for_each(|key| give(key, user))
+}
+
+fn give(key: &Path, user: &str) -> io::Result<()> {
+    let give = |account: Account| if account.is_own() { Ok(()) } else { account.chown(key) };
+    Account::find(user).and_then(give).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot give {} to {user}: {error}", key.display()))
+    })
+}
+
 /// Whether two specs of a node need the same certificates, in the same files.
 pub fn needs_same_certificates(one: &NodeSpec, other: &NodeSpec) -> bool {
     pairs(one) == pairs(other)
@@ -95,6 +177,15 @@ fn explain(error: &TlsError) -> String {
             format!(
                 "{error} (create it with `etcd-manager pki issue` and copy it to this host; see docs/pki.md)"
             )
+        }
+        TlsError::LacksHost { file, host, .. } => {
+            let dir = file.parent().unwrap_or(file);
+            match issuer::installed(dir).ok().flatten().as_ref().and_then(Certificate::issuer_for) {
+                Some(own) => {
+                    format!("{error}: `etcd-manager pki issue {own} --renew --san {host}`")
+                }
+                None => error.to_string(),
+            }
         }
         _ => error.to_string(),
     }
@@ -168,9 +259,30 @@ pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) ->
     };
     let authority =
         trusted.and_then(|trusted| Some((trusted, authority_of(all.last()?, trusted)?)));
+    let rotate = |file, ca: &Certificate| {
+        report(file, ca, ca.is_near_expiry(now), ["rotate the CA"; 2], now)
+    };
+    if let Some(own) = all.get(1).filter(|above| above.issuer_for().is_some()) {
+        let advice = "the agent has not renewed it; see that agent's warnings";
+        let leaf = report(file, &all[0], all[0].is_overdue(now), [advice; 2], now);
+        let signer = match &authority {
+            Some((trusted, authority)) if authority.not_after <= own.not_after => {
+                rotate(*trusted, authority)
+            }
+            _ => rotate(file, own),
+        };
+        return if own.not_after < all[0].not_after {
+            signer
+        } else {
+            CertificateReport { warning: signer.warning.or(leaf.warning), ..leaf }
+        };
+    }
     match authority.filter(|(_, authority)| authority.not_after < all[0].not_after) {
-        Some((trusted, authority)) => report(trusted, &authority, ["rotate the CA"; 2], now),
-        None => report(file, &all[0], ["renew it", "issue a new one"], now),
+        Some((trusted, authority)) => rotate(trusted, &authority),
+        None => {
+            let advice = ["renew it", "issue a new one"];
+            report(file, &all[0], all[0].is_near_expiry(now), advice, now)
+        }
     }
 }
 
@@ -185,6 +297,7 @@ fn authority_of(certificate: &Certificate, trusted: &Path) -> Option<Certificate
 fn report(
     file: &Path,
     certificate: &Certificate,
+    is_due: bool,
     [soon, late]: [&str; 2],
     now: SystemTime,
 ) -> CertificateReport {
@@ -192,7 +305,7 @@ fn report(
     let (expires, days) = (certificate.expires(), certificate.days_left(now));
     let warning = if now > certificate.not_after {
         Some(format!("{shown} expired {expires}: {late} (docs/pki.md)"))
-    } else if certificate.is_near_expiry(now) {
+    } else if is_due {
         Some(format!("{shown} expires in {days} days, {expires}: {soon} (docs/pki.md)"))
     } else {
         None
@@ -244,6 +357,23 @@ mod tests {
         launch.environment.insert("ETCD_CERT_FILE".to_owned(), "/nowhere.pem".to_owned());
         let missing = first_certificate_to_expire(&launch, now).unwrap();
         assert!(missing.days_left.is_none() && missing.warning.unwrap().contains("/nowhere.pem"));
+    }
+
+    #[test]
+    fn a_renewed_certificate_warns_only_if_it_is_overdue_or_its_ca_expires() {
+        let now = SystemClock.wall();
+        let warning = |ca_left: Duration, later: Duration| {
+            let folder = tempfile::tempdir().unwrap();
+            let (dir, life) = (folder.path(), Duration::from_secs(60));
+            let ca = Authority::create("it", now - authority::AUTHORITY_LIFE + ca_left).unwrap();
+            let request = issuer::request(&RealDisk, dir).unwrap();
+            let signed = ca.sign_issuer(&request, "h1", &[], now).unwrap();
+            issuer::install(&RealDisk, dir, "h1", &signed, &ca.bundle(), life, now).unwrap();
+            read_certificate(&dir.join("peer.pem"), Some(&dir.join("ca.pem")), now + later).warning
+        };
+        assert_eq!(warning(DAY * 400, Duration::from_secs(40)), None);
+        assert!(warning(DAY * 400, Duration::from_secs(50)).unwrap().contains("peer.pem"));
+        assert!(warning(DAY * 20, Duration::ZERO).unwrap().contains("ca.pem"));
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod fixture;
 pub use boot::BootError;
 pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
-    needs_same_certificates, read_certificate,
+    needs_same_certificates, read_certificate, share_new_keys,
 };
 pub use compat::{StopOutcome, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};

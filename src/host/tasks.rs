@@ -285,6 +285,7 @@ fn start_order(
         None => order,
     };
     host.permits(&order)?;
+    certificates::prepare_files(&host.settings, spec, &order)?;
     Ok(order)
 }
 

@@ -39,6 +39,8 @@ pub struct ClusterSpec {
     pub auth: Option<AuthSpec>,
     /// The PKI directory, with `[tls] mode = "managed"`.
     pub pki: Option<PathBuf>,
+    /// The lifetime of the certificates that agents renew, with `[tls] renew = true`.
+    pub renewal: Option<Duration>,
     /// The file that this was read from.
     pub source: PathBuf,
     /// The control entry version that introduced the newest section or key in the file. Older

@@ -93,6 +93,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         user,
         auth: read_auth(raw.section(Table::Auth), base, report),
         pki: tls.managed,
+        renewal: tls.renewal,
         source: source.to_owned(),
         entry_version: entry_version(raw),
     })
@@ -103,6 +104,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
 fn entry_version(raw: &RawSpec) -> u32 {
     let added = [
         (4, raw.has(Table::Auth)),
+        (13, raw.section(Table::Tls).given("renew").is_some()),
         (7, raw.has(Table::Recovery)),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use crate::{
@@ -24,6 +25,13 @@ pub const MANAGER_SHOWS: [&str; 2] = ["EM_CLIENT_CERT_FILE", "EM_CLIENT_KEY_FILE
 pub const HOSTS_DIR: &str = "hosts";
 /// The CA bundle in each host's and user's directory.
 pub const BUNDLE_FILE: &str = "ca.pem";
+/// The default of `lifetime`: 90 days.
+const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+/// The limits of `lifetime`. An agent needs a few seconds for a renewal, and a CA lasts ten years.
+const LIFETIMES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(3650 * 24 * 60 * 60);
+/// The flags that `renew` sets to the agent's revocation list.
+const CRL_FLAGS: [&str; 2] = ["client-crl-file", "peer-crl-file"];
 
 /// The parsed `[tls]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +44,8 @@ pub(crate) struct Tls {
     manager_shows: Option<[String; 2]>,
     /// The PKI directory, in `managed` mode.
     pub(crate) managed: Option<PathBuf>,
+    /// The lifetime of certificates, with `renew = true`.
+    pub(crate) renewal: Option<Duration>,
 }
 
 /// Each key of `[tls]`, its flag, and the key that supplies its default.
@@ -103,11 +113,17 @@ fn placed(path: &str, node: &str, host: &str) -> String {
 }
 
 pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
+    let is_managed = section.text("mode").is_some_and(|mode| mode.value == "managed");
+    if let Some(on) = section.switch("renew").filter(|on| *on.value && !is_managed) {
+        let remedy = "remove `renew`, or set mode = \"managed\"";
+        report.error(Code::KeysConflict, &on.span, "`renew` requires mode \"managed\"", remedy);
+    }
+    let renewal = renewal(section, report);
     let Some(mode) = section.text("mode") else { return Tls::default() };
     match mode.value {
         "off" => return Tls::default(),
         "files" => {}
-        "managed" => return managed(section, base, report),
+        "managed" => return managed(section, base, renewal, report),
         other => {
             let reason = format!("unknown TLS mode {other:?}");
             let remedy = "use \"managed\", \"files\" or \"off\"";
@@ -155,8 +171,27 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
     Tls { flags: Some(flags), manager_trusts, ..Tls::default() }
 }
 
+/// Reads `renew` and `lifetime`.
+fn renewal(section: &Section, report: &mut Report<'_>) -> Option<Duration> {
+    let renews = section.switch("renew").is_some_and(|on| *on.value);
+    let Some(lifetime) = section.duration("lifetime") else { return renews.then_some(LIFETIME) };
+    if !renews {
+        let remedy = "add `renew = true` under [tls], or remove `lifetime`";
+        report.error(Code::KeysConflict, &lifetime.span, "`lifetime` requires `renew`", remedy);
+    } else if !LIFETIMES.contains(lifetime.value) {
+        let reason = "`lifetime` must be between 10 seconds and 3650 days";
+        report.error(Code::OutOfRange, &lifetime.span, reason, "use a value such as \"90d\"");
+    }
+    renews.then_some(Duration::from_secs(lifetime.value.as_secs()))
+}
+
 /// Reads `managed` mode, which uses the layout of `etcd-manager pki`.
-fn managed(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
+fn managed(
+    section: &Section,
+    base: &Path,
+    renewal: Option<Duration>,
+    report: &mut Report<'_>,
+) -> Tls {
     let named = FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"]);
     for key in named {
         if let Some(span) = section.given(key) {
@@ -183,7 +218,11 @@ fn managed(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
         flags.insert("trusted-ca-file", bundle.clone());
         flags.insert("client-cert-auth", "true".to_owned());
     }
+    if renewal.is_some() {
+        flags.extend(CRL_FLAGS.map(|flag| (flag, file("crl.pem"))));
+    }
     Tls {
+        renewal,
         flags: Some(flags),
         manager_trusts: (!demanded).then_some(bundle),
         manager_shows: demanded.then(|| [file("client.pem"), file("client-key.pem")]),
@@ -210,6 +249,7 @@ pub(crate) fn check(
         for (name, value) in flags.value {
             let flag = name.value.as_str();
             let ours = CLIENT_FLAGS.contains(&flag) || (all_peers && PEER_FLAGS.contains(&flag));
+            let ours = ours || (tls.renewal.is_some() && CRL_FLAGS.contains(&flag));
             let list = CLIENT_LISTS.contains(&flag) || (all_peers && PEER_LISTS.contains(&flag));
             if (ours || (list && !tls.is_on())) && !["", "false"].contains(&value.value.as_str()) {
                 report_flag(tls, name, report);
@@ -251,7 +291,10 @@ fn is_local(url: &Address) -> bool {
 
 fn report_flag(tls: &Tls, name: &Spot<String>, report: &mut Report<'_>) {
     let flag = &name.value;
-    let (reason, remedy) = if tls.is_on() {
+    let (reason, remedy) = if tls.is_on() && CRL_FLAGS.contains(&flag.as_str()) {
+        let remedy = "remove it, and revoke certificates with `etcd-manager pki revoke`";
+        (format!("`{flag}` is set by [tls] renew"), remedy)
+    } else if tls.is_on() {
         (format!("`{flag}` is set by [tls]"), "remove it, and use the keys of [tls]")
     } else {
         (

@@ -62,8 +62,17 @@ impl Account {
     /// # Errors
     /// The path cannot be resolved.
     pub fn may_read(&self, file: &Path) -> io::Result<bool> {
+        Ok(self.obstacles(file)?.is_empty())
+    }
+
+    /// The components of `file` whose modes keep the account from reading it, outermost first.
+    ///
+    /// # Errors
+    /// The path cannot be resolved.
+    pub fn obstacles(&self, file: &Path) -> io::Result<Vec<std::path::PathBuf>> {
+        let mut obstacles = Vec::new();
         if self.uid.is_root() {
-            return Ok(true);
+            return Ok(obstacles);
         }
         let file = file.canonicalize()?;
         for place in file.ancestors() {
@@ -78,10 +87,10 @@ impl Account {
             let wanted = if place == file { 0o4 } else { 0o1 };
             let has_list = getxattr(place, "system.posix_acl_access", &mut [0_u8; 0]);
             if (found.mode() >> shift) & wanted == 0 && has_list.is_err() {
-                return Ok(false);
+                obstacles.insert(0, place.to_owned());
             }
         }
-        Ok(true)
+        Ok(obstacles)
     }
 
     /// Makes the account the owner of `path`. Does not follow symlinks.

@@ -12,24 +12,27 @@ use std::{
 
 use disk::Disk;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CidrSubnet,
+    DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, NameConstraints, SanType,
 };
 use time::OffsetDateTime;
+use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
+pub use crate::certificate::BACKDATED;
 use crate::{
-    certificate::Certificate,
+    certificate::{Certificate, shown},
     error::TlsError,
     identity, pem,
-    role::{HOST_URN, ROLE_URN, Role},
+    role::{HOST_URN, ISSUER_URN, ROLE_URN, Role},
 };
 
 /// The name of the CA bundle in the CA directory.
 pub const BUNDLE_FILE: &str = "ca.pem";
 /// The name of the signing key in the CA directory.
 pub const KEY_FILE: &str = "ca-key.pem";
-/// How far the start of a certificate's validity is backdated, for hosts whose clocks are behind.
-pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
+/// The names that every host's certificates are also valid for.
+pub const LOOPBACK: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 /// The lifetime of a CA: ten years.
 pub const AUTHORITY_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// The default lifetime of other certificates: one year.
@@ -53,6 +56,7 @@ pub enum Purpose {
 /// The parameters of a certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
+    /// Empty for a certificate without a common name.
     pub common_name: String,
     /// The DNS names and IP addresses to include as subject alternative names.
     pub hosts: Vec<String>,
@@ -104,7 +108,8 @@ impl Authority {
     pub fn create(name: &str, now: SystemTime) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
         let mut params = params(name, now, AUTHORITY_LIFE)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        // One level of intermediates: the hosts' issuers.
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?.pem();
         Ok(Self { certificate, key: key.serialize_pem(), older: Vec::new() })
@@ -136,12 +141,10 @@ impl Authority {
     }
 
     fn is_of(&self, pair: &KeyPair, bundle: &Path) -> Result<bool, TlsError> {
-        use x509_parser::prelude::FromDer;
         let der = pem::first_certificate(self.certificate.as_bytes(), bundle)?;
-        let (_, parsed) =
-            x509_parser::certificate::X509Certificate::from_der(&der).map_err(|error| {
-                TlsError::BadCertificate { file: bundle.to_owned(), reason: error.to_string() }
-            })?;
+        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| {
+            TlsError::BadCertificate { file: bundle.to_owned(), reason: error.to_string() }
+        })?;
         Ok(parsed.public_key().subject_public_key.data.as_ref() == pair.public_key_raw())
     }
 
@@ -199,23 +202,101 @@ impl Authority {
     pub fn issue(&self, request: &Request, now: SystemTime) -> Result<Issued, TlsError> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
         let key = KeyPair::generate()?;
-        let mut params = params(&request.common_name, now, request.life)?;
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = usages(&request.purpose);
-        for host in &request.hosts {
-            params.subject_alt_names.push(match host.parse::<IpAddr>() {
-                Ok(ip) => SanType::IpAddress(ip),
-                Err(_) => SanType::DnsName(host.as_str().try_into()?),
-            });
-        }
-        for uri in uris(&request.purpose) {
-            params.subject_alt_names.push(SanType::URI(uri.as_str().try_into()?));
-        }
-        let certificate = params.signed_by(&key, &issuer)?;
+        let certificate = leaf_params(request, now)?.signed_by(&key, &issuer)?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
     }
+
+    /// Signs the PEM request from [`crate::issuer::request`] as the issuer of `host`, and returns
+    /// the certificate as PEM. The issuer can sign only for `host`, `names` and loopback, and
+    /// expires with this CA. Only the public key is taken from the request.
+    ///
+    /// # Errors
+    /// [`TlsError::NoIssuers`], or [`TlsError::Issue`] for an invalid request or name.
+    pub fn sign_issuer(
+        &self,
+        request: &str,
+        host: &str,
+        names: &[String],
+        now: SystemTime,
+    ) -> Result<String, TlsError> {
+        let file = Path::new(BUNDLE_FILE);
+        let der = pem::first_certificate(self.certificate.as_bytes(), file)?;
+        let own = identity::parse(file, &der)?;
+        if path_length(&der) == Some(0) {
+            return Err(TlsError::NoIssuers { subject: own.subject });
+        }
+        let key = CertificateSigningRequestParams::from_pem(request)?.public_key;
+        let host = host.trim_matches(['[', ']']);
+        let mut params = params(&format!("{host} issuer {}", shown(now)), now, Duration::ZERO)?;
+        params.not_after = own.not_after.into();
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let mut permitted_subtrees = Vec::new();
+        let given = names.iter().map(|name| name.trim_matches(['[', ']']));
+        for name in std::iter::once(host).chain(given).chain(LOOPBACK) {
+            let alternative = alternative_name(name)?;
+            if !params.subject_alt_names.contains(&alternative) {
+                params.subject_alt_names.push(alternative);
+                permitted_subtrees.push(subtree(name));
+            }
+        }
+        params.name_constraints =
+            Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+        params.subject_alt_names.push(SanType::URI(format!("{ISSUER_URN}{host}").try_into()?));
+        let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
+        Ok(params.signed_by(&key, &issuer)?.pem())
+    }
+}
+
+/// Parses every certificate in PEM text, and skips invalid ones.
+#[must_use]
+pub fn parse_all(text: &str) -> Vec<Certificate> {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    let all = CertificateDer::pem_slice_iter(text.as_bytes()).flatten();
+    all.filter_map(|der| Certificate::parse(&der).ok()).collect()
+}
+
+fn path_length(der: &[u8]) -> Option<u32> {
+    let (_, parsed) = X509Certificate::from_der(der).ok()?;
+    parsed.basic_constraints().ok()??.value.path_len_constraint
+}
+
+fn alternative_name(host: &str) -> Result<SanType, TlsError> {
+    Ok(match host.parse::<IpAddr>() {
+        Ok(ip) => SanType::IpAddress(ip),
+        Err(_) => SanType::DnsName(host.try_into()?),
+    })
+}
+
+/// The narrowest name constraint that permits `host`.
+fn subtree(host: &str) -> GeneralSubtree {
+    match host.parse::<IpAddr>() {
+        Ok(ip) => {
+            let bits = if ip.is_ipv4() { 32 } else { 128 };
+            GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(ip, bits))
+        }
+        Err(_) => GeneralSubtree::DnsName(host.trim_start_matches("*.").to_owned()),
+    }
+}
+
+/// Returns the parameters of a certificate that is not a CA.
+pub(crate) fn leaf_params(
+    request: &Request,
+    now: SystemTime,
+) -> Result<CertificateParams, TlsError> {
+    let mut params = params(&request.common_name, now, request.life)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages(&request.purpose);
+    for host in &request.hosts {
+        params.subject_alt_names.push(alternative_name(host)?);
+    }
+    for uri in uris(&request.purpose) {
+        params.subject_alt_names.push(SanType::URI(uri.as_str().try_into()?));
+    }
+    Ok(params)
 }
 
 /// Parses every certificate in a PEM file.
@@ -255,7 +336,12 @@ pub(crate) fn params(
 ) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    if common_name.is_empty() {
+        // A certificate without alternative names must have a subject.
+        params.distinguished_name.push(DnType::OrganizationName, "etcd client");
+    } else {
+        params.distinguished_name.push(DnType::CommonName, common_name);
+    }
     params.not_before = OffsetDateTime::from(now - BACKDATED);
     params.not_after = OffsetDateTime::from(now + life);
     Ok(params)

@@ -8,7 +8,10 @@ use std::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
-use crate::role::{HOST_URN, ROLE_URN, Role};
+use crate::role::{HOST_URN, ISSUER_URN, ROLE_URN, Role};
+
+/// How far the start of a certificate's validity is backdated, for hosts whose clocks are behind.
+pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
 /// How long before expiry the warnings start.
 const RENEW_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -105,6 +108,25 @@ impl Certificate {
         let mut hosts = self.uris.iter().filter_map(|uri| uri.strip_prefix(HOST_URN));
         let host = hosts.next()?;
         hosts.next().is_none().then_some(host)
+    }
+
+    /// Returns the host whose issuer this is (docs/decisions/0032).
+    #[must_use]
+    pub fn issuer_for(&self) -> Option<&str> {
+        self.uris.iter().find_map(|uri| uri.strip_prefix(ISSUER_URN))
+    }
+
+    /// Returns the lifetime of a certificate that the manager issued, without the backdating.
+    #[must_use]
+    pub fn life(&self) -> Duration {
+        self.not_after.duration_since(self.not_before).unwrap_or_default().saturating_sub(BACKDATED)
+    }
+
+    /// Whether a certificate that an agent renews at half of its lifetime should have been replaced
+    /// long ago.
+    #[must_use]
+    pub fn is_overdue(&self, now: SystemTime) -> bool {
+        now + RENEW_BEFORE.min(self.life() / 4) >= self.not_after
     }
 
     /// DNS names and IP addresses, as text.

@@ -9,7 +9,9 @@ use rustls::{
     server::{ParsedCertificate, WebPkiClientVerifier},
 };
 
-use crate::{check::Usage, fallback::Leaf, provider, roots::Bundle, settings::Suites};
+use crate::{
+    check::Usage, fallback::Leaf, provider, roots::Bundle, scope, settings::Suites, verify::other,
+};
 
 /// A presented certificate chain and its intended use.
 pub(crate) struct Chain<'a> {
@@ -33,6 +35,7 @@ impl Chain<'_> {
     /// Accepts a leaf that is in the bundle, or that chains to a bundle certificate that may issue
     /// at `now`. Callers check host names and revocation.
     pub(crate) fn verify(&self, bundle: &Bundle, now: UnixTime) -> Result<(), Error> {
+        scope::check(self.leaf, self.intermediates).map_err(other)?;
         if bundle.contains(self.leaf)
             && let Some(leaf) = self.fallback().or_else(|| Leaf::ordinary(self.leaf))
         {

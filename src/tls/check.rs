@@ -7,7 +7,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 
 use crate::{
     certificate::{Certificate, shown},
@@ -77,6 +77,19 @@ pub fn is_signed_by(file: &Path, authority: &str, now: SystemTime) -> Result<boo
     let then = now.clamp(certificate.not_before, certificate.not_after.max(certificate.not_before));
     let chain = chain_of(&chain, Usage::Client);
     Ok(Bundle::new(vec![der]).and_then(|one| chain.verify_path(one.anchors(), unix(then))).is_ok())
+}
+
+/// Verifies a chain against a PEM bundle that is not stored yet.
+pub(crate) fn against_text(
+    chain: &[CertificateDer<'_>],
+    bundle: &str,
+    usage: Usage,
+    now: SystemTime,
+) -> Result<(), String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bundle.as_bytes()).collect();
+    let verified = Bundle::new(all.map_err(|error| error.to_string())?)
+        .and_then(|bundle| chain_of(chain, usage).verify(&bundle, unix(now)));
+    verified.map_err(|error| explain(io::Error::other(error)).to_string())
 }
 
 /// `certificates` must not be empty, which `pem::certificates` guarantees.

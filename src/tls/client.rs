@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use rustls::{
     ClientConfig,
     client::{Resumption, danger::ServerCertVerifier},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName},
     sign::SingleCertAndKey,
 };
 use tokio::net::TcpStream;
@@ -18,7 +18,7 @@ use crate::{
     provider,
     reload::Reloaded,
     revoked::Revoked,
-    roots,
+    roots, scope,
     server::{not_revoked, revocations},
     settings::{ClientSettings, Roots},
     verify,
@@ -81,8 +81,8 @@ impl ClientTls {
     pub fn still_trusts(&self, host: &str, chain: &[CertificateDer<'_>]) -> io::Result<()> {
         let Some((leaf, above)) = chain.split_first() else { return Ok(()) };
         let verifier = Arc::clone(&self.parts.current().verifier);
-        let verified =
-            verifier.verify_server_cert(leaf, above, &name_of(host)?, &[], UnixTime::now());
+        let now = scope::time_for_open(leaf, above);
+        let verified = verifier.verify_server_cert(leaf, above, &name_of(host)?, &[], now);
         verified.map_err(|error| verify::explain(io::Error::other(error)))?;
         not_revoked(self.revoked.as_deref(), chain).map_err(io::Error::other)
     }

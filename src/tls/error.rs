@@ -85,6 +85,18 @@ pub enum TlsError {
     #[error("cannot parse the certificate revocation list {}: {reason}. Provide it in PEM or DER \
          format", file.display())]
     BadRevocations { file: PathBuf, reason: String },
+    #[error(
+        "cannot install the host's issuer: {reason}. Check this host's clock and name, then try again"
+    )]
+    IssuerRefused { reason: String },
+    #[error("cannot install the CA bundle, because it rejects {}: {reason}. Reissue that certificate first", file.display())]
+    BundleRefused { file: PathBuf, reason: String },
+    /// The CA has a path length of 0, as earlier releases created it.
+    #[error(
+        "the CA ({subject}) cannot sign issuers for hosts, because an earlier release created it. \
+         Replace it with `etcd-manager pki rotate`"
+    )]
+    NoIssuers { subject: String },
     /// The system has no CA bundle.
     #[error("no system CA bundle found. Specify the CA file to trust")]
     NoSystemRoots,

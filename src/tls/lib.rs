@@ -15,8 +15,10 @@ mod error;
 mod fallback;
 #[cfg(test)]
 mod fuzz;
+mod host_files;
 mod identity;
 mod io;
+pub mod issuer;
 mod listen;
 mod peers;
 mod pem;
@@ -26,6 +28,7 @@ mod reload;
 mod revoked;
 mod role;
 mod roots;
+mod scope;
 pub mod self_signed;
 mod server;
 mod settings;

@@ -7,6 +7,8 @@ use std::fmt;
 pub const ROLE_URN: &str = "urn:etcd-manager:role:";
 /// The prefix of the URI subject alternative name that holds an agent's host.
 pub const HOST_URN: &str = "urn:etcd-manager:host:";
+/// The prefix of the URI subject alternative name that marks a CA as the issuer of one host.
+pub(crate) const ISSUER_URN: &str = "urn:etcd-manager:issuer:";
 
 /// The permissions of a certificate's holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

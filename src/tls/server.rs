@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use rustls::{
     ServerConfig,
-    pki_types::{CertificateDer, UnixTime},
+    pki_types::CertificateDer,
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::SingleCertAndKey,
 };
@@ -21,7 +21,7 @@ use crate::{
     peers, provider,
     reload::Reloaded,
     revoked::Revoked,
-    roots,
+    roots, scope,
     settings::{Clients, ServerSettings},
     verify,
 };
@@ -147,7 +147,7 @@ impl ServerTls {
     pub fn still_admits(&self, chain: &[CertificateDer<'_>]) -> Result<(), HandshakeError> {
         let Some((leaf, above)) = chain.split_first() else { return Ok(()) };
         let verifier = Arc::clone(&self.parts.current().verifier);
-        let verified = verifier.verify_client_cert(leaf, above, UnixTime::now());
+        let verified = verifier.verify_client_cert(leaf, above, scope::time_for_open(leaf, above));
         let failed = |error| HandshakeError::Handshake(verify::explain(io::Error::other(error)));
         verified.map_err(failed)?;
         not_revoked(self.revoked.as_deref(), chain)

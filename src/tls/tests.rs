@@ -3,6 +3,7 @@
 mod fallback;
 mod files;
 mod handshakes;
+mod issuers;
 mod issuing;
 mod reloading;
 

@@ -17,6 +17,7 @@ use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
     api::{peer_service::PeerService, service::Service},
+    certificates::revocation,
     cluster::Cluster,
     error::AgentError,
     group::{
@@ -54,6 +55,7 @@ pub(crate) async fn serve_others(
         let (cluster, group) = (cluster.clone(), group.clone());
         Arc::new(move |host| calls::membership(&cluster, &group, host))
     };
+    let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
     let peers = PeersServer::new(PeerService { cluster, group })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -66,7 +68,7 @@ pub(crate) async fn serve_others(
     let open = Open::default();
     let served = tokio::select! {
         served = served => served,
-        () = accept(&listener, secured, &open, &admitted) => Ok(()),
+        () = accept(&listener, secured, &revocations, &open, &admitted) => Ok(()),
         () = open.watch() => Ok(()),
     };
     served.map_err(|error| AgentError::Address { address, source: io::Error::other(error) })?;
@@ -122,6 +124,7 @@ fn settings(tls: &AgentTls, host: &str) -> ServerSettings {
 async fn accept(
     listener: &TcpListener,
     tls: Option<ServerTls>,
+    revocations: &revocation::Check,
     open: &Open,
     admitted: &mpsc::Sender<io::Result<HeldIo>>,
 ) {
@@ -135,12 +138,13 @@ async fn accept(
                 continue;
             }
         };
-        let (tls, open) = (tls.clone(), open.clone());
+        let (tls, open, revocations) = (tls.clone(), open.clone(), revocations.clone());
         let (admitted, refusals) = (admitted.clone(), refusals.clone());
         tokio::spawn(async move {
-            match tls::admit(tls.as_ref(), io, from).await {
+            let io = tls::admit(tls.as_ref(), io, from).await;
+            match io.and_then(|io| revocations.admits(io.peer_certificates()).map(|()| io)) {
                 // If the server has stopped, the connection is dropped.
-                Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, &open))).await),
+                Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, revocations, &open))).await),
                 Err(error) => refusals.log(from, &error),
             }
         });
@@ -149,11 +153,19 @@ async fn accept(
 
 /// Registers an accepted connection, so that it is closed when its certificate is no longer
 /// trusted.
-fn hold(io: TlsIo, from: SocketAddr, tls: Option<ServerTls>, open: &Open) -> HeldIo {
+fn hold(
+    io: TlsIo,
+    from: SocketAddr,
+    tls: Option<ServerTls>,
+    revocations: revocation::Check,
+    open: &Open,
+) -> HeldIo {
     tracing::debug!("{from} is {:?}", Caller::of(&io));
     let chain = io.peer_certificates().to_vec();
     let judge = move || match &tls {
-        Some(tls) => tls.still_admits(&chain).map_err(Into::into),
+        Some(tls) => {
+            tls.still_admits(&chain).and_then(|()| revocations.admits(&chain)).map_err(Into::into)
+        }
         None => Ok(()),
     };
     open.hold(io, from.to_string(), Box::new(judge))

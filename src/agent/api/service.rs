@@ -423,6 +423,13 @@ impl Agent for Service {
         self.router.route(Call::Defragment(request.into_inner()), origin).await
     }
 
+    async fn certificates(
+        &self,
+        request: Request<wire::agentpb::CertificatesRequest>,
+    ) -> Result<Response<wire::agentpb::CertificatesResponse>, Status> {
+        crate::certificates::call::answer(&self.router.cluster, request).await.map(Response::new)
+    }
+
     async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
         Ok(Response::new(HelloResponse {
             pid: i32::try_from(std::process::id()).unwrap_or(0),

@@ -172,7 +172,9 @@ impl Dialer {
     pub(crate) fn of(file: &AgentFile) -> Option<Self> {
         let tls = file.tls.as_ref()?;
         let mut settings = settings(pair(tls), tls.trusted.clone());
-        (settings.own, settings.revoked) = (Some(own(&file.host)), tls.revoked.clone());
+        let kept = Some(tls.certificate.with_file_name(tls::issuer::CRL_FILE));
+        settings.revoked = tls.revoked.clone().or_else(|| kept.filter(|list| list.exists()));
+        settings.own = Some(own(&file.host));
         Some(Self::new(settings))
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use base::Clock;
 use disk::{Disk, DiskLock};
-use spec::tls::{BUNDLE_FILE, HOSTS_DIR};
+use spec::tls::{BUNDLE_FILE, HOSTS_DIR, bare};
 use tls::{
     Certificate, TlsError,
     authority::{self, Authority},
@@ -25,6 +25,8 @@ pub(crate) const AUTHORITY: &str = "ca";
 pub(crate) const NEXT: &str = "next";
 /// Holds one directory per user or application.
 pub(crate) const PEOPLE: &str = "people";
+/// Holds the latest issuer certificate of each host, as `HOST.pem`.
+pub(crate) const ISSUERS: &str = "issuers";
 /// Holds replaced CAs and orphaned keys.
 const ARCHIVE: &str = "archive";
 
@@ -109,6 +111,26 @@ impl Store {
             file.display(),
             certificate.expires()
         )))
+    }
+
+    /// Signs and records a host's request for an issuer, and returns the certificate. The host
+    /// installs it together with [`Store::trusted`].
+    pub(crate) fn sign_issuer(
+        &self,
+        request: &str,
+        host: &str,
+        names: &[String],
+    ) -> Result<String, PkiError> {
+        let issuer = self.signing_authority()?.sign_issuer(request, host, names, self.now)?;
+        let path = self.dir.join(ISSUERS);
+        self.disk.create_dir_all(&path).map_err(|source| PkiError::Disk { path, source })?;
+        self.put_if_other(&self.issuer_file(host), &issuer)?;
+        Ok(issuer)
+    }
+
+    /// The path of the record of a host's issuer.
+    pub(crate) fn issuer_file(&self, host: &str) -> PathBuf {
+        self.dir.join(ISSUERS).join(format!("{}.pem", bare(host)))
     }
 
     /// The path of the current CA's bundle.

@@ -97,6 +97,7 @@ impl ControlState {
             }
             Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
             Entry::Backup(entry) => entry.event(),
+            Entry::Trust(entry) => entry.event(),
             Entry::Divergence { entry, .. } => entry.event(),
             Entry::LeaderElected { term, .. } => {
                 ("leader", format!("became the leader agent in term {term}"), "done")

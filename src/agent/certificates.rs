@@ -1,0 +1,7 @@
+//! Certificates of hosts that have an issuer: renewal, revocation, and the call through which an
+//! operator rotates the CA. See docs/decisions/0032.
+
+pub(crate) mod call;
+mod directories;
+pub(crate) mod renewal;
+pub(crate) mod revocation;

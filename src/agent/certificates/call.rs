@@ -1,0 +1,109 @@
+//! The `Certificates` call, through which `etcd-manager pki` distributes a CA bundle, replaces this
+//! host's issuer and revokes certificates. The response reports the state that the files have.
+
+use std::{path::Path, sync::Arc};
+
+use control::{Entry, TrustEntry};
+use host::Look;
+use plan::{Fact, Process};
+use spec::tls::{BUNDLE_FILE, bare};
+use tls::{TlsError, authority, issuer};
+use tonic::{Request, Status};
+use wire::agentpb::{CertificatesRequest, CertificatesResponse};
+
+use crate::{
+    certificates::{directories, renewal},
+    cluster::Cluster,
+    group_membership::calls::Caller,
+    hosts,
+    progress::precondition,
+};
+
+pub(crate) async fn answer(
+    cluster: &Arc<Cluster>,
+    request: Request<CertificatesRequest>,
+) -> Result<CertificatesResponse, Status> {
+    // A stolen host could otherwise install a CA of its own, and outlast its revocation.
+    if Caller::of_request(&request).is_some_and(|caller| caller.host().is_ok()) {
+        return Err(Status::permission_denied(
+            "changing certificates requires an operator's certificate, not an agent's",
+        ));
+    }
+    let file = cluster.group.as_ref().map(|group| &*group.file);
+    let Some((file, dir)) = file.and_then(|file| Some((file, directories::of_file(file)?))) else {
+        return Err(Status::failed_precondition(
+            "this agent has no agent.toml with `dir` under [tls], so it cannot change certificates",
+        ));
+    };
+    let (asked, host) = (request.into_inner(), bare(&file.host));
+    let refused = |error: TlsError| Status::failed_precondition(error.to_string());
+    let request = change_files(cluster, dir, host, &asked).map_err(refused)?;
+    for serial in asked.revoke {
+        if serial.len() > 64 || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(Status::invalid_argument(format!("invalid serial number {serial:?}")));
+        }
+        let entry = Entry::Trust(TrustEntry::Revoked { serial: serial.to_lowercase() });
+        cluster.control.commit(entry).await.map_err(precondition)?;
+    }
+    let state = cluster.control.state();
+    renewal::check_now(cluster).await;
+    let own = issuer::installed(dir).map_err(refused)?;
+    let is_issuer_in_use = own.as_ref().is_some_and(|own| {
+        // `agent.pem` is issued last.
+        let chain = authority::inspect(&dir.join("agent.pem")).unwrap_or_default();
+        chain.get(1) == Some(own) && state.trust.has_issuer(host, &base::hex(&own.serial))
+    });
+    let read = |name: &str| {
+        let content = disk::read(&*cluster.host.settings.disk, &dir.join(name));
+        String::from_utf8_lossy(&content.unwrap_or_default()).into_owned()
+    };
+    Ok(CertificatesResponse {
+        bundle: read(BUNDLE_FILE),
+        issuer: read(issuer::ISSUER_FILE),
+        request,
+        is_issuer_in_use,
+        stale_nodes: stale_nodes(cluster).await?,
+        revoked: issuer::revoked_serials(dir),
+    })
+}
+
+/// Returns the signing request, or an empty string if none is wanted.
+fn change_files(
+    cluster: &Cluster,
+    dir: &Path,
+    host: &str,
+    asked: &CertificatesRequest,
+) -> Result<String, TlsError> {
+    let (disk, now) = (&*cluster.host.settings.disk, cluster.host.settings.clock.wall());
+    if !asked.issuer.is_empty() {
+        let life = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
+        let life = life.unwrap_or(issuer::DEFAULT_LIFE);
+        issuer::install(disk, dir, host, &asked.issuer, &asked.bundle, life, now)?;
+        tracing::info!("installed a new issuer in {}", dir.display());
+    } else if !asked.bundle.is_empty() {
+        issuer::trust(disk, dir, &asked.bundle, now)?;
+        tracing::info!("installed a new CA bundle in {}", dir.display());
+    }
+    if asked.wants_request { issuer::request(disk, dir) } else { Ok(String::new()) }
+}
+
+/// The nodes of this host that still trust the bundle that they started with.
+async fn stale_nodes(cluster: &Cluster) -> Result<Vec<String>, Status> {
+    let Some(spec) = cluster.spec().map_err(precondition)? else { return Ok(Vec::new()) };
+    let mut stale = Vec::new();
+    for node in hosts::observe_here(cluster, &spec, Look::Wanted).await.nodes {
+        match &node.process {
+            Fact::Known(Process::Running(run) | Process::Starting(run))
+                if run.is_trust_replaced =>
+            {
+                stale.push(node.name);
+            }
+            Fact::Known(_) => {}
+            Fact::Unknown(reason) => {
+                let text = format!("the state of node {} is unknown: {reason}", node.name);
+                return Err(Status::unavailable(text));
+            }
+        }
+    }
+    Ok(stale)
+}

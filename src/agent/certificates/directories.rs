@@ -1,0 +1,34 @@
+//! Locates the directories of certificates that an agent maintains.
+
+use std::path::{Path, PathBuf};
+
+use spec::{
+    ClusterSpec,
+    agent_file::AgentFile,
+    tls::{BUNDLE_FILE, HOSTS_DIR, bare},
+};
+
+use crate::cluster::Cluster;
+
+/// The host's directory, if `agent.toml` uses the layout of `etcd-manager pki`.
+pub(super) fn of_file(file: &AgentFile) -> Option<&Path> {
+    let tls = file.tls.as_ref()?;
+    let dir = tls.certificate.parent()?;
+    (tls.certificate == dir.join("agent.pem") && tls.trusted == dir.join(BUNDLE_FILE))
+        .then_some(dir)
+}
+
+/// The directory from `agent.toml`, or for an embedded agent those of all hosts in the spec.
+pub(super) fn all(cluster: &Cluster, spec: Option<&ClusterSpec>) -> Vec<PathBuf> {
+    if let Some(group) = &cluster.group {
+        return of_file(&group.file).map(Path::to_owned).into_iter().collect();
+    }
+    let Some((spec, pki)) = spec.and_then(|spec| Some((spec, spec.pki.as_ref()?))) else {
+        return Vec::new();
+    };
+    let mut all: Vec<_> =
+        spec.nodes.iter().map(|node| pki.join(HOSTS_DIR).join(bare(&node.host))).collect();
+    all.sort();
+    all.dedup();
+    all
+}

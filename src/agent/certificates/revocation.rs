@@ -1,0 +1,91 @@
+//! Records each host's issuer in the control log, revokes the issuers of hosts that have left, and
+//! refuses revoked callers on the agent port.
+
+use std::{sync::Arc, time::Duration};
+
+use base::ErrorChain;
+use control::{ControlState, Entry, TrustEntry};
+use spec::{ClusterSpec, tls::bare};
+use tls::{Certificate, HandshakeError, issuer};
+
+use crate::{
+    certificates::directories,
+    cluster::Cluster,
+    group_membership::calls::{Membership, MembershipOf},
+};
+
+const PACE: Duration = Duration::from_secs(1);
+
+/// Commits the changes that are due. Never returns.
+pub(super) async fn keep_record(cluster: &Cluster) {
+    loop {
+        tokio::time::sleep(PACE).await;
+        let state = cluster.control.state();
+        let mut committed = Ok(());
+        if let Some(entry) = announcement(cluster, &state) {
+            committed = cluster.control.commit(Entry::Trust(entry)).await.map(drop);
+        } else if cluster.leader_term().is_some()
+            && let Ok(Some(spec)) = cluster.spec()
+            && let Some(host) = removed_host(&state, &spec)
+        {
+            let entry = Entry::Trust(TrustEntry::HostRemoved { host: host.to_owned() });
+            committed = cluster.commit_as_leader(entry).await.map(drop);
+        }
+        if let Err(error) = committed {
+            tracing::debug!("cannot record an issuer or revocation: {}", ErrorChain(&error));
+        }
+    }
+}
+
+/// The entry for this host's issuer, if the log lacks it and the agent is in the group.
+fn announcement(cluster: &Cluster, state: &ControlState) -> Option<TrustEntry> {
+    let file = &cluster.group.as_ref()?.file;
+    state.group.of_host(&file.host)?;
+    let own = issuer::installed(directories::of_file(file)?).ok()??;
+    let (host, serial) = (bare(&file.host).to_owned(), base::hex(&own.serial));
+    let is_known = state.trust.has_issuer(&host, &serial) || state.trust.revoked.contains(&serial);
+    (!is_known).then_some(TrustEntry::Issuer { host, authority: own.issuer, serial })
+}
+
+/// A host with an issuer that is neither in the spec nor in the group. The group keeps a host until
+/// its members are removed.
+fn removed_host<'a>(state: &'a ControlState, spec: &ClusterSpec) -> Option<&'a str> {
+    let hosts = spec.nodes.iter().map(|node| &node.host);
+    let kept: Vec<&str> = hosts
+        .chain(state.group.agents.values().map(|agent| &agent.host))
+        .map(|host| bare(host))
+        .collect();
+    state.trust.issuers.keys().map(String::as_str).find(|host| !kept.contains(host))
+}
+
+/// Checks the callers of the agent port against the control log's revocations.
+#[derive(Clone)]
+pub(crate) struct Check {
+    cluster: Arc<Cluster>,
+    membership_of: MembershipOf,
+}
+
+impl Check {
+    pub(crate) fn new(cluster: Arc<Cluster>, membership_of: MembershipOf) -> Self {
+        Self { cluster, membership_of }
+    }
+
+    /// Refuses a chain that contains a revoked certificate. The agent of a removed host may still
+    /// connect: its calls are refused one by one, which is how it learns of its removal.
+    pub(crate) fn admits(&self, chain: &[impl AsRef<[u8]>]) -> Result<(), HandshakeError> {
+        let state = self.cluster.control.state();
+        if state.trust.revoked.is_empty() {
+            return Ok(());
+        }
+        let chain: Vec<_> =
+            chain.iter().filter_map(|der| Certificate::parse(der.as_ref()).ok()).collect();
+        let mut serials = chain.iter().map(|one| base::hex(&one.serial));
+        let Some(serial) = serials.find(|serial| state.trust.revoked.contains(serial)) else {
+            return Ok(());
+        };
+        match chain[0].host().map(|host| (self.membership_of)(host)) {
+            Some(Membership::Stranger) => Ok(()),
+            _ => Err(HandshakeError::Revoked(serial)),
+        }
+    }
+}
