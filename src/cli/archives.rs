@@ -27,8 +27,8 @@ pub(crate) struct Archives {
 pub(crate) enum ArchivesVerb {
     /// List archives with their age, member, cluster, size and reason
     ///
-    /// Lists the archives on this machine, which needs no agent. With `--all-hosts` or `--agent`,
-    /// asks the agents for the archives on all hosts.
+    /// Lists the archives on this machine, which needs no agent. With `--all-hosts`, `--agent` or a
+    /// context, asks the agents for the archives on all hosts.
     List(ArchivesList),
     /// Delete archives permanently, after confirmation
     ///
@@ -41,7 +41,7 @@ pub(crate) enum ArchivesVerb {
 #[derive(Debug, Args)]
 pub(crate) struct Where {
     /// Also search this archive directory, for example that of a removed node with its own data-dir
-    #[arg(long = "folder", value_name = "DIR")]
+    #[arg(long = "dir", alias = "folder", value_name = "DIR")]
     pub(crate) folders: Vec<PathBuf>,
     /// Ask the agents on all hosts
     #[arg(long)]
@@ -121,10 +121,11 @@ impl Found {
 }
 
 async fn found(place: &Where, screen: &mut Screen) -> Result<Found, Failure> {
-    let loaded = spec::load(&place.spec.file)?;
+    let connect::CurrentSpec { loaded, is_from_context, .. } =
+        connect::spec_to_read(&place.spec.file, &place.reach).await?;
     let further = place.folders.iter().map(std::path::absolute);
     let further: BTreeSet<PathBuf> = further.collect::<io::Result<_>>()?;
-    if place.all_hosts || place.reach.agent.is_some() {
+    if place.all_hosts || place.reach.agent.is_some() || is_from_context {
         return by_agents(loaded, further, place, screen).await;
     }
     let archives = on_this_machine(&loaded.spec, further)?;

@@ -55,7 +55,7 @@ pub(crate) enum Command {
     Adopt(adopt::Adopt),
     /// Show the steps that `apply` would take, without changing anything
     Plan(Plan),
-    /// Validate a spec file
+    /// Validate a spec file or an agent.toml
     Check(Check),
     /// Explain an error code, or list all codes
     Explain(Explain),
@@ -74,6 +74,11 @@ pub(crate) enum Command {
     /// Keys, passwords, credentials and stored values are left out. An existing file is never
     /// overwritten. See docs/operations/doctor.md.
     SupportBundle(crate::support::SupportBundle),
+    /// Save the addresses and credentials of clusters, and switch between them
+    ///
+    /// With a context, commands need no spec file and no certificate options. See
+    /// docs/operations/contexts.md.
+    Context(crate::context::command::ContextCommand),
     /// Print a node's environment variables
     Env(Env),
     /// Print a node's settings as an etcd command line

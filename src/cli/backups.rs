@@ -103,6 +103,8 @@ pub(crate) struct Prune {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    means: TlsOption,
+    #[command(flatten)]
     spec: SpecOption,
 }
 
@@ -197,7 +199,7 @@ async fn delete(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let place = Where::of_spec(prune.spec.file.clone(), TlsOption::default());
+    let place = Where::of_spec(prune.spec.file.clone(), prune.means.clone());
     let spec = spec_of(&place).await?;
     let Some(wanted) = &spec.backup else { return Ok(Outcome::Done) };
     let now_s = base::unix_ms(environment.clock.wall()) / 1000;

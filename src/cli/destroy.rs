@@ -9,7 +9,7 @@ use wire::agentpb::DestroyRequest;
 use crate::{
     connect,
     options::{AgentOption, Environment, Output, SpecArgument},
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, REFUSED},
     screen::{self, Screen},
 };
 
@@ -35,8 +35,25 @@ pub(crate) async fn destroy(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let spec = spec::load(&arguments.spec.file())?.spec;
-    let mut agent = connect::find_or_start_agent(&spec, &arguments.reach, environment).await?;
+    let (file, reach) = (arguments.spec.file(), &arguments.reach);
+    let current = connect::current_spec(&file, reach).await?;
+    let spec = current.loaded.spec;
+    // `--yes` names no cluster, so a script in the wrong directory could destroy this host's cluster
+    // or that of the current context.
+    let is_implied = current.revision.is_some() || current.is_from_context;
+    let is_named = arguments.confirm.is_some() || reach.means.context().is_some();
+    if is_implied && !is_named && !screen.can_ask() {
+        let text = format!(
+            "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
+             `--confirm {0}`",
+            spec.name
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let mut agent = match current.agent {
+        Some(agent) => agent,
+        None => connect::find_or_start_agent(&spec, reach, environment).await?,
+    };
     let report = connect::status(&mut agent).await?;
     let Some(lineage) = &report.uuid else {
         screen.line("there is no cluster to destroy");

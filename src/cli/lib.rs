@@ -12,12 +12,14 @@
 //! thread blocks on file reads.
 
 mod adopt;
+mod agent_check;
 mod apply;
 mod archives;
 mod arguments;
 mod backups;
 mod chosen;
 mod connect;
+mod context;
 mod control;
 mod defrag;
 mod destroy;

@@ -64,12 +64,14 @@ impl Where {
     pub(crate) fn arguments(&self) -> Vec<String> {
         let spec = Some(&self.spec.file).filter(|file| *file != Path::new(connect::DEFAULT));
         let agent = self.reach.agent.as_ref().map(PathBuf::from);
-        let TlsOption { cert, key, cacert } = &self.reach.means;
+        let TlsOption { cert, key, cacert, .. } = &self.reach.means;
+        let context = self.reach.means.context().map(PathBuf::from);
         let options = [
             ("--from", self.from.as_ref()),
             ("--credentials-file", self.credentials_file.as_ref()),
             ("--key-file", self.key_file.as_ref()),
             ("--agent", agent.as_ref()),
+            ("--context", context.as_ref()),
             ("--cert", cert.as_ref()),
             ("--key", key.as_ref()),
             ("--cacert", cacert.as_ref()),

@@ -46,7 +46,7 @@ impl Logs {
 pub(crate) async fn logs(logs: &Logs, screen: &mut Screen) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_applied(logs.spec_file(), &logs.reach).await?;
     let node = variables::node(&spec, &logs.node)?;
-    if logs.reach.agent.is_some() || remote_hosts(&spec).contains(&node.host) {
+    if agent.is_some() || logs.reach.agent.is_some() || remote_hosts(&spec).contains(&node.host) {
         let agent = match agent {
             Some(agent) => agent,
             None => connect::require_agent(&spec, &logs.reach).await?,

@@ -1,5 +1,8 @@
 //! The process environment, and the options that several commands share.
 
+#[cfg(test)]
+mod tests;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use base::Clock;
@@ -27,7 +30,7 @@ pub(crate) enum Output {
     Json,
 }
 
-/// The value of `env --format`.
+/// The value of `env --output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Form {
     /// `export NAME='value'`
@@ -61,17 +64,19 @@ pub(crate) struct SpecOption {
 /// The options that select an agent and authenticate to it.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AgentOption {
-    /// Address or socket path of the agent [default: this machine's agent, else one on the spec's
-    /// hosts]
+    /// Address or socket path of the agent; the port is optional [default: any agent of the cluster]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) agent: Option<String>,
     #[command(flatten)]
     pub(crate) means: TlsOption,
 }
 
-/// The client's credentials for agents that use TLS.
+/// The client's credentials for agents that use TLS, or the context that supplies them.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TlsOption {
+    /// Use this cluster's saved addresses and credentials (docs/operations/contexts.md)
+    #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
+    pub(crate) context: Option<String>,
     /// Client certificate, for agents that use TLS (docs/pki.md)
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"], env = "ETCD_MANAGER_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
@@ -108,6 +113,13 @@ pub(crate) struct Asking {
     pub(crate) reach: AgentOption,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
+}
+
+impl TlsOption {
+    /// The name of the selected context. An empty variable selects none.
+    pub(crate) fn context(&self) -> Option<&str> {
+        self.context.as_deref().filter(|name| !name.is_empty())
+    }
 }
 
 impl SpecArgument {

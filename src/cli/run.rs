@@ -7,9 +7,9 @@ use supervise::shim::{self, ShimArguments};
 use wire::agentpb::PauseRequest;
 
 use crate::{
-    adopt, apply, archives,
+    adopt, agent_check, apply, archives,
     arguments::{Arguments, Command, command},
-    backups, control, defrag, destroy, events, explain, logs, member,
+    backups, connect, context, control, defrag, destroy, events, explain, logs, member,
     options::Environment,
     outcome::{self, Failure, Outcome},
     pki, recover, requests, restore, run_agent,
@@ -24,7 +24,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         return run_shim(&arguments, environment);
     }
     let matches = command().try_get_matches_from(arguments);
-    let parsed = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
+    let parse = |matches| Ok((Arguments::from_arg_matches(&matches)?, matches));
+    let (parsed, matches) = match matches.and_then(parse) {
         Ok(parsed) => parsed,
         Err(error) => {
             drop(error.print());
@@ -33,6 +34,10 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     };
     let mut screen = Screen::new();
     screen.is_verbose = parsed.verbose;
+    if let Err(failure) = connect::check_selection(&command(), &matches) {
+        screen.error(&failure.text);
+        return failure.code;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => {
@@ -84,6 +89,10 @@ async fn dispatch(
         Command::Plan(plan) => {
             apply::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
         }
+        Command::Context(arguments) => context::command::run(&arguments, screen).await,
+        Command::Check(check) if agent_check::is_agent_file(&check.spec.file()) => {
+            agent_check::check(&check.spec.file(), environment, screen)
+        }
         Command::Check(check) => requests::check(&check.spec.file(), screen),
         Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
@@ -108,7 +117,9 @@ async fn dispatch(
             requests::pause(request, &resume.request, environment, screen).await
         }
         Command::Events(arguments) => events::events(&arguments, environment, screen).await,
-        Command::Endpoints(arguments) => variables::endpoints(&arguments, screen),
+        Command::Endpoints(arguments) => {
+            variables::endpoints(&arguments, environment, screen).await
+        }
         Command::Destroy(arguments) => destroy::destroy(&arguments, environment, screen).await,
         Command::Recover(arguments) => recover::recover(&arguments, environment, screen).await,
         Command::Control(arguments) => control::control(&arguments, screen).await,

@@ -1,6 +1,8 @@
 //! `env` and `flags` print a node's settings, using the generation record if there is one. `endpoints`
 //! prints the variables that etcdctl needs.
 
+mod identity;
+
 use std::{collections::BTreeMap, fs::File, path::Path};
 
 use clap::{Args, ValueEnum};
@@ -12,6 +14,7 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 use wire::agentpb::agent_client::AgentClient;
 
+use self::identity::{Available, Situation};
 use crate::{
     connect, offline,
     options::{AgentOption, Environment, Form, SpecArgument, SpecOption, TlsOption},
@@ -27,7 +30,7 @@ pub(crate) struct Env {
     /// Node name
     pub(crate) node: String,
     /// Output format
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long = "output", alias = "format", value_name = "OUTPUT", value_enum, default_value_t)]
     pub(crate) format: Form,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
@@ -64,6 +67,12 @@ pub(crate) struct Endpoints {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: EndpointsForm,
+    /// Use the certificate from `pki issue NAME --for client`; `root` selects the host's [default:
+    /// the first such certificate on this machine]
+    #[arg(long, value_name = "NAME")]
+    client: Option<String>,
+    #[command(flatten)]
+    reach: AgentOption,
 }
 
 pub(crate) async fn environment(
@@ -141,14 +150,21 @@ async fn recorded(
     }
 }
 
-pub(crate) fn endpoints(arguments: &Endpoints, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let spec = spec::load(&arguments.spec.file())?.spec;
-    let is_here = |file: &Path| File::open(file).is_ok();
+pub(crate) async fn endpoints(
+    arguments: &Endpoints,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let (spec, _) = connect::spec_or_applied(&arguments.spec.file(), &arguments.reach).await?;
+    let mut variables = etcdctl(&spec, is_readable);
+    if arguments.output != EndpointsForm::Plain {
+        let note = set_identity(&mut variables, &spec, arguments, environment)?;
+        note.iter().for_each(|note| screen.error(note));
+    }
     match arguments.output {
         EndpointsForm::Plain => screen.line(&client_urls(&spec).join(",")),
-        EndpointsForm::Json => screen.print(&json(&etcdctl(&spec, is_here))),
+        EndpointsForm::Json => screen.print(&json(&variables)),
         EndpointsForm::Shell => {
-            let variables = etcdctl(&spec, is_here);
             // Otherwise etcdctl would use variables exported for another cluster.
             let stale: Vec<&str> =
                 TLS_VARIABLES.into_iter().filter(|name| !variables.contains_key(*name)).collect();
@@ -159,6 +175,34 @@ pub(crate) fn endpoints(arguments: &Endpoints, screen: &mut Screen) -> Result<Ou
         }
     }
     Ok(Outcome::Done)
+}
+
+fn is_readable(file: &Path) -> bool {
+    File::open(file).is_ok()
+}
+
+/// Replaces the host's TLS files with better ones, if there are any. Returns a note for the user.
+fn set_identity(
+    variables: &mut BTreeMap<String, String>,
+    spec: &ClusterSpec,
+    arguments: &Endpoints,
+    environment: &Environment,
+) -> Result<Option<String>, Failure> {
+    let wanted = arguments.client.as_deref();
+    if spec.pki.is_none() {
+        let text = "--client requires `mode = \"managed\"` in the spec's [tls] section";
+        return wanted.map_or(Ok(None), |_| Err(Failure::new(USAGE, text)));
+    }
+    let context = connect::context_of(spec, &arguments.reach.means)?;
+    let available = Available::find(spec, context.as_ref(), environment.clock.wall());
+    let is_usable = |name: &str| variables.get(name).is_none_or(|file| is_readable(file.as_ref()));
+    let has_root = TLS_VARIABLES.into_iter().all(is_usable);
+    let situation = Situation { has_root, has_auth: spec.auth.is_some() };
+    let (files, note) = identity::choose(&available, wanted, situation)?;
+    for (name, file) in TLS_VARIABLES.into_iter().zip(files.into_iter().flatten()) {
+        variables.insert(name.to_owned(), file.display().to_string());
+    }
+    Ok(note)
 }
 
 /// The distinct advertised client URLs, in node order.

@@ -14,6 +14,7 @@ mod busy;
 mod callers;
 mod clocks;
 mod cloned;
+mod contexts;
 mod destroy;
 mod disaster;
 mod founding;

@@ -106,6 +106,7 @@ impl Managed {
     ) -> Result<Said> {
         let output = Command::new(program)
             .args(arguments)
+            .env("ETCD_MANAGER_CONTEXTS", self.root.path().join("contexts.toml"))
             .envs(self.environment.iter().chain(environment).cloned())
             .current_dir(self.root.path())
             .output()

@@ -21,6 +21,11 @@ impl Hosts {
         self.run_on(OPERATOR, self.manager(), arguments)
     }
 
+    /// A machine's contexts file, which replaces that of the user who runs the tests.
+    pub(crate) fn contexts_of(&self, machine: u8) -> PathBuf {
+        self.root.path().join(format!("contexts{machine}.toml"))
+    }
+
     /// Runs any program on any machine, in the background.
     #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
     pub(crate) fn run_on(
@@ -30,7 +35,8 @@ impl Hosts {
         arguments: &[&str],
     ) -> JoinHandle<Result<Said>> {
         let mut arguments: Vec<String> = arguments.iter().map(|&word| word.to_owned()).collect();
-        let mut variables = Vec::new();
+        let contexts = self.contexts_of(machine).display().to_string();
+        let mut variables = vec![("ETCD_MANAGER_CONTEXTS".to_owned(), contexts)];
         if arguments.first().is_some_and(|command| command != "pki") {
             let shown = self.shown().into_iter();
             if self.shows_by_variables {

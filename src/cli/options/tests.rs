@@ -1,0 +1,93 @@
+//! Keeps the names of options the same in every command.
+
+use std::collections::BTreeMap;
+
+use clap::Command;
+
+/// Spellings that may exist only as aliases, each with the name to use.
+const SYNONYMS: [(&str, &str); 10] = [
+    ("spec", "file"),
+    ("spec-file", "file"),
+    ("format", "output"),
+    ("json", "output"),
+    ("folder", "dir"),
+    ("directory", "dir"),
+    ("assume-yes", "yes"),
+    ("wait", "timeout"),
+    ("preview", "dry-run"),
+    ("cluster", "context"),
+];
+
+/// Every command, with the words that invoke it.
+fn commands() -> Vec<(String, Command)> {
+    let mut program = crate::arguments::command();
+    program.build();
+    let (mut all, mut pending) = (Vec::new(), vec![(String::new(), program)]);
+    while let Some((path, command)) = pending.pop() {
+        for child in command.get_subcommands().filter(|child| child.get_name() != "help") {
+            let path = format!("{path} {}", child.get_name()).trim().to_owned();
+            pending.push((path, child.clone()));
+        }
+        all.push((path, command));
+    }
+    all
+}
+
+fn has(command: &Command, long: &str) -> bool {
+    command.get_arguments().any(|argument| argument.get_long() == Some(long))
+}
+
+#[test]
+fn no_option_uses_a_synonym() {
+    for (path, command) in commands() {
+        for (synonym, name) in SYNONYMS {
+            assert!(!has(&command, synonym), "{path}: make --{synonym} an alias of --{name}");
+        }
+    }
+}
+
+#[test]
+fn a_short_option_means_the_same_everywhere() {
+    let mut meanings = BTreeMap::new();
+    for (path, command) in commands() {
+        for argument in command.get_arguments() {
+            let (Some(short), Some(long)) = (argument.get_short(), argument.get_long()) else {
+                continue;
+            };
+            // `logs -f` follows, as `tail -f` does.
+            if (path.as_str(), short) != ("logs", 'f') {
+                let first = meanings.entry(short).or_insert_with(|| long.to_owned());
+                assert_eq!(first, long, "{path}: -{short}");
+            }
+        }
+    }
+}
+
+#[test]
+fn related_options_come_together() {
+    for (path, command) in commands() {
+        if has(&command, "agent") && path != "context add" {
+            for long in ["context", "cert", "key", "cacert", "file"] {
+                assert!(has(&command, long), "{path} has --agent but no --{long}");
+            }
+        }
+        assert!(!has(&command, "confirm") || has(&command, "yes"), "{path} lacks --yes");
+    }
+}
+
+#[test]
+fn old_spellings_still_parse() {
+    for line in [
+        "env n1 --format json",
+        "archives list --folder d",
+        "archives purge a --folder d",
+        "pki init --spec f",
+        "pki issue --spec f",
+        "pki show --spec f",
+        "pki rotate trust --spec f",
+    ] {
+        let words = ["etcd-manager"].into_iter().chain(line.split(' '));
+        let parsed = crate::arguments::command().try_get_matches_from(words);
+        assert!(parsed.is_ok(), "{line}: {parsed:?}");
+    }
+}

@@ -1,0 +1,134 @@
+//! Chooses the client certificate that `endpoints` prints for a cluster with managed TLS. The
+//! hosts' own client certificates act as etcd's `root` user, so applications should not get them.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use spec::{ClusterSpec, tls::BUNDLE_FILE};
+
+use crate::{
+    context::Context,
+    outcome::{Failure, USAGE},
+};
+
+/// The value of `--client` that selects the host's certificate.
+const ROOT: &str = "root";
+const ISSUE: &str = "`etcd-manager pki issue NAME --for client`";
+
+/// The CA file, certificate and key.
+pub(super) type Files = [PathBuf; 3];
+
+/// The certificates that are readable on this machine.
+#[derive(Debug, Default)]
+pub(super) struct Available {
+    /// Unexpired certificates from `pki issue NAME --for client`, by name.
+    clients: BTreeMap<String, Files>,
+    /// The user's own certificate, from the context.
+    own: Option<Files>,
+}
+
+impl Available {
+    pub(super) fn find(spec: &ClusterSpec, context: Option<&Context>, now: SystemTime) -> Self {
+        let own =
+            context.and_then(|it| Some([it.cacert.clone()?, it.cert.clone()?, it.key.clone()?]));
+        let dirs = spec.pki.iter().chain(context.and_then(|context| context.pki.as_ref()));
+        let people = dirs.filter_map(|dir| fs::read_dir(dir.join("people")).ok());
+        let client = |entry: fs::DirEntry| {
+            Some((entry.file_name().into_string().ok()?, client_in(&entry.path(), now)?))
+        };
+        Self { clients: people.flatten().flatten().filter_map(client).collect(), own }
+    }
+}
+
+fn client_in(dir: &Path, now: SystemTime) -> Option<Files> {
+    let files = [BUNDLE_FILE, "client.pem", "client-key.pem"].map(|name| dir.join(name));
+    let certificate = tls::authority::inspect(&files[1]).ok()?.into_iter().next()?;
+    let is_readable = files.iter().all(|file| File::open(file).is_ok());
+    (is_readable && certificate.role().is_none() && now < certificate.not_after).then_some(files)
+}
+
+/// The facts about the cluster and this machine that affect the choice.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Situation {
+    /// Whether a host's client certificate and key are readable here.
+    pub(super) has_root: bool,
+    /// Whether the spec has `[auth]`, so that another certificate has other permissions.
+    pub(super) has_auth: bool,
+}
+
+/// The files to print, where `None` means the host's, and a note for standard error.
+pub(super) type Choice<'a> = (Option<&'a Files>, Option<String>);
+
+pub(super) fn choose<'a>(
+    available: &'a Available,
+    wanted: Option<&str>,
+    situation: Situation,
+) -> Result<Choice<'a>, Failure> {
+    let Available { clients, own } = available;
+    let names = clients.keys().cloned().collect::<Vec<_>>().join(", ");
+    let advice = if clients.is_empty() {
+        format!("give each application its own with {ISSUE}")
+    } else {
+        format!("select another with --client ({names})")
+    };
+    if let Some(name) = wanted {
+        return match clients.get(name) {
+            None if name != ROOT => {
+                let text =
+                    format!("no valid client certificate {name:?} is on this machine; {advice}");
+                Err(Failure::new(USAGE, text))
+            }
+            files => Ok((files, None)),
+        };
+    }
+    let keeps_root = situation.has_root && situation.has_auth;
+    let (files, what) = match (clients.first_key_value(), own) {
+        (Some((name, files)), _) if !keeps_root => {
+            let note = format!(
+                "using the certificate of client {name}; --client selects another, or `root`"
+            );
+            return Ok((Some(files), Some(note)));
+        }
+        (_, Some(own)) if !situation.has_root => (Some(own), "your own certificate"),
+        _ => (None, "a host's certificate, which acts as etcd's root user"),
+    };
+    Ok((files, Some(format!("using {what}; {advice}"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(name: &str) -> Files {
+        [name; 3].map(PathBuf::from)
+    }
+
+    fn chosen(clients: &[&str], wanted: Option<&str>, has_root: bool, has_auth: bool) -> String {
+        let clients = clients.iter().map(|&name| (name.to_owned(), files(name))).collect();
+        let available = Available { clients, own: Some(files("own")) };
+        match choose(&available, wanted, Situation { has_root, has_auth }) {
+            Ok((Some(files), _)) => files[1].display().to_string(),
+            Ok((None, _)) => "host".to_owned(),
+            Err(failure) => failure.code.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_client_certificate_is_preferred_unless_it_would_lose_permissions() {
+        assert_eq!(chosen(&["web", "api"], None, true, false), "api");
+        assert_eq!(chosen(&["web"], None, true, true), "host");
+        assert_eq!(chosen(&[], None, true, false), "host");
+        assert_eq!(chosen(&[], None, false, false), "own");
+    }
+
+    #[test]
+    fn a_name_selects_exactly_that_certificate() {
+        assert_eq!(chosen(&["web", "api"], Some("web"), true, true), "web");
+        assert_eq!(chosen(&["web"], Some("root"), true, false), "host");
+        assert_eq!(chosen(&["web"], Some("wbe"), true, false), "2");
+    }
+}
