@@ -31,8 +31,7 @@ pub(crate) fn tell(state: NotifyState<'_>) {
 /// Reports the nodes' state to systemd, and pings its watchdog (`WatchdogSec=`) while the reconcile
 /// loop is on time. If the loop is stuck, systemd restarts the agent; the nodes keep running.
 pub(crate) async fn report(cluster: Arc<Cluster>) {
-    let limit = sd_notify::watchdog_enabled();
-    let pace = limit.map_or(PACE_MAX, |limit| PACE_MAX.min(limit / 3));
+    let pace = pace();
     let mut reported = String::new();
     let mut is_late = false;
     loop {
@@ -53,6 +52,11 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
         }
         tokio::time::sleep(pace).await;
     }
+}
+
+/// The interval between notifications, which is well within the watchdog's limit.
+pub(crate) fn pace() -> Duration {
+    sd_notify::watchdog_enabled().map_or(PACE_MAX, |limit| PACE_MAX.min(limit / 3))
 }
 
 fn status(nodes: impl Iterator<Item = (String, NodeState)>) -> String {

@@ -21,6 +21,7 @@ mod backups;
 mod certificates;
 mod cluster;
 pub mod doctor;
+pub mod enrol;
 mod error;
 mod execute;
 mod group;

@@ -27,6 +27,7 @@ use crate::{
     api::{listen, metrics, service::Service},
     backups,
     cluster::Cluster,
+    enrol::{self, Pending},
     error::AgentError,
     group::{
         AgentGroup,
@@ -81,6 +82,33 @@ pub async fn run(options: AgentOptions) -> Result<(), AgentError> {
         control::BUILD,
         state_dir.display()
     );
+    if let Some(file) = &options.file
+        && Pending::of(&state_dir).exists(&*options.disk).map_err(in_state_dir)?
+    {
+        return await_enrolment(&options, file, &state_dir).await;
+    }
+    run_locked(options, state_dir).await
+}
+
+/// Runs in enrolment mode. Once enrolled, the agent starts again with its certificates.
+async fn await_enrolment(
+    options: &AgentOptions,
+    file: &AgentFile,
+    state_dir: &Path,
+) -> Result<(), AgentError> {
+    let (_shutdown, ending) = watch::channel(false);
+    let asked = asked_to_end(ending);
+    let (disk, clock) = (options.disk.clone(), &options.clock);
+    tokio::select! {
+        enrolled = enrol::wait(file, state_dir, disk, clock, options.pid_file.as_ref()) => {
+            enrolled.and(Err(AgentError::BeginsAnew))
+        }
+        _ = asked => Ok(()),
+    }
+}
+
+/// Runs an agent that holds the lock on its state directory.
+async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), AgentError> {
     let records = record_dir(options.file.as_ref(), &state_dir);
     let (control, group) = open_control(&options, &state_dir, &records).await?;
     let settings = HostSettings {

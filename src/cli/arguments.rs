@@ -43,6 +43,23 @@ pub fn command() -> clap::Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Write the spec of a new cluster, with its CA, your credentials and a join token per host
+    ///
+    /// The spec has production defaults: TLS with automatic renewal, hourly verified backups, space
+    /// maintenance and metrics. The CA is created in the directory `pki` next to it. No host is
+    /// contacted and no file is overwritten, so it is safe to run this again.
+    Init(crate::init::Init),
+    /// Prepare this machine as a host of a cluster, using a join token
+    ///
+    /// Creates the nodes' user, writes agent.toml and starts the service. The agent then waits until
+    /// `apply` on the workstation enrols it. It is safe to run this again. See
+    /// docs/operations/join.md.
+    Join(crate::join::Join),
+    /// Print a new join token for a host
+    ///
+    /// Run this on the machine that has the CA. The token is for one host, expires, and is useless
+    /// once that host is enrolled.
+    Token(crate::enrol::tokens::NewToken),
     /// Create or update the cluster to match the spec
     ///
     /// If all nodes are on this machine and no agent is running, starts one.

@@ -85,6 +85,11 @@ async fn dispatch(
             apply::plan(&apply.spec.file(), &apply.reach, apply.output, environment, screen).await
         }
         Command::Apply(apply) => apply::apply(&apply, environment, screen).await,
+        Command::Init(init) => crate::init::init(&init, environment, screen),
+        Command::Join(join) => Box::pin(crate::join::join(&join, environment, screen)).await,
+        Command::Token(token) => {
+            Box::pin(crate::enrol::tokens::token(&token, environment, screen)).await
+        }
         Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
         Command::Plan(plan) => {
             apply::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await

@@ -6,9 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use agent::{AgentError, AgentOptions};
+use agent::{AgentError, AgentOptions, enrol::Pending};
 use base::ErrorChain;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use disk::RealDisk;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use parking_lot::Mutex;
@@ -18,19 +18,26 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::{
     options::{Environment, SpecOption},
-    outcome::{FAILED, Failure, Outcome, TAKEN, UNREADABLE},
+    outcome::{BAD_SPEC, FAILED, Failure, Outcome, TAKEN, UNREADABLE},
     screen::Screen,
 };
 
 /// The size at which the agent's log file is rotated.
 const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 const LOGS_KEPT: u32 = 3;
+/// The directory in which `--auto` looks for `agent.toml` and `cluster.toml`.
+pub(crate) const CONFIG_DIR: &str = "/etc/etcd-manager";
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("configured").multiple(true))]
 pub(crate) struct Agent {
     /// This host's agent.toml, for a cluster on several hosts (docs/agent-toml.md)
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["state_dir", "file"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["state_dir", "file"], group = "configured")]
     pub(crate) config: Option<PathBuf>,
+    /// Choose the mode from the files in /etc/etcd-manager: agent.toml if it sets `host`, else
+    /// cluster.toml. --config, --file and --state-dir take precedence
+    #[arg(long, group = "configured")]
+    auto: bool,
     #[command(flatten)]
     pub(crate) instead: Instead,
     /// Stop the agent that is using the state directory and take over; nodes keep running
@@ -57,7 +64,7 @@ const FILES_MIN: u64 = 65_536;
 #[group(multiple = false)]
 pub(crate) struct Instead {
     /// Validate the --config file and its certificates, then exit
-    #[arg(long, requires = "config")]
+    #[arg(long, requires = "configured")]
     pub(crate) check: bool,
     /// Gracefully stop this host's nodes and any running agent; the next agent starts the nodes
     /// again
@@ -65,14 +72,39 @@ pub(crate) struct Instead {
     stop: bool,
 }
 
+/// Returns the `agent.toml` to use, if any, and the spec file that applies without one.
+fn files(agent: &Agent) -> Result<(Option<PathBuf>, PathBuf), Failure> {
+    let is_explicit = agent.config.is_some()
+        || agent.state_dir.is_some()
+        || agent.spec.file != Path::new("cluster.toml");
+    if !agent.auto || is_explicit {
+        return Ok((agent.config.clone(), agent.spec.file.clone()));
+    }
+    let [config, spec] = ["agent.toml", "cluster.toml"].map(|it| Path::new(CONFIG_DIR).join(it));
+    if agent_file::names_a_host(&config) {
+        return Ok((Some(config), spec));
+    }
+    if spec.exists() {
+        return Ok((None, spec));
+    }
+    let text = format!(
+        "this host is not configured. For a cluster on several hosts, run `etcd-manager init` on \
+         your workstation, then `etcd-manager apply --ssh root` there or `etcd-manager join` here. \
+         For a cluster on this machine only, write {}",
+        spec.display()
+    );
+    Err(Failure::new(BAD_SPEC, text))
+}
+
 pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outcome, Failure> {
-    let config = agent.config.as_deref();
+    let (config, spec_file) = files(agent)?;
+    let config = config.as_deref();
     let loaded = config.filter(|_| !agent.instead.stop).map(agent_file::load).transpose()?;
     let state_dir = match (&loaded, config, &agent.state_dir) {
         (Some((file, _)), ..) => file.state_dir.clone(),
         (None, Some(config), _) => agent_file::state_dir(config)?,
         (None, None, Some(dir)) => dir.clone(),
-        (None, None, None) => spec::state_dir(&agent.spec.file)?,
+        (None, None, None) => spec::state_dir(&spec_file)?,
     };
     let state_dir: PathBuf = std::path::absolute(state_dir)?;
     log_to(agent.log_file.as_deref())?;
@@ -142,9 +174,20 @@ pub(crate) fn check(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let Some(config) = &agent.config else { return Ok(Outcome::Done) };
+    let (config, spec_file) = files(agent)?;
+    let Some(config) = &config else {
+        screen.warnings(&spec::load(&spec_file)?.warnings);
+        screen.line(&format!("{} is valid", spec_file.display()));
+        return Ok(Outcome::Done);
+    };
     let (file, warnings) = agent_file::load(config)?;
     screen.warnings(&warnings);
+    let pending = Pending::of(&file.state_dir);
+    if pending.exists(&*environment.disk).unwrap_or(false) {
+        let waiting = pending.describe(&*environment.disk, environment.clock.wall());
+        screen.line(&format!("{} is valid; {waiting}", config.display()));
+        return Ok(Outcome::Done);
+    }
     agent::check_agent_file(&file, environment.clock.wall())
         .map_err(|error| Failure::failed(ErrorChain(&error).to_string()))?;
     screen.line(&format!("{} is valid (host {})", config.display(), file.host));

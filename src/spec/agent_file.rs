@@ -101,8 +101,26 @@ pub fn state_dir(file: &Path) -> Result<PathBuf, SpecErrors> {
     Err(SpecErrors { diagnostics: report.finish() })
 }
 
+/// Whether the file sets `host`, which the package's template does not. A file that cannot be
+/// parsed counts as set, so that its errors are reported.
+#[must_use]
+pub fn names_a_host(file: &Path) -> bool {
+    let text = match std::fs::read_to_string(file) {
+        Ok(text) => text,
+        Err(error) => return error.kind() != std::io::ErrorKind::NotFound,
+    };
+    let raw = raw::read_tables(&text, &Table::OF_AGENT, &mut Report::new(file, &text));
+    raw.broken || raw.section(Table::HostAgent).given("host").is_some()
+}
+
+/// Returns a host name or address in the spec's spelling, or `None` if it is invalid.
+#[must_use]
+pub fn normal_host(text: &str) -> Option<String> {
+    Host::parse(bare(text)).filter(|host| !host.is_wildcard()).map(|host| host.to_string())
+}
+
 /// Parses the text of the file. Relative paths are resolved against the directory of `source`.
-pub(crate) fn parse(
+pub fn parse(
     shown: &Path,
     source: &Path,
     text: &str,
@@ -141,7 +159,9 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
     let record_dir = path(agent, "record-dir", base).map(|dir| dir.value);
     let key = tls.as_ref().map(|tls| tls.key.clone());
     let records = record_dir.clone().unwrap_or_else(|| default_record_dir(&state_dir));
-    let own = [Some(state_dir.clone()), Some(records), key];
+    let issuer = |name| key.as_ref().map(|key| key.with_file_name(name));
+    let (issuer, next) = (issuer("issuer-key.pem"), issuer("issuer-next-key.pem"));
+    let own = [Some(state_dir.clone()), Some(records), key, issuer, next];
     let allow = raw.section(Table::HostAllow);
     Some(AgentFile {
         host: host?.value.to_string(),
@@ -394,6 +414,8 @@ mod tests {
                 "/var/lib/etcd-manager".into(),
                 "/var/lib/etcd-manager-records".into(),
                 folder.join("hosts/127.0.0.2/agent-key.pem"),
+                folder.join("hosts/127.0.0.2/issuer-key.pem"),
+                folder.join("hosts/127.0.0.2/issuer-next-key.pem"),
             ],
         };
         assert_eq!(file.allow, expected);

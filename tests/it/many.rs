@@ -17,6 +17,7 @@ mod cloned;
 mod contexts;
 mod destroy;
 mod disaster;
+mod enrolment;
 mod founding;
 mod hooks;
 mod hosts;

@@ -1,0 +1,208 @@
+//! `token`, and the creation of join tokens for other commands.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent::enrol::{HostSetup, Secret, Token};
+use clap::Args;
+use spec::{Binary, ClusterSpec, agent_file};
+
+use crate::{
+    connect,
+    enrol::ledger::{Ledger, unix_seconds},
+    options::{AgentOption, Environment, SpecOption},
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    pki::folder::Store,
+    screen::Screen,
+};
+
+/// The default validity of a token.
+pub(crate) const TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Debug, Args)]
+pub(crate) struct NewToken {
+    /// The host's name or address, as written in the spec
+    #[arg(value_name = "HOST")]
+    host: String,
+    /// How long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+    ttl: Duration,
+    #[command(flatten)]
+    spec: SpecOption,
+    #[command(flatten)]
+    reach: AgentOption,
+}
+
+pub(crate) async fn token(
+    arguments: &NewToken,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let spec =
+        connect::current_spec_despite_mistakes(&arguments.spec.file, &arguments.reach).await?;
+    let node = spec.nodes.iter().find(|node| node.name == arguments.host);
+    let host = node.map_or(&arguments.host, |node| &node.host);
+    let ledger = ledger(&spec)?;
+    let host = normal(host)?;
+    let is_member = spec.nodes.iter().any(|node| node.host == host);
+    let token = create(&ledger, &spec, &host, (arguments.ttl, !is_member), environment)?;
+    ledger.save_token(&*environment.disk, &token)?;
+    screen.line(&token.text());
+    let host = &token.host;
+    screen.error(&format!(
+        "This token for {host} is valid until {}, and is saved in {}.\nPass it to `etcd-manager \
+         join` on that host, then run `etcd-manager apply` here.",
+        tls::shown_time(token.expires_at()),
+        shown(&ledger.token_file(host))
+    ));
+    if !is_member {
+        screen.error(&format!(
+            "note: {host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
+             --host {host}`"
+        ));
+    }
+    Ok(Outcome::Done)
+}
+
+/// Creates and records a token for a host that has no working agent. Its earlier tokens stay valid
+/// until it is enrolled.
+pub(crate) fn token_for(
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> Result<Token, Failure> {
+    create(&ledger(spec)?, spec, host, (TTL, true), environment)
+}
+
+/// Fails unless this machine can create tokens for the cluster.
+pub(crate) fn check_can_enrol(spec: &ClusterSpec) -> Result<(), Failure> {
+    ledger(spec).map(drop)
+}
+
+/// Provides a token file for a host that is being added, and prints how to use it. Does nothing
+/// unless this machine enrols the cluster's hosts.
+pub(crate) fn invite(
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    let Some(ledger) = Ledger::find(spec)?.filter(Ledger::is_in_use) else { return Ok(()) };
+    let host = normal(host)?;
+    if ensure_file(&ledger, spec, &host, environment)? {
+        let file = shown(&ledger.token_file(&host));
+        let join = join_over_ssh(&host);
+        screen.error(&format!("created a join token for {host}. To use it:\n    {join} < {file}"));
+    }
+    Ok(())
+}
+
+/// The command that runs `join` on a host, with the token on standard input.
+pub(super) fn join_over_ssh(host: &str) -> String {
+    format!("ssh root@{} etcd-manager join", spec::tls::bare(host))
+}
+
+/// Writes the host's token file unless it holds a usable token. Returns whether it was written.
+pub(crate) fn ensure_file(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> Result<bool, Failure> {
+    if ledger.usable_token(&*environment.disk, host, environment.clock.wall()).is_some() {
+        return Ok(false);
+    }
+    let token = create(ledger, spec, host, (TTL, true), environment)?;
+    ledger.save_token(&*environment.disk, &token)?;
+    Ok(true)
+}
+
+fn ledger(spec: &ClusterSpec) -> Result<Ledger, Failure> {
+    let name = &spec.name;
+    Ledger::find(spec)?.ok_or_else(|| {
+        let reason = if spec.pki.is_none() {
+            "its spec does not have `mode = \"managed\"` under [tls]"
+        } else {
+            "its CA is not on this machine; run this command where you ran `etcd-manager init`"
+        };
+        Failure::new(REFUSED, format!("cannot create a join token for cluster {name}: {reason}"))
+    })
+}
+
+/// With `is_outside`, the host is not in the cluster, so any issuer that it still has is obsolete.
+fn create(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    (ttl, is_outside): (Duration, bool),
+    environment: &Environment,
+) -> Result<Token, Failure> {
+    let host = normal(host)?;
+    let store = Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?;
+    store.signing_authority()?;
+    let last = ledger.read(&*environment.disk, &host)?.and_then(|record| record.issuer);
+    let token = Token {
+        replaces: last.filter(|_| is_outside),
+        cluster: spec.name.clone(),
+        port: spec.agent.port,
+        expires: unix_seconds(store.now).saturating_add(ttl.as_secs()),
+        ca: store.trusted()?,
+        secret: Secret::generate(),
+        setup: setup(spec, &host),
+        host,
+    };
+    ledger.update(&*environment.disk, &token.host, |record| record.add(&token))?;
+    Ok(token)
+}
+
+/// Validates a host from the command line, and returns it in the spec's spelling.
+pub(crate) fn normal(host: &str) -> Result<String, Failure> {
+    agent_file::normal_host(host).ok_or_else(|| {
+        let text = format!(
+            "invalid host {host:?}: give an IP address or a host name, without a user or port"
+        );
+        Failure::new(USAGE, text)
+    })
+}
+
+/// Collects what the spec needs from a host. One that has no node yet is assumed to resemble the
+/// others.
+fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
+    let mut setup = HostSetup {
+        pki: spec.pki.clone().unwrap_or_default(),
+        user: spec.user.clone(),
+        data_roots: vec![spec.dir.clone(), spec.log.dir.clone()],
+        ..HostSetup::default()
+    };
+    let is_known = spec.nodes.iter().any(|node| node.host == host);
+    for node in spec.nodes.iter().filter(|node| !is_known || node.host == host) {
+        // A data directory is archived alongside itself, so its parent must be allowed.
+        let dirs = std::iter::once(&node.data_dir).chain(&node.wal_dir);
+        setup.data_roots.extend(dirs.map(|dir| {
+            dir.parent().filter(|parent| parent.parent().is_some()).unwrap_or(dir).to_owned()
+        }));
+        if let Binary::Path(binary) = &node.binary {
+            setup.binaries.push(binary.clone());
+        }
+        let variables = node.environment.keys().filter(|name| !name.starts_with("EM_"));
+        setup.environment.extend(variables.cloned());
+    }
+    if let Some(backup) = &spec.backup {
+        setup.data_roots.extend(backup.to.iter().chain(&backup.scratch).cloned());
+    }
+    let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
+    setup.hooks.extend(hooks.into_iter().flatten().map(|hook| hook.program.clone()));
+    setup
+}
+
+/// A path as one shell word, relative to the working directory if it is below it.
+pub(crate) fn shown(path: &Path) -> String {
+    let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::new());
+    let text = path.strip_prefix(here).unwrap_or(path).to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,161 @@
+//! `init`, `join`, `token` and enrolment, on machines that have only the programs.
+
+mod site;
+
+use std::{fs, time::Duration};
+
+use anyhow::{Result, ensure};
+
+use crate::harness::{hosts::OPERATOR, wait};
+use site::Site;
+
+const APPLY: &str = "etcd-manager apply --timeout 90s";
+const THREE: &str = "10.0.34.15 10.0.34.16 10.0.34.17";
+
+#[test]
+fn init_three_joins_and_apply_form_a_cluster() -> Result<()> {
+    let site = Site::new(3)?;
+    site.init(THREE)?;
+    let token = fs::read_to_string(site.root.join("work/pki/tokens/10.0.34.15.token"))?;
+    // As an older package leaves the host.
+    let packaged = "mkdir -m 750 /etc/etcd-manager /etc/default && \
+        echo 'DAEMON_ARGS=\"--file /etc/etcd-manager/cluster.toml\"' >/etc/default/etcd";
+    site.expect(0, 15, packaged)?;
+    site.join(0, 15)?;
+    site.join(0, 15)?;
+    site.expect(
+        0,
+        16,
+        "fold -w 60 pki/tokens/10.0.34.16.token | sed 's/$/\\r/' | etcd-manager join",
+    )?;
+    ensure!(!site.shows_in_process_list(token.trim())?);
+    let waiting = site.run(15, "cd / && etcd-manager status")?;
+    ensure!(waiting.code != 0 && waiting.err.contains("etcd-manager apply"), "{waiting:?}");
+
+    let missing = site.expect(4, OPERATOR, APPLY)?;
+    ensure!(missing.err.contains("< pki/tokens/10.0.34.17.token"), "{missing:?}");
+    ensure!(!missing.err.contains("10.0.34.15.token"), "{missing:?}");
+    site.join(0, 17)?;
+    site.expect(0, OPERATOR, APPLY)?;
+    site.await_healthy(3)?;
+
+    let reads = |file: &str| {
+        let file = format!("/etc/etcd-manager/pki/hosts/10.0.34.15/{file}");
+        ensure!(site.file(15, &file).exists(), "{file} is missing");
+        let as_etcd = "setpriv --reuid etcd --regid etcd --clear-groups";
+        Ok(site.run(15, &format!("{as_etcd} cat {file} >/dev/null"))?.code == 0)
+    };
+    ensure!(reads("server-key.pem")? && reads("peer-key.pem")? && reads("ca.pem")?);
+    ensure!(!reads("agent-key.pem")? && !reads("issuer-key.pem")? && !reads("client-key.pem")?);
+    site.expect(1, 15, "grep -rq etcd-join- /etc /var/lib /var/log")?;
+    site.expect(1, OPERATOR, "grep -rq secret pki/enrolment")?;
+
+    let agent = fs::read(site.file(15, "/run/etcd-manager.pid"))?;
+    site.join(0, 15)?;
+    site.expect(0, OPERATOR, "etcd-manager token n1 >new.token")?;
+    site.expect(0, 15, "etcd-manager join <new.token")?;
+    ensure!(fs::read(site.file(15, "/run/etcd-manager.pid"))? == agent, "the agent restarted");
+    site.expect(0, OPERATOR, APPLY)?;
+    Ok(())
+}
+
+#[test]
+fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
+    let site = Site::new(2)?;
+    site.init("10.0.34.15")?;
+    let own = "pki/tokens/10.0.34.15.token";
+    site.expect(5, 16, &format!("etcd-manager join <{own}"))?;
+    site.expect(2, 15, &format!("head -c 500 {own} | etcd-manager join"))?;
+    site.expect(2, 15, "etcd-manager join </dev/null")?;
+    let said = site.expect(2, 15, &format!("etcd-manager join $(cat {own})"))?;
+    ensure!(!said.err.contains("etcd-join-"), "{said:?}");
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15 --ttl 0s >expired.token")?;
+    site.expect(5, 15, "etcd-manager join <expired.token")?;
+    for machine in [15, 16] {
+        ensure!(!site.file(machine, "/etc/etcd-manager").exists(), "a refusal wrote files");
+    }
+    site.expect(3, 15, "etcd-manager agent --auto")?;
+
+    let other = "other/pki/tokens/10.0.34.15.token";
+    site.expect(0, 16, "mkdir other && cd other && etcd-manager init prod 10.0.34.15")?;
+    site.expect(0, 15, &format!("etcd-manager join <{other}"))?;
+    site.expect(5, OPERATOR, APPLY)?;
+
+    // The token expires between `join` and `apply`.
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15 --ttl 3s")?;
+    site.join(0, 15)?;
+    wait::until_blocking(Duration::from_secs(20), "the token has expired", || {
+        let said = site.run(15, "etcd-manager agent --auto --check")?;
+        ensure!(said.out.contains("expired"), "{said:?}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    site.expect(0, OPERATOR, "sleep 1")?;
+    site.expect(5, OPERATOR, APPLY)?;
+
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
+    site.join(0, 15)?;
+    site.expect(0, OPERATOR, APPLY)?;
+    site.expect(5, 15, &format!("etcd-manager join <{other}"))?;
+
+    site.reinstall(15)?;
+    site.join(0, 15)?;
+    let reused = site.expect(5, OPERATOR, APPLY)?;
+    ensure!(reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
+    Ok(())
+}
+
+#[test]
+fn init_resumes_and_overwrites_nothing() -> Result<()> {
+    let site = Site::new(0)?;
+    for arguments in ["", "prod", "10.0.0.1 10.0.0.2", "prod a a", "prod root@a", "'a b' c"] {
+        site.expect(2, OPERATOR, &format!("etcd-manager init {arguments}"))?;
+    }
+    ensure!(fs::read_dir(site.root.join("work"))?.next().is_none(), "a refusal wrote files");
+    let init = format!("etcd-manager init prod {THREE}");
+    site.expect(0, OPERATOR, &init)?;
+    site.expect(0, OPERATOR, "etcd-manager check && test -z \"$(find pki/tokens -perm /077)\"")?;
+    let sums = "cksum cluster.toml pki/ca/* pki/people/admin/* pki/tokens/10.0.34.15.token";
+    let before = site.expect(0, OPERATOR, sums)?.out;
+    site.expect(0, OPERATOR, &format!("rm cluster.toml pki/tokens/*.17.token && {init}"))?;
+    site.expect(0, OPERATOR, &format!("test -s pki/tokens/10.0.34.17.token && {init}"))?;
+    site.expect(5, OPERATOR, "etcd-manager init prod 10.0.34.15")?;
+    site.expect(5, OPERATOR, "etcd-manager init test 10.0.34.15 --file test.toml")?;
+    site.expect(5, OPERATOR, &format!("mkdir other && cd other && {init}"))?;
+    ensure!(fs::read_dir(site.root.join("work/other"))?.next().is_none(), "a refusal wrote files");
+    ensure!(site.expect(0, OPERATOR, sums)?.out == before);
+    Ok(())
+}
+
+#[test]
+fn soak_hosts_are_reinstalled_added_removed_and_added_again() -> Result<()> {
+    let site = Site::new(4)?;
+    site.init(THREE)?;
+    for machine in 15..=17 {
+        site.join(0, machine)?;
+    }
+    site.expect(0, OPERATOR, APPLY)?;
+
+    site.reinstall(17)?;
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.17")?;
+    site.join(0, 17)?;
+    site.expect(0, OPERATOR, APPLY)?;
+    site.await_healthy(3)?;
+
+    site.expect(0, 16, "etcd-manager join --again --no-start <pki/tokens/10.0.34.16.token")?;
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.16")?;
+    site.join(0, 16)?;
+    site.expect(0, OPERATOR, APPLY)?;
+    site.await_healthy(3)?;
+
+    let add = "etcd-manager member add n4 --host 10.0.34.18";
+    for _ in 0..2 {
+        let said = site.run(OPERATOR, add)?;
+        ensure!(said.code != 0 && said.err.contains("pki/tokens/10.0.34.18.token"), "{said:?}");
+        site.join(0, 18)?;
+        site.expect(0, OPERATOR, add)?;
+        site.await_healthy(4)?;
+        site.expect(0, OPERATOR, "etcd-manager member remove n4")?;
+        site.await_healthy(3)?;
+    }
+    Ok(())
+}
