@@ -59,7 +59,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::Bootstrap { nodes } => step.bootstrap(nodes).await,
         Action::SealBootstrap => {
             step.commit(Entry::LineageFormed).await?;
-            Ok("the cluster is formed and will not be bootstrapped again".to_owned())
+            Ok("done".to_owned())
         }
         Action::StartNode { node } => step.start(node, None, None).await,
         Action::AwaitHealthy { nodes } => {

@@ -55,6 +55,8 @@ pub(crate) struct GoalRequest {
     pub(crate) expect: Option<u64>,
     /// Whether the cluster is created only to restore a backup into it.
     pub(crate) for_restore: bool,
+    /// The origin of the request, for the event history.
+    pub(crate) requester: String,
     pub(crate) timeout: Duration,
     pub(crate) progress: ProgressSender,
 }

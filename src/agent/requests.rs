@@ -5,8 +5,11 @@ pub(crate) mod adopt;
 mod call;
 pub(crate) mod error;
 mod follow;
+mod leader;
 pub(crate) mod moved_nodes;
+mod nodes;
 pub(crate) mod pause;
+pub(crate) mod requester;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -17,7 +20,7 @@ use plan::{Fact, Process};
 use spec::{ApplyOptions, ClusterSpec, Goal, Loaded};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 use wire::agentpb::{
     AdoptRequest, ApplyRequest, DestroyRequest, InterruptRequest, Progress, RestartRequest,
     progress::Outcome,
@@ -34,12 +37,10 @@ use crate::{
     },
     hosts,
     maintenance::space,
-    progress::{
-        NO_SPEC, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, forwarded, precondition,
-    },
+    progress::{NO_SPEC, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, precondition},
     reconcile::GoalRequest,
     recovery,
-    requests::{error::SpecRefusal, follow::Relayed},
+    requests::{error::SpecRefusal, follow::Relayed, requester::forwarded_for},
 };
 
 /// How long to wait for a leader: somewhat more than one election.
@@ -55,12 +56,40 @@ pub(crate) struct RequestRouter {
     pub(crate) requests: mpsc::Sender<GoalRequest>,
 }
 
+/// A request that has reached the leader agent.
+enum Prepared {
+    /// A goal for the reconcile loop, with its new spec and the revision that it must replace.
+    Goal(Goal, Option<Box<Loaded>>, Option<u64>),
+    /// The progress of a request that needs no goal.
+    Handled(ProgressStream),
+}
+
 impl RequestRouter {
-    /// Checks a request, and handles it here or forwards it. Returns the stream of its progress.
+    /// Routes the request of a client or of a forwarding agent.
+    pub(crate) async fn submit<T>(
+        &self,
+        request: Request<T>,
+        call: fn(T) -> Call,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (origin, requester) = (Origin::of(&request), requester::of(&self.cluster, &request));
+        Box::pin(self.route_for(call(request.into_inner()), origin, requester)).await
+    }
+
+    /// Routes a request that this agent makes itself.
     pub(crate) async fn route(
         &self,
         call: Call,
         origin: Origin,
+    ) -> Result<Response<ProgressStream>, Status> {
+        Box::pin(self.route_for(call, origin, requester::own(&self.cluster))).await
+    }
+
+    /// Checks a request, and handles it here or forwards it. Returns the stream of its progress.
+    async fn route_for(
+        &self,
+        call: Call,
+        origin: Origin,
+        requester: String,
     ) -> Result<Response<ProgressStream>, Status> {
         if let Some(refusal) = self.cluster.clone_refusal() {
             return Ok(Response::new(ended(Outcome::Refused, refusal)));
@@ -76,7 +105,7 @@ impl RequestRouter {
             return Ok(Response::new(self.look_at_adoption(request).await));
         }
         if self.cluster.group.is_none() {
-            return Ok(Response::new(self.handle_here(call, origin).await?));
+            return Ok(Response::new(self.handle_here(call, origin, requester).await?));
         }
         let (listener, lines) = mpsc::channel(PROGRESS_QUEUE_MAX);
         if self.cluster.control.leadership() == Leadership::NoGroup {
@@ -88,13 +117,13 @@ impl RequestRouter {
             }
             tokio::spawn(async move {
                 if let Some(group) = group {
-                    router.form_group_and_go_on(&group, call, listener).await;
+                    router.form_group_and_go_on(&group, call, requester, listener).await;
                 }
             });
         } else {
             let deadline = Instant::now() + call.timeout();
-            let stream = self.to_leader(call.clone(), origin).await?;
-            let relayed = Relayed { call, from: origin, deadline };
+            let stream = self.to_leader(call.clone(), origin, &requester).await?;
+            let relayed = Relayed { call, from: origin, requester, deadline };
             tokio::spawn(follow::relay(self.clone(), stream, listener, relayed));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(lines).map(Ok))))
@@ -129,6 +158,7 @@ impl RequestRouter {
         &self,
         group: &AgentGroup,
         call: Call,
+        requester: String,
         listener: mpsc::Sender<Progress>,
     ) {
         let progress = ProgressSender::to(listener.clone());
@@ -162,8 +192,9 @@ impl RequestRouter {
             }
             tokio::time::sleep(FORMING_PAUSE).await;
         }
-        let relayed = Relayed { call, from: Origin::Operator, deadline };
-        match self.to_leader(relayed.call.clone(), Origin::Operator).await {
+        let relayed = Relayed { call, from: Origin::Operator, requester, deadline };
+        let routed = self.to_leader(relayed.call.clone(), relayed.from, &relayed.requester).await;
+        match routed {
             Ok(stream) => follow::relay(self.clone(), stream, listener, relayed).await,
             Err(status) => progress.end(Outcome::Failed, status.message().to_owned()).await,
         }
@@ -174,6 +205,7 @@ impl RequestRouter {
         &self,
         call: Call,
         origin: Origin,
+        requester: &str,
     ) -> Result<ProgressStream, Status> {
         let begun = Instant::now();
         let mut deadline = begun + LEADER_MAX;
@@ -181,10 +213,10 @@ impl RequestRouter {
         loop {
             match self.cluster.control.leadership() {
                 Leadership::Own(_) if self.cluster.leader_term().is_some() => {
-                    return self.handle_here(call, origin).await;
+                    return self.handle_here(call, origin, requester.to_owned()).await;
                 }
                 Leadership::Other(member) if origin == Origin::Operator => {
-                    match self.forward(member, call.clone()).await {
+                    match self.forward(member, call.clone(), requester).await {
                         Ok(stream) => return Ok(stream),
                         Err(status) if is_transient(&status) => {
                             reason = format!(
@@ -227,7 +259,12 @@ impl RequestRouter {
         ended(Outcome::Refused, text)
     }
 
-    async fn forward(&self, member: u64, call: Call) -> Result<ProgressStream, Status> {
+    async fn forward(
+        &self,
+        member: u64,
+        call: Call,
+        requester: &str,
+    ) -> Result<ProgressStream, Status> {
         let state = self.cluster.control.state();
         let unknown = || Status::unavailable("the address of the leader agent is unknown");
         let target = state.group.agents.get(&member).map(Target::of_record).ok_or_else(unknown)?;
@@ -235,89 +272,130 @@ impl RequestRouter {
         let mut agent =
             group.peers.agent(target).map_err(|error| Status::unavailable(error.to_string()))?;
         let lines = match call {
-            Call::Apply(request) => agent.apply(forwarded(request)).await?,
-            Call::PrepareRestore(request) => agent.prepare_restore(forwarded(request)).await?,
-            Call::Adopt(request) => agent.adopt(forwarded(request)).await?,
-            Call::Stop(request) => agent.stop(forwarded(request)).await?,
-            Call::Destroy(request) => agent.destroy(forwarded(request)).await?,
-            Call::Start(request) => agent.start(forwarded(request)).await?,
-            Call::Restart(request) => agent.restart(forwarded(request)).await?,
-            Call::Pause(request) => agent.pause(forwarded(request)).await?,
-            Call::Recover(request) => agent.recover(forwarded(request)).await?,
-            Call::Defragment(request) => agent.defragment(forwarded(request)).await?,
+            Call::Apply(request) => agent.apply(forwarded_for(requester, request)).await?,
+            Call::PrepareRestore(request) => {
+                agent.prepare_restore(forwarded_for(requester, request)).await?
+            }
+            Call::Adopt(request) => agent.adopt(forwarded_for(requester, request)).await?,
+            Call::Stop(request) => agent.stop(forwarded_for(requester, request)).await?,
+            Call::Destroy(request) => agent.destroy(forwarded_for(requester, request)).await?,
+            Call::Start(request) => agent.start(forwarded_for(requester, request)).await?,
+            Call::Restart(request) => agent.restart(forwarded_for(requester, request)).await?,
+            Call::MoveLeader(request) => {
+                agent.move_leader(forwarded_for(requester, request)).await?
+            }
+            Call::Pause(request) => agent.pause(forwarded_for(requester, request)).await?,
+            Call::Recover(request) => agent.recover(forwarded_for(requester, request)).await?,
+            Call::Defragment(request) => {
+                agent.defragment(forwarded_for(requester, request)).await?
+            }
         };
         Ok(Box::pin(lines.into_inner()))
     }
 
     /// Handles a request on the leader agent. Goals go to the reconcile loop.
-    async fn handle_here(&self, call: Call, origin: Origin) -> Result<ProgressStream, Status> {
+    async fn handle_here(
+        &self,
+        call: Call,
+        origin: Origin,
+        requester: String,
+    ) -> Result<ProgressStream, Status> {
+        if let Some(what) = call.event() {
+            requester::record(&self.cluster, &requester, what.to_owned()).await;
+        }
         let timeout = call.timeout();
         let sender =
             if origin == Origin::Agent { ProgressSender::to_relay } else { ProgressSender::to };
         let for_restore = matches!(call, Call::PrepareRestore(_));
-        let (goal, spec, expect) = match call {
-            Call::Apply(request) | Call::PrepareRestore(request) => {
-                let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
-                    Ok(loaded) => loaded,
-                    Err(error) => return Ok(rejected(&error)),
-                };
-                let options = self.options(&request, &loaded.spec);
-                (Goal::Converge(options), Some(loaded), request.expect)
-            }
-            Call::Adopt(request) if request.release => {
-                return Ok(match adopt::release(&self.cluster).await {
-                    Ok(()) => ended(
-                        Outcome::Converged,
-                        "released; the cluster's processes keep running".to_owned(),
-                    ),
-                    Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
-                });
-            }
-            Call::Adopt(request) => {
-                let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
-                    Ok(loaded) => loaded,
-                    Err(error) => return Ok(rejected(&error)),
-                };
-                if let Err(error) = adopt::record(&self.cluster, &loaded, &request).await {
-                    return Ok(ended(Outcome::Refused, ErrorChain(&error).to_string()));
-                }
-                let nodes = loaded.spec.nodes.iter().map(|node| node.name.clone()).collect();
-                (Goal::Start { nodes }, Some(loaded), None)
-            }
-            Call::Stop(_) if matches!(self.cluster.spec(), Ok(None)) => {
-                let text = "nothing to stop: no spec has been applied".to_owned();
-                return Ok(ended(Outcome::Converged, text));
-            }
-            Call::Stop(request) => (Goal::Stop { nodes: self.named(request.nodes)? }, None, None),
-            Call::Destroy(DestroyRequest { cluster, .. }) => {
-                let name = &self.spec()?.name;
-                if cluster != *name {
-                    let text =
-                        format!("cannot destroy {cluster:?}: this cluster is named {name:?}");
-                    return Ok(ended(Outcome::Refused, text));
-                }
-                (Goal::Destroy { cluster }, None, None)
-            }
-            Call::Start(request) => (Goal::Start { nodes: self.named(request.nodes)? }, None, None),
-            Call::Restart(RestartRequest { node, .. }) => {
-                self.named(vec![node.clone()])?;
-                let pid = self.pid(&node).await?;
-                (Goal::Restart { node, pid }, None, None)
-            }
-            Call::Pause(request) => return Ok(pause::begin(&self.cluster, request, timeout)),
-            Call::Recover(request) => {
-                return Ok(recovery::begin(&self.cluster, request, timeout));
-            }
-            Call::Defragment(request) => return Ok(space::begin(&self.cluster, request)),
+        let (goal, spec, expect) = match self.prepare(call, &requester).await? {
+            Prepared::Goal(goal, spec, expect) => (goal, spec.map(|spec| *spec), expect),
+            Prepared::Handled(lines) => return Ok(lines),
         };
         let (listener, lines) = mpsc::channel(PROGRESS_QUEUE_MAX);
-        let request =
-            GoalRequest { goal, spec, expect, for_restore, timeout, progress: sender(listener) };
+        let progress = sender(listener);
+        if let Goal::Start { nodes } = &goal
+            && let Some(why) = nodes::stopped_quorum(&self.cluster.control.state(), nodes)
+        {
+            progress.note(why).await;
+        }
+        let request = GoalRequest { goal, spec, expect, for_restore, requester, timeout, progress };
         let busy = || {
             Status::unavailable("the agent is shutting down or busy with other requests; try again")
         };
         self.requests.try_send(request).or(Err(busy()))?;
         Ok(Box::pin(ReceiverStream::new(lines).map(Ok)))
+    }
+
+    /// Turns a request into a goal, or handles it outside the reconcile loop.
+    async fn prepare(&self, call: Call, requester: &str) -> Result<Prepared, Status> {
+        let (cluster, timeout) = (&self.cluster, call.timeout());
+        let goal = |goal| Prepared::Goal(goal, None, None);
+        let end = |outcome, text| Prepared::Handled(ended(outcome, text));
+        Ok(match call {
+            Call::Apply(request) | Call::PrepareRestore(request) => {
+                match load_draft(cluster, &request.source, &request.text) {
+                    Ok(loaded) => {
+                        let goal = Goal::Converge(self.options(&request, &loaded.spec));
+                        Prepared::Goal(goal, Some(Box::new(loaded)), request.expect)
+                    }
+                    Err(error) => Prepared::Handled(rejected(&error)),
+                }
+            }
+            Call::Adopt(request) => self.prepare_adoption(&request).await,
+            Call::Stop(_) if matches!(cluster.spec(), Ok(None)) => {
+                end(Outcome::Converged, "nothing to stop: no spec has been applied".to_owned())
+            }
+            Call::Stop(request) => goal(Goal::Stop { nodes: self.named(request.nodes)? }),
+            Call::Destroy(DestroyRequest { cluster, .. }) => {
+                let name = &self.spec()?.name;
+                if cluster != *name {
+                    let text =
+                        format!("cannot destroy {cluster:?}: this cluster is named {name:?}");
+                    return Ok(end(Outcome::Refused, text));
+                }
+                goal(Goal::Destroy { cluster })
+            }
+            Call::Start(request) => goal(Goal::Start { nodes: self.named(request.nodes)? }),
+            Call::Restart(RestartRequest { node, .. }) => {
+                let named = self.named(vec![node.clone()])?;
+                if let Some(why) = nodes::stopped_quorum(&cluster.control.state(), &named) {
+                    return Ok(end(Outcome::Refused, format!("cannot restart {node}: {why}")));
+                }
+                let pid = self.pid(&node).await?;
+                goal(Goal::Restart { node, pid })
+            }
+            Call::MoveLeader(request) => {
+                self.named(vec![request.node.clone()])?;
+                let requester = requester.to_owned();
+                Prepared::Handled(leader::begin(cluster, self.spec()?, request.node, requester))
+            }
+            Call::Pause(request) => {
+                Prepared::Handled(pause::begin(cluster, request, requester.to_owned(), timeout))
+            }
+            Call::Recover(request) => Prepared::Handled(recovery::begin(cluster, request, timeout)),
+            Call::Defragment(request) => Prepared::Handled(space::begin(cluster, request)),
+        })
+    }
+
+    async fn prepare_adoption(&self, request: &AdoptRequest) -> Prepared {
+        if request.release {
+            return Prepared::Handled(match adopt::release(&self.cluster).await {
+                Ok(()) => ended(
+                    Outcome::Converged,
+                    "released; the cluster's processes keep running".to_owned(),
+                ),
+                Err(error) => ended(Outcome::Refused, ErrorChain(&error).to_string()),
+            });
+        }
+        let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
+            Ok(loaded) => loaded,
+            Err(error) => return Prepared::Handled(rejected(&error)),
+        };
+        if let Err(error) = adopt::record(&self.cluster, &loaded, request).await {
+            return Prepared::Handled(ended(Outcome::Refused, ErrorChain(&error).to_string()));
+        }
+        let nodes = loaded.spec.nodes.iter().map(|node| node.name.clone()).collect();
+        Prepared::Goal(Goal::Start { nodes }, Some(Box::new(loaded)), None)
     }
 
     fn options(&self, request: &ApplyRequest, spec: &ClusterSpec) -> ApplyOptions {
@@ -369,7 +447,8 @@ impl RequestRouter {
             .ok_or_else(|| Status::failed_precondition(NO_SPEC))
     }
 
-    /// Validates node names. An empty list means all nodes.
+    /// Validates node names. An empty list means all current nodes. A removed node may still be named,
+    /// for example to read its log.
     pub(crate) fn named(&self, names: Vec<String>) -> Result<BTreeSet<String>, Status> {
         let spec = self.spec()?;
         let state = self.cluster.control.state();
@@ -380,12 +459,13 @@ impl RequestRouter {
             .chain(self.cluster.host.nodes().into_keys())
             .chain(spec.nodes.iter().map(|node| node.name.clone()))
             .collect();
+        let current = known.iter().filter(|name| !nodes::is_removed(&state, &spec, name)).cloned();
         if names.is_empty() {
-            return Ok(known);
+            return Ok(current.collect());
         }
         if let Some(unknown) = names.iter().find(|name| !known.contains(*name)) {
-            let known: Vec<String> = known.into_iter().collect();
-            let text = format!("unknown node {unknown:?}; the nodes are {}", known.join(", "));
+            let current: Vec<String> = current.collect();
+            let text = format!("unknown node {unknown:?}; the nodes are {}", current.join(", "));
             return Err(Status::not_found(text));
         }
         Ok(names.into_iter().collect())
@@ -409,7 +489,7 @@ pub(crate) fn load_draft(
     source: &str,
     text: &str,
 ) -> Result<Loaded, SpecRefusal> {
-    let loaded = spec::parse(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
+    let loaded = spec::parse_draft(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
     accepts(cluster, &loaded.spec)?;
     Ok(loaded)
 }

@@ -123,11 +123,12 @@ pub(crate) async fn apply_loaded(
             control::BUILD
         ));
     }
+    let reviewed = crate::confirm::before_apply(&mut agent, &loaded, screen).await?;
     let request = ApplyRequest {
         source: source(&loaded),
         text: loaded.text,
         timeout_ms: base::millis(how.timeout),
-        expect: how.expect,
+        expect: how.expect.or(reviewed),
         deadline_ms: how.deadline.map_or(0, base::millis),
         now: how.now,
     };

@@ -14,7 +14,7 @@ use crate::{
     archives, backups, control, defrag, destroy, events,
     explain::Explain,
     logs::Logs,
-    member,
+    members,
     pki::Pki,
     recover,
     requests::{Check, Pause, Restart, Resume, Spec, Start, Stop},
@@ -33,6 +33,9 @@ pub(crate) struct Arguments {
     /// Show internal details, such as the safety rules behind a plan's notes
     #[arg(short, long, global = true, display_order = 900)]
     pub(crate) verbose: bool,
+    /// Do not ask for confirmation
+    #[arg(long, global = true, display_order = 899)]
+    pub(crate) yes: bool,
 }
 
 /// The complete command definition, for parsing, man pages and completions.
@@ -76,8 +79,13 @@ pub(crate) enum Command {
     Check(Check),
     /// Explain an error code, or list all codes
     Explain(Explain),
-    /// Print the currently applied spec
+    /// Print the applied spec, or an earlier revision
     Spec(Spec),
+    /// Change the applied spec in an editor, review the plan and apply it
+    ///
+    /// Uses $VISUAL, else $EDITOR, else vi. An edit that is not applied is kept in a file. See
+    /// docs/operations/daily.md.
+    Edit(crate::edit::Edit),
     /// Show members, roles and health
     Status(Status),
     /// Check ports, clocks, disks, permissions, certificates, backups and settings
@@ -102,8 +110,10 @@ pub(crate) enum Command {
     Flags(Flags),
     /// Print a node's log
     Logs(Logs),
-    /// Restart one node, transferring leadership first if it is the leader
+    /// Restart one node, or all in turn; leadership is transferred before the leader restarts
     Restart(Restart),
+    /// Transfer etcd's leadership
+    Leader(crate::leader::Leader),
     /// Stop nodes gracefully, the leader last; membership and data are kept
     Stop(Stop),
     /// Start stopped nodes
@@ -120,10 +130,10 @@ pub(crate) enum Command {
     Events(events::Events),
     /// Print the environment variables that connect etcdctl to the cluster
     Endpoints(variables::Endpoints),
-    /// Add, remove, replace or move a node
+    /// List, add, remove, replace or move nodes
     ///
-    /// Edits the spec file, preserving its comments, and applies it.
-    Member(member::Member),
+    /// A change edits the spec file, preserving its comments, and applies it.
+    Member(members::Members),
     /// Stop all nodes permanently and archive their data
     ///
     /// Asks you to type the cluster's name. No data is deleted; use `archives purge` for that. The
@@ -170,4 +180,6 @@ pub(crate) enum Command {
     /// The PKI directory holds the CA, one directory to copy to each host, and one for each user.
     /// See docs/pki.md.
     Pki(Pki),
+    /// Print the versions of this program and of the cluster's agents and nodes
+    Version(crate::version::Version),
 }

@@ -6,6 +6,7 @@ mod refusal;
 use std::time::SystemTime;
 
 use backup::{BackupId, Catalog, Certainty, Manifest, Route, Source, TimeError};
+use base::{Clock, SystemClock};
 use clap::Args;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
@@ -22,8 +23,8 @@ pub(crate) struct Which {
     /// known state]
     #[arg(long, value_name = "BACKUP")]
     pub(crate) id: Option<String>,
-    /// Use the state at this time, such as "2026-12-23 03:15:20" (UTC) or 2026-12-23T04:15+01:00.
-    /// If no deltas cover it, use the last earlier backup
+    /// Use the state at this time, such as "10m ago", "2026-12-23 03:15:20" (UTC) or
+    /// 2026-12-23T04:15+01:00. If no deltas cover it, use the last earlier backup
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = moment)]
     pub(crate) at: Option<SystemTime>,
     /// Use the state at this revision
@@ -46,12 +47,20 @@ impl Which {
     }
 }
 
-/// Parses a date and time. Without an offset, it is UTC.
+/// Parses a date and time, or an age such as `10m ago`. Without an offset, a time is UTC.
 pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
+    moment_from(text, SystemClock.wall())
+}
+
+fn moment_from(text: &str, now: SystemTime) -> Result<SystemTime, String> {
+    let relative = || {
+        let age = humantime::parse_duration(text.strip_suffix("ago")?.trim()).ok()?;
+        now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH)
+    };
     let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
     let time = text.parse::<Timestamp>().ok().or_else(plain);
-    time.map(SystemTime::from).ok_or_else(|| {
-        "expected a time such as \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
+    time.map(SystemTime::from).or_else(relative).ok_or_else(|| {
+        "expected a time such as \"10m ago\", \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
     })
 }
 
@@ -325,5 +334,15 @@ mod tests {
             assert_eq!(at(text).as_deref(), Ok("2026-12-23T03:15:00Z"), "{text}");
         }
         assert!(at("yesterday").unwrap_err().contains("expected a time"));
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        let now = moment("2026-12-23 03:15").unwrap();
+        assert_eq!(moment_from("10m ago", now), moment("2026-12-23 03:05"));
+        assert_eq!(moment_from("1d 2h ago", now), moment("2026-12-22 01:15"));
+        for wrong in ["ago", "10m", "10 ago", "100years ago"] {
+            assert!(moment_from(wrong, now).is_err(), "{wrong}");
+        }
     }
 }

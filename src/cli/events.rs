@@ -45,7 +45,7 @@ pub(crate) enum Since {
 }
 
 fn since(text: &str) -> Result<Since, String> {
-    if let Ok(ago) = humantime::parse_duration(text) {
+    if let Ok(ago) = humantime::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
         return Ok(Since::Ago(ago));
     }
     humantime::parse_rfc3339_weak(text).map(Since::Moment).map_err(|_error| {
@@ -130,6 +130,9 @@ fn as_text(event: &Event) -> String {
         if !more.is_empty() {
             line += &format!("; {more}");
         }
+    }
+    if let Some(requester) = &event.requester {
+        line += &format!("; requested by {requester}");
     }
     line.replace('\n', " ")
 }

@@ -174,6 +174,7 @@ pub(crate) async fn member(
             let text = format!("{}\nnothing was written", plan.text_for(screen));
             return Err(Failure::new(REFUSED, text));
         }
+        crate::confirm::before_edit(&after, &how.request.reach, screen).await?;
     }
     show(&diff, how.request.output, screen);
     write(file, &own.text, &after.text)?;

@@ -1,21 +1,23 @@
 //! The basic cluster commands and their options: `check`, `spec`, `start`, `stop`, `restart`,
 //! `pause` and `resume`.
 
+mod restart_all;
+
 use std::{path::Path, time::Duration};
 
 use clap::Args;
 use host::remote_hosts;
 use tonic::transport::Channel;
 use wire::agentpb::{
-    HelloRequest, PauseRequest, RestartRequest, ShutdownRequest, StartRequest, StopRequest,
-    agent_client::AgentClient,
+    HelloRequest, PauseRequest, RestartRequest, ShutdownRequest, SpecResponse, StartRequest,
+    StopRequest, agent_client::AgentClient,
 };
 
 use crate::{
     apply::load,
-    connect, offline,
+    confirm, connect, offline,
     options::{AgentOption, Asking, Environment, Output, SpecArgument, SpecOption, TlsOption},
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, USAGE},
     screen::{self, Screen},
 };
 
@@ -29,6 +31,9 @@ pub(crate) struct Check {
 
 #[derive(Debug, Args)]
 pub(crate) struct Spec {
+    /// Print this revision instead. The agents keep the ten before the current one
+    #[arg(long, value_name = "REVISION")]
+    revision: Option<u64>,
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
     #[command(flatten)]
@@ -38,7 +43,11 @@ pub(crate) struct Spec {
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
     /// Node name
-    pub(crate) node: String,
+    #[arg(required_unless_present = "all")]
+    node: Option<String>,
+    /// Restart every node, one at a time and the leader last. The time limit applies to each node
+    #[arg(long, conflicts_with = "node")]
+    all: bool,
     #[command(flatten)]
     pub(crate) request: Asking,
 }
@@ -112,14 +121,28 @@ pub(crate) fn check(file: &Path, screen: &mut Screen) -> Result<Outcome, Failure
     Ok(Outcome::Done)
 }
 
-/// Prints the applied spec.
+/// Prints the applied spec or an earlier revision.
 pub(crate) async fn spec(arguments: &Spec, screen: &mut Screen) -> Result<Outcome, Failure> {
     let mut agent = connect::agent_for(&arguments.spec.file(), &arguments.reach).await?;
-    match connect::applied_spec(&mut agent, "").await? {
-        Some(spec) => screen.print(&spec.text),
-        None => return Err(Failure::failed(NO_APPLIED_SPEC)),
-    }
+    let applied = require_applied(&mut agent).await?;
+    let earlier = applied.earlier.iter().map(|spec| (spec.revision, &spec.text));
+    let known: Vec<_> = earlier.chain([(applied.revision, &applied.text)]).collect();
+    let wanted = arguments.revision.unwrap_or(applied.revision);
+    let Some((_, text)) = known.iter().find(|(revision, _)| *revision == wanted) else {
+        let numbers: Vec<String> = known.iter().map(|(revision, _)| revision.to_string()).collect();
+        let may_be_old = applied.earlier.is_empty() && wanted < applied.revision;
+        let hint = if may_be_old { ". An older agent reports only the current one" } else { "" };
+        let text = format!("unknown revision {wanted}; the agent has {}{hint}", numbers.join(", "));
+        return Err(Failure::new(USAGE, text));
+    };
+    screen.print(text);
     Ok(Outcome::Done)
+}
+
+pub(crate) async fn require_applied(
+    agent: &mut AgentClient<Channel>,
+) -> Result<SpecResponse, Failure> {
+    connect::applied_spec(agent, "").await?.ok_or_else(|| Failure::failed(NO_APPLIED_SPEC))
 }
 
 pub(crate) async fn restart(
@@ -129,10 +152,10 @@ pub(crate) async fn restart(
 ) -> Result<Outcome, Failure> {
     let asking = &restart.request;
     let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
-    let request = RestartRequest {
-        node: restart.node.clone(),
-        timeout_ms: base::millis(restart.request.timeout),
+    let Some(node) = restart.node.clone().filter(|_| !restart.all) else {
+        return restart_all::run(&mut agent, asking, screen).await;
     };
+    let request = RestartRequest { node, timeout_ms: base::millis(asking.timeout) };
     let lines = agent.restart(request).await?.into_inner();
     screen::follow(lines, restart.request.output, screen).await
 }
@@ -167,7 +190,7 @@ pub(crate) async fn pause(
 
 /// Finds or starts the agent of the spec's cluster. If the spec file is missing, uses `--agent` or
 /// this host's agent.
-async fn agent_to_ask(
+pub(crate) async fn agent_to_ask(
     file: &Path,
     reach: &AgentOption,
     environment: &Environment,
@@ -205,9 +228,10 @@ pub(crate) async fn stop(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    // Stopping all nodes requires the spec file, as a guard against stopping the wrong cluster.
+    // As a guard against stopping the wrong cluster, stopping all nodes requires the spec file or a
+    // confirmation.
     let known = match stop.nodes[..] {
-        [] => None,
+        [] if !screen.assumes_yes && !screen.can_ask() => None,
         _ => connect::known_agent(&stop.spec.file, &stop.reach()).await?,
     };
     let agent = match known {
@@ -218,6 +242,7 @@ pub(crate) async fn stop(
         screen.line("nothing is running");
         return Ok(Outcome::Done);
     };
+    confirm::before_stop(&mut agent, &stop.nodes, screen).await?;
     let request = StopRequest { nodes: stop.nodes.clone(), timeout_ms: base::millis(stop.timeout) };
     let lines = agent.stop(request).await?.into_inner();
     let outcome = screen::follow(lines, stop.output, screen).await?;

@@ -9,7 +9,7 @@ use wire::agentpb::PauseRequest;
 use crate::{
     adopt, agent_check, apply, archives,
     arguments::{Arguments, Command, command},
-    backups, connect, context, control, defrag, destroy, events, explain, logs, member,
+    backups, connect, context, control, defrag, destroy, events, explain, logs, members,
     options::Environment,
     outcome::{self, Failure, Outcome},
     pki, recover, requests, restore, run_agent,
@@ -38,6 +38,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         screen.error(&failure.text);
         return failure.code;
     }
+    screen.assumes_yes = parsed.yes;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => {
@@ -133,7 +134,10 @@ async fn dispatch(
         Command::Restore(arguments) => restore::restore(&arguments, environment, screen).await,
         Command::Defrag(arguments) => defrag::defrag(&arguments, screen).await,
         Command::Archives(arguments) => archives::archives(&arguments, environment, screen).await,
-        Command::Member(member) => Box::pin(member::member(&member, environment, screen)).await,
+        Command::Member(member) => Box::pin(members::run(member, environment, screen)).await,
+        Command::Edit(edit) => Box::pin(crate::edit::edit(&edit, environment, screen)).await,
+        Command::Leader(leader) => crate::leader::run(&leader, screen).await,
+        Command::Version(version) => crate::version::version(&version, screen).await,
         Command::Pki(pki) => pki::run(&pki, environment, screen),
         Command::Agent(agent) if agent.instead.check => {
             run_agent::check(&agent, environment, screen)

@@ -14,7 +14,10 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use parking_lot::Mutex;
 use spec::agent_file;
 use supervise::{LogFile, RotatingLog, child};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::Level;
+use tracing_subscriber::{
+    filter::Targets, fmt::MakeWriter, layer::SubscriberExt, util::SubscriberInitExt,
+};
 
 use crate::{
     options::{Environment, SpecOption},
@@ -199,16 +202,28 @@ fn log_to(file: Option<&Path>) -> Result<(), Failure> {
     // fails too. On a full disk this would kill the task that logs.
     let builder = tracing_subscriber::fmt()
         .with_target(false)
-        .with_max_level(tracing::Level::INFO)
+        .with_max_level(Level::INFO)
         .log_internal_errors(false);
+    // raft-rs logs its internal structures at INFO.
+    let levels = Targets::new().with_default(Level::INFO).with_target("raft", Level::WARN);
     let Some(path) = file else {
-        builder.with_ansi(io::stderr().is_terminal()).with_writer(io::stderr).init();
+        builder
+            .with_ansi(io::stderr().is_terminal())
+            .with_writer(io::stderr)
+            .finish()
+            .with(levels)
+            .init();
         return Ok(());
     };
     let path = std::path::absolute(path)?;
     let settings = LogFile { path, max_bytes: LOG_BYTES_MAX, keep: LOGS_KEPT };
     let log = RotatingLog::open(&RealDisk, settings)?;
-    builder.with_ansi(false).with_writer(Shared(Arc::new(Mutex::new(log)))).init();
+    builder
+        .with_ansi(false)
+        .with_writer(Shared(Arc::new(Mutex::new(log))))
+        .finish()
+        .with(levels)
+        .init();
     Ok(())
 }
 

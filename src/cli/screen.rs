@@ -31,11 +31,21 @@ pub(crate) struct Screen {
     err: io::Stderr,
     /// Whether `--verbose` was given.
     pub(crate) is_verbose: bool,
+    /// Whether `--yes` was given. Of the prompts here, it answers only [`Screen::confirm_name`].
+    pub(crate) assumes_yes: bool,
+    /// The digest of a spec that the operator has confirmed, and the revision that it replaces.
+    pub(crate) confirmed_spec: Option<(String, u64)>,
 }
 
 impl Screen {
     pub(crate) fn new() -> Self {
-        Self { out: io::stdout(), err: io::stderr(), is_verbose: false }
+        Self {
+            out: io::stdout(),
+            err: io::stderr(),
+            is_verbose: false,
+            assumes_yes: false,
+            confirmed_spec: None,
+        }
     }
 
     fn is_terminal(&self) -> bool {
@@ -104,6 +114,7 @@ impl Screen {
     ) -> Result<(), Failure> {
         let typed = match given {
             Some(name) => Some(name.clone()),
+            None if self.assumes_yes => return Ok(()),
             None => self.ask(&format!("Type the cluster's name to {action}: "))?,
         };
         let text = match typed {

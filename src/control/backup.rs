@@ -139,6 +139,7 @@ mod tests {
                 process_nonce,
                 at_ms: 5,
                 leader_term,
+                requester: None,
                 entry: Entry::Backup(entry.clone()),
             };
             let text = serde_json::to_string(&envelope).unwrap();

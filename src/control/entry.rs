@@ -39,6 +39,10 @@ pub struct Envelope {
     /// `None` if the entry does not depend on leadership.
     #[serde(default, rename = "reign", skip_serializing_if = "Option::is_none")]
     pub leader_term: Option<u64>,
+    /// The origin of the request that caused the entry. For display only, so it needs no version:
+    /// an older build ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<String>,
     pub entry: Entry,
 }
 

@@ -4,14 +4,13 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::BackupSpec, window::Window};
+use crate::{backup::BackupSpec, metrics::MetricsAddress, window::Window};
 
 /// The desired state of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,8 +160,8 @@ pub struct Running {
     pub windows: Vec<Window>,
     /// No new step starts this long after an apply was requested.
     pub deadline: Option<Duration>,
-    /// The metrics address of a single-machine agent.
-    pub metrics: Option<SocketAddr>,
+    /// The metrics address of each agent whose `agent.toml` sets none.
+    pub metrics: Option<MetricsAddress>,
     /// The hook to run before each step.
     pub before: Option<HookSpec>,
     /// The hook to run after each step.

@@ -138,11 +138,34 @@ pub(crate) struct Report<'a> {
     file: String,
     text: &'a str,
     found: Vec<(Severity, Mistake)>,
+    /// Spans whose error is already reported.
+    ignored: Vec<Range<usize>>,
+    /// Whether the file is yet to be applied, so that [`Report::error_in_draft`] has an effect.
+    pub(crate) is_draft: bool,
 }
 
 impl<'a> Report<'a> {
     pub(crate) fn new(file: &Path, text: &'a str) -> Self {
-        Self { file: file.display().to_string(), text, found: Vec::new() }
+        let file = file.display().to_string();
+        Self { file, text, found: Vec::new(), ignored: Vec::new(), is_draft: false }
+    }
+
+    /// Reports a mistake that earlier builds accepted. A spec that they stored must still load.
+    pub(crate) fn error_in_draft(
+        &mut self,
+        code: Code,
+        span: &Range<usize>,
+        reason: String,
+        remedy: String,
+    ) {
+        if self.is_draft {
+            self.error(code, span, reason, remedy);
+        }
+    }
+
+    /// Drops later diagnostics that start in `span`, which would only repeat its error.
+    pub(crate) fn ignore_within(&mut self, span: Range<usize>) {
+        self.ignored.push(span);
     }
 
     pub(crate) fn error(
@@ -180,7 +203,8 @@ impl<'a> Report<'a> {
                 && known.span == mistake.span
                 && known.reason == mistake.reason
         });
-        if known || self.found.len() >= MISTAKES_MAX {
+        let is_ignored = self.ignored.iter().any(|span| span.contains(&mistake.span.start));
+        if known || is_ignored || self.found.len() >= MISTAKES_MAX {
             return;
         }
         self.found.push((severity, mistake));
@@ -193,7 +217,7 @@ impl<'a> Report<'a> {
     /// Renders all diagnostics in source order, with secrets masked.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
         self.found.sort_by_key(|(_, mistake)| (mistake.span.start, mistake.span.end));
-        let Self { file, text, found } = self;
+        let Self { file, text, found, .. } = self;
         let text = &masked(text);
         found
             .into_iter()

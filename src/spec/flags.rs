@@ -216,7 +216,7 @@ fn check_together(
 }
 
 /// The span of the first of these flags that is set, preferring the node's own table.
-fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range<usize> {
+pub(crate) fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range<usize> {
     let place = |section: &Section, flag: &str| {
         let pairs = section.pairs("flags")?;
         pairs.value.iter().find(|(name, _)| name.value == flag).map(|(name, _)| name.span.clone())

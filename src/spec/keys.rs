@@ -110,6 +110,8 @@ pub(crate) enum Kind {
     Port,
     /// An integer in this range.
     Whole { min: i64, max: i64, unit: &'static str },
+    /// A number of bytes in this range: an integer, or a string with a unit.
+    Size { min: i64, max: i64 },
     /// A boolean.
     Switch,
     /// A positive duration such as `"1m30s"`.
@@ -137,8 +139,11 @@ impl Kind {
             Self::Path => "path (string)".to_owned(),
             Self::Port => "port: integer from 1 to 65535".to_owned(),
             Self::Whole { min, max, unit } => format!("{unit}: integer from {min} to {max}"),
+            Self::Size { min, max } => {
+                format!("size (integer, or string such as \"8GiB\") from {min} to {max} bytes")
+            }
             Self::Switch => "boolean".to_owned(),
-            Self::Duration => "duration (string such as \"1m30s\")".to_owned(),
+            Self::Duration => "duration (string such as \"1m30s\" or \"7d\")".to_owned(),
             Self::Urls => "URL or array of URLs (strings)".to_owned(),
             Self::Paths => "path or array of paths (strings)".to_owned(),
             Self::Words => "string or array of strings".to_owned(),
@@ -158,6 +163,9 @@ impl Kind {
             Self::Port => "an integer from 1 to 65535".to_owned(),
             Self::Whole { min, max, unit } => {
                 format!("a number of {unit}: an integer from {min} to {max}")
+            }
+            Self::Size { min, max } => {
+                format!("a size such as \"512MiB\" or \"8GB\", from {min} to {max} bytes")
             }
             Self::Switch => "true or false".to_owned(),
             Self::Duration => "a duration in quotes, such as \"1m30s\"".to_owned(),
@@ -198,15 +206,15 @@ const fn key(
 }
 
 const RESTARTS: Kind = Kind::Whole { min: 1, max: 1000, unit: "restarts" };
-const LOG_BYTES: Kind = Kind::Whole { min: 65_536, max: 1 << 40, unit: "bytes" };
+const LOG_BYTES: Kind = Kind::Size { min: 65_536, max: 1 << 40 };
 const COUNTED: Kind = Kind::Whole { min: 1, max: 1_000_000, unit: "incarnation" };
 const ENTRIES: Kind = Kind::Whole { min: 0, max: 1 << 40, unit: "log entries" };
 const PER_DAY: Kind = Kind::Whole { min: 1, max: 24, unit: "recoveries" };
 const BACKUPS: Kind = Kind::Whole { min: 0, max: 100_000, unit: "backups" };
 const BACKUPS_LAST: Kind = Kind::Whole { min: 1, max: 100_000, unit: "backups" };
-const BACKUP_RATE: Kind = Kind::Whole { min: 1 << 16, max: 1 << 50, unit: "bytes" };
-const BACKUP_BYTES: Kind = Kind::Whole { min: 1, max: 1 << 50, unit: "bytes" };
-const SPACE_BYTES: Kind = Kind::Whole { min: 0, max: 1 << 50, unit: "bytes" };
+const BACKUP_RATE: Kind = Kind::Size { min: 1 << 16, max: 1 << 50 };
+const BACKUP_BYTES: Kind = Kind::Size { min: 1, max: 1 << 50 };
+const SPACE_BYTES: Kind = Kind::Size { min: 0, max: 1 << 50 };
 const PERCENT: Kind = Kind::Whole { min: 1, max: 99, unit: "percent" };
 const LOG_FILES: Kind = Kind::Whole { min: 0, max: 1000, unit: "files" };
 
@@ -375,7 +383,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Backup, "keep-deltas", Kind::Duration, "`\"24h\"`",
         "How far back a point-in-time restore can go. Changes since the last verified backup are always kept, as are the backups that the kept deltas need."),
     key(Table::Backup, "max-age", Kind::Duration, "none",
-        "Delete older backups, even if the hourly, daily, weekly or monthly rule would keep them. For example, `\"720h\"` is 30 days."),
+        "Delete older backups, even if the hourly, daily, weekly or monthly rule would keep them. For example, `\"30d\"`."),
     key(Table::Backup, "max-bytes", BACKUP_BYTES, "none",
         "Size limit for the cluster's backups in each directory. The oldest are deleted first."),
     key(Table::Space, "auto", Kind::Switch, "`false`",
@@ -399,7 +407,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Agent, "port", Kind::Port, "`2378`",
         "In a cluster on several hosts: the port on which each agent serves the other agents and the command line. See docs/agent-toml.md."),
     key(Table::Agent, "metrics", Kind::Text, "none",
-        "IP address and port for `/metrics` and `/health` over plain HTTP, such as `127.0.0.1:2377` (docs/metrics.md). Only for a single-machine cluster; otherwise set it in each `agent.toml`."),
+        "IP address and port for `/metrics` and `/health` over plain HTTP, such as `127.0.0.1:2377` (docs/metrics.md). Every agent serves them, unless its `agent.toml` sets another address. `\":2377\"` means the agent's own listen address, or loopback on a single machine."),
     key(Table::HostAgent, "host", Kind::Text, "required",
         "This host's name in the spec. The agent manages the nodes with this `host`."),
     key(Table::HostAgent, "listen", Kind::Text, "`HOST:2378`",

@@ -32,7 +32,7 @@ pub struct Loaded {
 /// Every error in the file.
 pub fn load(path: &Path) -> Result<Loaded, SpecErrors> {
     let (source, text) = read(path)?;
-    parse_as(path, &source, &text)
+    parse_as(draft_report(path, &text), &source, &text)
 }
 
 /// Reads the agent's state directory from a spec file. Other errors are ignored, so that they
@@ -83,16 +83,30 @@ pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), 
 }
 
 /// Parses the text of a spec. Relative paths are resolved against the directory of `source`, which
-/// need not exist.
+/// need not exist. Accepts every spec that an earlier build may have stored.
 ///
 /// # Errors
 /// Every error in the text.
 pub fn parse(source: &Path, text: &str) -> Result<Loaded, SpecErrors> {
-    parse_as(source, source, text)
+    parse_as(Report::new(source, text), source, text)
 }
 
-fn parse_as(shown: &Path, source: &Path, text: &str) -> Result<Loaded, SpecErrors> {
+/// Like [`parse`], for a spec that is yet to be applied. As [`load`] does, it also rejects settings
+/// that cannot take effect.
+///
+/// # Errors
+/// Every error in the text.
+pub fn parse_draft(source: &Path, text: &str) -> Result<Loaded, SpecErrors> {
+    parse_as(draft_report(source, text), source, text)
+}
+
+fn draft_report<'a>(shown: &Path, text: &'a str) -> Report<'a> {
     let mut report = Report::new(shown, text);
+    report.is_draft = true;
+    report
+}
+
+fn parse_as(mut report: Report<'_>, source: &Path, text: &str) -> Result<Loaded, SpecErrors> {
     let raw = raw::read(text, &mut report);
     let spec = sections::build(&raw, source, &mut report);
     match spec {

@@ -10,7 +10,7 @@ use crate::{
     address::{Address, Host, Purpose, Urls},
     cluster::{Binary, NodeSpec},
     diagnostic::{Code, Report},
-    flags, places,
+    flags, node_limits, places,
     raw::{Section, Spot},
     tls::{self, Tls},
 };
@@ -112,6 +112,7 @@ pub(crate) fn draft(
         flags: resolved,
         environment,
     };
+    node_limits::check(&spec, section, context.defaults, report);
     let flag_spans = section
         .pairs("flags")
         .map_or_else(Vec::new, |pairs| pairs.value.iter().map(|(name, _)| name.clone()).collect());
@@ -150,6 +151,10 @@ fn urls(
     let listening = listen.as_ref().and_then(|listen| listen.first()).map(|url| url.value.port);
     let port = listening.unwrap_or_else(|| port(side, section, context.defaults));
     let place = section.given(side.port_key).cloned();
+    // An invalid port is already reported. Its default would only cause follow-up conflicts.
+    if let Some(place) = place.clone().filter(|_| section.whole(side.port_key).is_none()) {
+        report.ignore_within(place);
+    }
     let default = |build: fn(Side, &Host, u16) -> Vec<Address>| {
         host.map_or_else(Vec::new, |host| {
             let span = place.clone().unwrap_or_else(|| host.span.clone());

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use base::flags::parse_duration;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -12,6 +11,7 @@ use toml::{
 use crate::{
     diagnostic::{Code, Report, nearest},
     keys::{Key, Kind, Table},
+    units, unquoted,
 };
 
 /// A value and its byte range in the file.
@@ -35,7 +35,7 @@ pub(crate) type Pairs = Vec<(Spot<String>, Spot<String>)>;
 pub(crate) enum Value {
     /// `Kind::Text`, `Kind::Path`
     Text(String),
-    /// `Kind::Port`, `Kind::Whole`
+    /// `Kind::Port`, `Kind::Whole`, `Kind::Size`
     Whole(i64),
     Switch(bool),
     Duration(Duration),
@@ -54,6 +54,8 @@ pub(crate) struct Section {
     /// All keys that are present, including those of the wrong type, which must not also be
     /// reported as missing.
     given: BTreeMap<&'static str, Range<usize>>,
+    /// Whether a value is written in days, weeks or a size unit.
+    has_units: bool,
 }
 
 macro_rules! getter {
@@ -99,6 +101,11 @@ impl RawSpec {
         self.sections.get(&table).unwrap_or(&self.none)
     }
 
+    /// Whether any value is written in days, weeks or a size unit.
+    pub(crate) fn has_units(&self) -> bool {
+        self.sections.values().chain(&self.nodes).any(|section| section.has_units)
+    }
+
     /// Whether the file has the table, even an empty one.
     pub(crate) fn has(&self, table: Table) -> bool {
         self.sections.contains_key(&table)
@@ -123,6 +130,9 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
             let reason = "unclosed array, or missing comma between two values";
             report.error(Code::Syntax, &array, reason, "close it with `]`");
             return spec;
+        }
+        if unquoted::report(text, span.start, report) {
+            continue;
         }
         let reason = format!("invalid TOML: {}", message.replace('\n', ", "));
         let remedy = "see https://toml.io/en/v1.0.0 for the syntax";
@@ -217,6 +227,7 @@ fn read_section(
             None => unknown_key(table, name, report),
             Some(key) => {
                 section.given.insert(key.name, name.span());
+                section.has_units |= units::are_used(key.kind, value.get_ref());
                 if let Some(value) = read_value(key, value, report) {
                     section.values.insert(key.name, value);
                 }
@@ -264,7 +275,15 @@ fn read_value(
             Some(Value::Text(text))
         }
         (Kind::Port, DeValue::Integer(_)) => whole(key, value, 1, 65_535, report),
-        (Kind::Whole { min, max, .. }, DeValue::Integer(_)) => whole(key, value, min, max, report),
+        (Kind::Size { .. }, DeValue::String(text)) if units::size(text).is_none() => {
+            let reason = format!("invalid size for `{}`: {text:?}", key.name);
+            report.error(Code::WrongType, &span, reason, format!("use {}", key.kind.wanted()));
+            None
+        }
+        (Kind::Whole { min, max, .. }, DeValue::Integer(_))
+        | (Kind::Size { min, max }, DeValue::Integer(_) | DeValue::String(_)) => {
+            whole(key, value, min, max, report)
+        }
         (Kind::Switch, DeValue::Boolean(on)) => Some(Value::Switch(*on)),
         (Kind::Duration, DeValue::String(text)) => read_duration(key, text, &span, report),
         (Kind::Urls | Kind::Paths | Kind::Words | Kind::Windows, DeValue::String(text)) => {
@@ -275,9 +294,17 @@ fn read_value(
             let items = items.iter().filter_map(|item| read_url(key, item, report)).collect();
             Some(Value::Urls(items))
         }
-        (Kind::Flags | Kind::Environment, DeValue::Table(entries)) => {
-            let scalar = if key.kind == Kind::Flags { flag_text } else { variable_text };
-            Some(Value::Pairs(read_pairs(entries, scalar, report)))
+        (Kind::Flags, DeValue::Table(entries)) => {
+            let mut flags = read_pairs(entries, flag_text, report);
+            for (name, given) in &mut flags {
+                if let Some(converted) = units::for_etcd(&name.value, &given.value) {
+                    given.value = converted;
+                }
+            }
+            Some(Value::Pairs(flags))
+        }
+        (Kind::Environment, DeValue::Table(entries)) => {
+            Some(Value::Pairs(read_pairs(entries, variable_text, report)))
         }
         (kind, other) => {
             wrong_type(key.name, &kind.wanted(), other, &span, report);
@@ -309,6 +336,7 @@ fn whole(
         .get_ref()
         .as_integer()
         .and_then(|integer| i64::from_str_radix(integer.as_str(), integer.radix()).ok());
+    let number = number.or_else(|| units::size(value.get_ref().as_str()?)?.try_into().ok());
     if let Some(number) = number.filter(|number| (min..=max).contains(number)) {
         return Some(Value::Whole(number));
     }
@@ -324,16 +352,16 @@ fn read_duration(
     span: &Range<usize>,
     report: &mut Report<'_>,
 ) -> Option<Value> {
-    match parse_duration(text) {
-        Ok(duration) if !duration.is_zero() => Some(Value::Duration(duration)),
-        Ok(_) => {
+    match units::duration(text) {
+        Some(duration) if !duration.is_zero() => Some(Value::Duration(duration)),
+        Some(_) => {
             let reason = format!("`{}` is zero", key.name);
             report.error(Code::OutOfRange, span, reason, "use a duration greater than zero");
             None
         }
-        Err(_) => {
+        None => {
             let reason = format!("invalid duration for `{}`: {text:?}", key.name);
-            let remedy = "use a number with a unit, such as \"500ms\", \"30s\" or \"1h30m\"";
+            let remedy = "use a number with a unit, such as \"500ms\", \"1h30m\" or \"7d\"";
             report.error(Code::WrongType, span, reason, remedy);
             None
         }

@@ -18,8 +18,9 @@ use crate::{
     diagnostic::{Code, Report, nearest},
     flags,
     keys::Table,
+    metrics,
     nodes::{self, Context, Draft},
-    places::{self, AGENT_PORT, binary, legal_name, metrics, path},
+    places::{self, AGENT_PORT, binary, legal_name, path},
     raw::{RawSpec, Section, Spot},
     tls,
 };
@@ -75,6 +76,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     let folders = backup.as_ref().map_or(&[][..], |(_, folders)| folders);
     collisions::check(&drafts, &agent.1, &log, folders, report);
     collisions::check_equal(&drafts, report);
+    metrics::check(raw.section(Table::Agent), &drafts, report);
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
     Some(ClusterSpec {
@@ -110,6 +112,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),
         (11, backup::has_stores_or_keys(raw.section(Table::Backup))),
+        (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
     ];
     added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)
 }
@@ -242,7 +245,7 @@ fn read_running(raw: &RawSpec, base: &Path, report: &mut Report<'_>) -> Running 
         path(hooks, program, base).map(|program| HookSpec { program: program.value, timeout })
     };
     let (before, after) = (hook("before", "before-timeout"), hook("after", "after-timeout"));
-    let metrics = metrics(raw.section(Table::Agent), report);
+    let metrics = metrics::read(raw.section(Table::Agent), report);
     Running { windows, deadline, metrics, before, after }
 }
 

@@ -9,6 +9,7 @@ mod backups;
 mod clients;
 mod corruption;
 mod crash;
+mod daily;
 mod deltas;
 mod destroy;
 mod discovery;

@@ -81,11 +81,13 @@ async fn moved(
     Ok(())
 }
 
+/// The address in `agent.toml`, or else the one in the spec.
 fn wanted(cluster: &Cluster) -> Option<SocketAddr> {
-    match &cluster.group {
-        Some(group) => group.file.metrics,
-        None => cluster.spec().ok().flatten()?.running.metrics,
-    }
+    let file = cluster.group.as_ref().map(|group| &group.file);
+    file.and_then(|file| file.metrics).or_else(|| {
+        let address = cluster.spec().ok().flatten()?.running.metrics?;
+        Some(address.on(file.map(|file| file.listen.ip())))
+    })
 }
 
 async fn serve(listener: TcpListener, cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) {

@@ -31,7 +31,7 @@ use crate::{
     maintenance::archives,
     progress::{self, ProgressStream, forwarded, precondition},
     recovery,
-    requests::{Call, Origin, RequestRouter, load_draft, moved_nodes},
+    requests::{Call, Origin, RequestRouter, load_draft, moved_nodes, requester},
     spec_watch,
     status::gather,
 };
@@ -56,6 +56,7 @@ impl Agent for Service {
     type DestroyStream = ProgressStream;
     type StartStream = ProgressStream;
     type RestartStream = ProgressStream;
+    type MoveLeaderStream = ProgressStream;
     type PauseStream = ProgressStream;
     type RecoverStream = ProgressStream;
     type CreateBackupStream = ProgressStream;
@@ -67,13 +68,13 @@ impl Agent for Service {
         &self,
         request: Request<ApplyRequest>,
     ) -> Result<Response<Self::ApplyStream>, Status> {
-        let (origin, request) = (Origin::of(&request), request.into_inner());
-        let draft = load_draft(&self.router.cluster, &request.source, &request.text);
+        let (origin, ApplyRequest { source, text, .. }) = (Origin::of(&request), request.get_ref());
+        let draft = load_draft(&self.router.cluster, source, text);
         let mut notes = String::new();
         if let (Ok(draft), Origin::Operator) = (draft, origin) {
             notes = backups::earlier_backups(&self.router.cluster, &draft.spec).await;
         }
-        let lines = self.router.route(Call::Apply(request), origin).await?;
+        let lines = self.router.submit(request, Call::Apply).await?;
         Ok(lines.map(|lines| progress::after_notes(&notes, lines)))
     }
 
@@ -81,16 +82,14 @@ impl Agent for Service {
         &self,
         request: Request<ApplyRequest>,
     ) -> Result<Response<Self::PrepareRestoreStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::PrepareRestore(request.into_inner()), origin).await
+        self.router.submit(request, Call::PrepareRestore).await
     }
 
     async fn adopt(
         &self,
         request: Request<AdoptRequest>,
     ) -> Result<Response<Self::AdoptStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Adopt(request.into_inner()), origin).await
+        self.router.submit(request, Call::Adopt).await
     }
 
     async fn found(
@@ -173,7 +172,12 @@ impl Agent for Service {
             Ancestry::CopyOf(revision) => (revision, String::new()),
             Ancestry::Outdated(why) => (0, why),
         };
+        let earlier = state
+            .earlier_specs
+            .iter()
+            .map(|it| wire::agentpb::EarlierSpec { revision: it.revision, text: it.text.clone() });
         Ok(Response::new(SpecResponse {
+            earlier: earlier.collect(),
             text: spec.text.clone(),
             revision: spec.revision,
             source: spec.source.clone(),
@@ -257,48 +261,49 @@ impl Agent for Service {
         &self,
         request: Request<RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Recover(request.into_inner()), origin).await
+        self.router.submit(request, Call::Recover).await
     }
 
     async fn stop(
         &self,
         request: Request<StopRequest>,
     ) -> Result<Response<Self::StopStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Stop(request.into_inner()), origin).await
+        self.router.submit(request, Call::Stop).await
     }
 
     async fn destroy(
         &self,
         request: Request<DestroyRequest>,
     ) -> Result<Response<Self::DestroyStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Destroy(request.into_inner()), origin).await
+        self.router.submit(request, Call::Destroy).await
     }
 
     async fn start(
         &self,
         request: Request<StartRequest>,
     ) -> Result<Response<Self::StartStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Start(request.into_inner()), origin).await
+        self.router.submit(request, Call::Start).await
     }
 
     async fn restart(
         &self,
         request: Request<RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Restart(request.into_inner()), origin).await
+        self.router.submit(request, Call::Restart).await
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<wire::agentpb::MoveLeaderRequest>,
+    ) -> Result<Response<Self::MoveLeaderStream>, Status> {
+        self.router.submit(request, Call::MoveLeader).await
     }
 
     async fn pause(
         &self,
         request: Request<PauseRequest>,
     ) -> Result<Response<Self::PauseStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Pause(request.into_inner()), origin).await
+        self.router.submit(request, Call::Pause).await
     }
 
     async fn read_logs(
@@ -351,7 +356,11 @@ impl Agent for Service {
     ) -> Result<Response<PurgeArchiveResponse>, Status> {
         let is_forwarded = Origin::of(&request) != Origin::Operator;
         let cluster = &self.router.cluster;
+        let (requester, path) = (requester::of(cluster, &request), request.get_ref().path.clone());
         archives::purge(cluster, request.into_inner(), is_forwarded).await?;
+        if !is_forwarded {
+            requester::record_later(cluster, requester, format!("delete the archive {path}"));
+        }
         Ok(Response::new(PurgeArchiveResponse {}))
     }
 
@@ -419,8 +428,7 @@ impl Agent for Service {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<Self::DefragmentStream>, Status> {
-        let origin = Origin::of(&request);
-        self.router.route(Call::Defragment(request.into_inner()), origin).await
+        self.router.submit(request, Call::Defragment).await
     }
 
     async fn certificates(

@@ -133,6 +133,11 @@ impl Caller {
         )))
     }
 
+    /// The subject of the caller's certificate.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Whether the caller has at least the operator role.
     pub(crate) fn may_change_things(&self) -> bool {
         self.role.is_some_and(|role| role >= Role::Operator)

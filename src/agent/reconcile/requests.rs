@@ -13,7 +13,7 @@ use crate::{
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
-    requests::moved_nodes,
+    requests::{moved_nodes, requester},
 };
 
 /// The step that a turn is about to run, with its plan and observation.
@@ -41,8 +41,9 @@ impl Reconciler {
             return Ok(());
         }
         let goal = request.goal.clone();
-        let state = match self.put_on_record(request.goal, request.spec, request.for_restore).await
-        {
+        let recorded =
+            self.put_on_record(request.goal, request.spec, request.for_restore, &request.requester);
+        let state = match recorded.await {
             Ok(state) => state,
             Err(error) if error.is_astray() => {
                 let text = base::ErrorChain(&error).to_string();
@@ -120,6 +121,7 @@ impl Reconciler {
         goal: Goal,
         spec: Option<Loaded>,
         for_restore: bool,
+        requester: &str,
     ) -> Result<Arc<ControlState>, ControlError> {
         // Commit this before the spec, which a new leader would apply on its own.
         if for_restore {
@@ -137,7 +139,7 @@ impl Reconciler {
                     source,
                     needs: moved_nodes::needed_version(&state, &loaded.spec),
                 };
-                self.cluster.commit_as_leader(entry).await?;
+                requester::commit(&self.cluster, requester, entry).await?;
             }
         }
         let goal = match goal {
@@ -147,7 +149,7 @@ impl Reconciler {
             }
             other => other,
         };
-        self.cluster.commit_as_leader(Entry::Goal(goal)).await
+        requester::commit(&self.cluster, requester, Entry::Goal(goal)).await
     }
 
     /// Ends the goal if changes are paused, this agent is superseded, or the goal's spec revision

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tonic::Request;
 use wire::agentpb::{
-    AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, PauseRequest, RecoverRequest,
-    RestartRequest, StartRequest, StopRequest,
+    AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, MoveLeaderRequest, PauseRequest,
+    RecoverRequest, RestartRequest, StartRequest, StopRequest,
 };
 
 use crate::progress::{FORWARDED, TELLS_INTERRUPTS};
@@ -23,6 +23,7 @@ pub(crate) enum Call {
     Destroy(DestroyRequest),
     Start(StartRequest),
     Restart(RestartRequest),
+    MoveLeader(MoveLeaderRequest),
     Pause(PauseRequest),
     Recover(RecoverRequest),
     Defragment(DefragmentRequest),
@@ -38,8 +39,21 @@ impl Call {
                 | Self::Adopt(_)
                 | Self::Stop(_)
                 | Self::Start(_)
+                | Self::MoveLeader(_)
                 | Self::Defragment(_)
         )
+    }
+
+    /// Describes a request for the event history, unless its own control entry names the requester.
+    pub(super) fn event(&self) -> Option<&'static str> {
+        match self {
+            Self::Adopt(request) if request.release => Some("release the cluster"),
+            Self::Recover(request) if request.follow != 0 => None,
+            Self::Recover(request) => Some(if request.restores { "restore" } else { "recover" }),
+            Self::Defragment(request) if request.compact => Some("compact and defragment"),
+            Self::Defragment(_) => Some("defragment"),
+            _ => None,
+        }
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -52,8 +66,8 @@ impl Call {
             Self::Restart(request) => request.timeout_ms,
             Self::Pause(request) => request.timeout_ms,
             Self::Recover(request) => request.timeout_ms,
-            // Defragmentation is bounded by the timeouts of its own calls.
-            Self::Defragment(_) => 0,
+            // These are bounded by the timeouts of their own calls.
+            Self::Defragment(_) | Self::MoveLeader(_) => 0,
         };
         if timeout_ms == 0 { TIMEOUT_DEFAULT } else { Duration::from_millis(timeout_ms) }
     }

@@ -31,6 +31,7 @@ const LOST_BEFORE: &str = "lost contact with the leader agent before the request
 pub(crate) struct Relayed {
     pub(crate) call: Call,
     pub(crate) from: Origin,
+    pub(crate) requester: String,
     pub(crate) deadline: Instant,
 }
 
@@ -52,7 +53,7 @@ pub(crate) async fn relay(
     listener: mpsc::Sender<Progress>,
     relayed: Relayed,
 ) {
-    let Relayed { call, from, deadline } = relayed;
+    let Relayed { call, from, requester, deadline } = relayed;
     let goal = loop {
         let astray = match pass_lines(lines, &listener, from).await {
             Passed::Ended => return,
@@ -67,7 +68,7 @@ pub(crate) async fn relay(
             return drop(listener.send(last).await);
         }
         tokio::time::sleep(AGAIN_PAUSE).await;
-        lines = match router.to_leader(call.clone(), from).await {
+        lines = match router.to_leader(call.clone(), from, &requester).await {
             Ok(lines) => lines,
             Err(status) => {
                 let outcome = Outcome::NoQuorum.into();

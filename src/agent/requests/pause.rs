@@ -10,6 +10,7 @@ use wire::agentpb::{PauseRequest, progress::Outcome};
 use crate::{
     cluster::Cluster,
     progress::{ProgressSender, ProgressStream, commit_failure, in_task},
+    requests::requester,
 };
 
 /// How long a newly elected agent may take to start acting as leader.
@@ -20,11 +21,12 @@ const LEADER_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) fn begin(
     cluster: &Arc<Cluster>,
     request: PauseRequest,
+    requester: String,
     timeout: Duration,
 ) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(|progress| async move {
-        match carry_out(&cluster, request, timeout, &progress).await {
+        match carry_out(&cluster, request, &requester, timeout, &progress).await {
             Ok((outcome, text)) => progress.end(outcome, text).await,
             Err(astray) => {
                 let text = base::ErrorChain(&astray).to_string();
@@ -38,6 +40,7 @@ pub(crate) fn begin(
 async fn carry_out(
     cluster: &Cluster,
     request: PauseRequest,
+    requester: &str,
     timeout: Duration,
     progress: &ProgressSender,
 ) -> Result<(Outcome, String), ControlError> {
@@ -51,7 +54,7 @@ async fn carry_out(
         let text = "an agent is too old to support pausing; upgrade all agents first";
         return Ok((Outcome::Refused, text.to_owned()));
     }
-    let paused = match commit_soon(cluster, entry).await {
+    let paused = match commit_soon_for(cluster, Some(requester), entry).await {
         Ok(state) => state.paused.clone(),
         Err(error) if error.is_astray() => return Err(error),
         Err(error) => return Ok(commit_failure(&error)),
@@ -89,9 +92,21 @@ pub(crate) async fn commit_soon(
     cluster: &Cluster,
     entry: Entry,
 ) -> Result<Arc<ControlState>, ControlError> {
+    commit_soon_for(cluster, None, entry).await
+}
+
+async fn commit_soon_for(
+    cluster: &Cluster,
+    requester: Option<&str>,
+    entry: Entry,
+) -> Result<Arc<ControlState>, ControlError> {
     let deadline = Instant::now() + LEADER_MAX;
     loop {
-        match cluster.commit_as_leader(entry.clone()).await {
+        let committed = match requester {
+            Some(requester) => requester::commit(cluster, requester, entry.clone()).await,
+            None => cluster.commit_as_leader(entry.clone()).await,
+        };
+        match committed {
             Err(ControlError::NotLeading) if Instant::now() < deadline => {
                 tokio::time::sleep(LEADER_PAUSE).await;
             }

@@ -64,6 +64,28 @@ impl Control {
         leader_term: Option<u64>,
         entry: Entry,
     ) -> Result<Arc<ControlState>, ControlError> {
+        self.propose(None, leader_term, entry).await
+    }
+
+    /// Like [`Control::commit_in_term`], and names `requester` in the entry's event.
+    ///
+    /// # Errors
+    /// As [`Control::commit`].
+    pub async fn commit_for(
+        &self,
+        requester: &str,
+        leader_term: Option<u64>,
+        entry: Entry,
+    ) -> Result<Arc<ControlState>, ControlError> {
+        self.propose(Some(requester), leader_term, entry).await
+    }
+
+    async fn propose(
+        &self,
+        requester: Option<&str>,
+        leader_term: Option<u64>,
+        entry: Entry,
+    ) -> Result<Arc<ControlState>, ControlError> {
         let group = &self.group;
         let running = group.running.get().ok_or(ControlError::NoGroup)?;
         let is_alone = !running.is_many;
@@ -75,6 +97,7 @@ impl Control {
             process_nonce: group.process_nonce,
             at_ms: base::unix_ms(group.clock.wall()),
             leader_term,
+            requester: requester.map(str::to_owned),
             entry,
         };
         let payload = serde_json::to_vec(&envelope).map_err(ControlError::Encode)?;

@@ -288,6 +288,7 @@ mod tests {
             proposal: at_ms,
             process_nonce: 1,
             leader_term: None,
+            requester: None,
             at_ms,
             entry,
         }

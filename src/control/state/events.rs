@@ -35,6 +35,9 @@ pub struct Event {
     pub outcome: String,
     /// Details of the result; may be empty.
     pub result: String,
+    /// The certificate or Unix user that requested the change; absent for other events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requester: Option<String>,
 }
 
 impl ControlState {
@@ -52,8 +55,8 @@ impl ControlState {
             self.events.pop_front();
         }
         self.event_number += 1;
-        let at_ms = envelope.at_ms;
-        self.events.push_back(Event { number: self.event_number, at_ms, ..event });
+        let (at_ms, requester) = (envelope.at_ms, envelope.requester.clone());
+        self.events.push_back(Event { number: self.event_number, at_ms, requester, ..event });
         Ok(())
     }
 
@@ -87,6 +90,9 @@ impl ControlState {
             Entry::Left { .. } => ("member", "removed from the cluster".to_owned(), "done"),
             Entry::PutAway { .. } => ("member", "data archived".to_owned(), "done"),
             Entry::LineageEnded => ("lineage", "destroyed the cluster".to_owned(), "done"),
+            Entry::Happened { text, .. } if envelope.requester.is_some() => {
+                ("request", text.clone(), "begun")
+            }
             Entry::Happened { text, .. } => ("node", text.clone(), "done"),
             Entry::Paused { .. } => ("pause", "paused".to_owned(), "done"),
             Entry::Resumed => ("pause", "resumed".to_owned(), "done"),
@@ -229,6 +235,7 @@ mod tests {
             proposal: at_ms,
             process_nonce: 1,
             leader_term: None,
+            requester: None,
             at_ms,
             entry,
         };
@@ -282,7 +289,8 @@ mod tests {
     #[test]
     fn every_event_field_is_documented() {
         let page = include_str!("../../../docs/events-json.md");
-        let event = serde_json::to_value(Event::default()).unwrap();
+        let event = Event { requester: Some(String::new()), ..Event::default() };
+        let event = serde_json::to_value(event).unwrap();
         let fields = event.as_object().unwrap();
         for field in fields.keys() {
             assert!(page.contains(&format!("| `{field}` |")), "docs/events-json.md lacks {field}");

@@ -298,8 +298,15 @@ mod tests {
 
     fn add(state: &mut ControlState, entry: Entry) -> Result<(), Rejected> {
         let version = ENTRY_VERSION;
-        let envelope =
-            Envelope { version, proposal: 1, process_nonce: 1, at_ms: 9, leader_term: None, entry };
+        let envelope = Envelope {
+            version,
+            proposal: 1,
+            process_nonce: 1,
+            at_ms: 9,
+            leader_term: None,
+            requester: None,
+            entry,
+        };
         state.apply(&envelope)
     }
 
@@ -360,7 +367,15 @@ mod tests {
 
     fn at(at_ms: u64, entry: Entry) -> Envelope {
         let version = ENTRY_VERSION;
-        Envelope { version, proposal: at_ms, process_nonce: 1, leader_term: None, at_ms, entry }
+        Envelope {
+            version,
+            proposal: at_ms,
+            process_nonce: 1,
+            leader_term: None,
+            requester: None,
+            at_ms,
+            entry,
+        }
     }
 
     fn on_trial() -> ControlState {

@@ -14,6 +14,7 @@ fn envelope(entry: Entry) -> Envelope {
         process_nonce: 1,
         at_ms: 0,
         leader_term: None,
+        requester: None,
         entry,
     }
 }

@@ -140,6 +140,7 @@ impl Layout {
             process_nonce: 0,
             at_ms: given_up.at_ms,
             leader_term: None,
+            requester: None,
             entry,
         };
         let told = serde_json::to_vec(&envelope).map_err(ControlError::Encode)?;

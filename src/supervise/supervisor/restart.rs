@@ -77,7 +77,8 @@ impl Task {
         let mut seen = EndSeen::of(exit);
         let port = exit.facts().port_refused();
         if let Some(owner) = port.and_then(|port| Some((port, port_owner(port)?))) {
-            seen.text = format!("{}; port {} is in use by {}", seen.text, owner.0, owner.1);
+            // The node's last message only repeats this.
+            seen.text = format!("port {} is in use by {}", owner.0, owner.1);
         }
         let text = seen.text.clone();
         let asked = !self.stop_answers.is_empty() || !self.context.policy.is_wanted(&self.node);

@@ -79,11 +79,14 @@ fn a_signal_from_outside_is_named() -> Result<()> {
 
 #[test]
 fn flag_rejected_by_the_node_is_reported_as_bad_configuration() -> Result<()> {
-    let managed = Managed::new(1, "[defaults.flags]\ncipher-suites = [\"TLS_BOGUS\"]\n")?;
+    let managed = Managed::new(
+        1,
+        "[defaults.flags]\ntls-min-version = \"TLS1.3\"\ntls-max-version = \"TLS1.2\"\n",
+    )?;
     let (said, _) = failed_apply(&managed, "bad-configuration")?;
     let status = managed.run(&["status"])?.out;
     for told in [format!("{}{}", said.out, said.err), status] {
-        ensure!(told.contains("cipher suite \"TLS_BOGUS\"") && !told.contains("is lost"), "{told}");
+        ensure!(told.contains("greater than") && !told.contains("is lost"), "{told}");
     }
     Ok(())
 }

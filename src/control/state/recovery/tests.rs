@@ -35,8 +35,15 @@ fn lineage(epoch: u64, nodes: &[&str]) -> Lineage {
 
 fn add(state: &mut ControlState, entry: Entry) -> Result<(), Rejected> {
     let version = ENTRY_VERSION;
-    let envelope =
-        Envelope { version, proposal: 1, process_nonce: 1, at_ms: 9, leader_term: None, entry };
+    let envelope = Envelope {
+        version,
+        proposal: 1,
+        process_nonce: 1,
+        at_ms: 9,
+        leader_term: None,
+        requester: None,
+        entry,
+    };
     state.apply(&envelope)
 }
 

@@ -1,0 +1,76 @@
+//! Implements `leader move`: transfers etcd's leadership to a healthy voter.
+
+use std::sync::Arc;
+
+use base::ErrorChain;
+use client::ClientOptions;
+use host::MOVE_LEADER_MAX;
+use plan::{Fact, NodeObservation, Process, Role};
+use spec::ClusterSpec;
+use wire::agentpb::progress::Outcome;
+
+use crate::{
+    cluster::Cluster,
+    hosts,
+    maintenance::space,
+    progress::{ProgressStream, in_task},
+    requests::requester,
+};
+
+/// Moves the leadership to `node`, and streams the result. Runs on the leader agent.
+pub(crate) fn begin(
+    cluster: &Arc<Cluster>,
+    spec: Arc<ClusterSpec>,
+    node: String,
+    requester: String,
+) -> ProgressStream {
+    let cluster = cluster.clone();
+    in_task(|progress| async move {
+        let (outcome, text) = match transfer(&cluster, &spec, &node, &requester).await {
+            Ok(text) => (Outcome::Converged, text),
+            Err((outcome, why)) => (outcome, format!("cannot make {node} the leader: {why}")),
+        };
+        progress.end(outcome, text).await;
+    })
+}
+
+async fn transfer(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    node: &str,
+    requester: &str,
+) -> Result<String, (Outcome, String)> {
+    let refused = |why: &str| (Outcome::Refused, format!("{why}; see `etcd-manager status`"));
+    let defragmenting = cluster.space.defragmenting.lock().clone();
+    let defragmenting = defragmenting.map(|node| format!("{node} is being defragmented"));
+    if let Some(why) = space::busy(cluster).or(defragmenting) {
+        return Err((Outcome::Refused, why));
+    }
+    let observation = hosts::observe(cluster, spec).await;
+    let target = observation.node(node).filter(|target| target.is_healthy());
+    let target = target.and_then(|target| target.status.known());
+    let target = target.ok_or_else(|| refused("it is not healthy"))?;
+    if target.role == Role::Leader {
+        return Ok(format!("{node} is already the leader"));
+    }
+    if target.role == Role::Learner {
+        return Err(refused("it is a learner"));
+    }
+    let leads = |other: &&NodeObservation| {
+        other.status.known().is_some_and(|status| Some(status.member) == target.leader)
+    };
+    let leader = observation.nodes.iter().find(leads);
+    let Some(NodeObservation { name, process: Fact::Known(Process::Running(process)), .. }) =
+        leader
+    else {
+        return Err(refused("the current leader is unknown or unreachable"));
+    };
+    requester::record(cluster, requester, format!("move leadership from {name} to {node}")).await;
+    let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
+    let client = host::client_of(&cluster.host, std::slice::from_ref(&process.launch), options)
+        .map_err(|error| (Outcome::Failed, error.to_string()))?;
+    host::hand_over(&client, target.member)
+        .await
+        .map_err(|error| (Outcome::Failed, ErrorChain(&error).to_string()))?;
+    Ok(format!("moved leadership from {name} to {node}"))
+}

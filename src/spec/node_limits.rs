@@ -1,0 +1,125 @@
+//! Rejects flag values with which a node would refuse to start. Earlier builds accepted them, so a
+//! stored spec is not checked.
+
+use base::flags::parse_bool;
+
+use crate::{
+    cluster::{Binary, NodeSpec},
+    diagnostic::{Code, Report},
+    flags::given,
+    raw::Section,
+};
+
+/// The TLS 1.2 suites that both etcd and `etcd-node` offer.
+const MODERN_SUITES: &[&str] = &[
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
+];
+/// The suites that only etcd offers. `etcd-node` skips them.
+const LEGACY_SUITES: &[&str] = &[
+    "TLS_RSA_WITH_RC4_128_SHA",
+    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+];
+const TLS_13_SUITES: &[&str] =
+    &["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+const OR_STOCK: &str = "or set `binary` to the path of a stock etcd";
+
+pub(crate) fn check(
+    node: &NodeSpec,
+    section: &Section,
+    defaults: &Section,
+    report: &mut Report<'_>,
+) {
+    let is_ours = match &node.binary {
+        Binary::InTree => true,
+        Binary::Path(path) => path.ends_with("etcd-node"),
+    };
+    let value = |flag: &str| node.flags.get(flag).map_or("", String::as_str);
+    let mut reject = |flag: &str, reason: String, remedy: String| {
+        let place = given(section, defaults, &[flag]);
+        report.error_in_draft(Code::FlagValue, &place, reason, remedy);
+    };
+    let v2_flags = [
+        ("enable-v2", parse_bool(value("enable-v2")) == Ok(true)),
+        ("experimental-enable-v2v3", !value("experimental-enable-v2v3").is_empty()),
+    ];
+    for (flag, _) in v2_flags.into_iter().filter(|(_, is_set)| is_ours && *is_set) {
+        let reason = format!("`etcd-node` does not serve API v2, and does not start with `{flag}`");
+        reject(flag, reason, format!("remove the flag, {OR_STOCK}"));
+    }
+    let suites = value("cipher-suites").split(',').map(str::trim);
+    let suites: Vec<&str> = suites.filter(|suite| !suite.is_empty()).collect();
+    let known = || [MODERN_SUITES, LEGACY_SUITES, TLS_13_SUITES].into_iter().flatten().copied();
+    let has = |list: &[&str]| suites.iter().any(|suite| list.contains(suite));
+    if let Some(unknown) = suites.iter().find(|suite| !known().any(|name| name == **suite)) {
+        let distance = |name: &&str| strsim::levenshtein(&unknown.to_uppercase(), name);
+        let nearest = known().min_by_key(distance).filter(|name| distance(name) <= 4);
+        let remedy = nearest.map_or_else(
+            || format!("use the IANA name of a suite, such as `{}`", MODERN_SUITES[0]),
+            |name| format!("did you mean `{name}`?"),
+        );
+        reject("cipher-suites", format!("unknown TLS cipher suite {unknown:?}"), remedy);
+    } else if is_ours && has(LEGACY_SUITES) && !has(MODERN_SUITES) {
+        let reason = "`etcd-node` supports none of these TLS 1.2 cipher suites".to_owned();
+        reject("cipher-suites", reason, format!("add a suite with ECDHE and GCM, {OR_STOCK}"));
+    } else if !suites.is_empty() && value("tls-min-version") == "TLS1.3" {
+        let reason = "cipher suites cannot be configured when only TLS 1.3 is enabled".to_owned();
+        reject("cipher-suites", reason, "remove `cipher-suites`".to_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::{parse, parse_draft};
+
+    #[test]
+    fn flags_that_prevent_a_start_are_rejected_in_a_draft_but_not_in_a_stored_spec() {
+        let legacy = "cipher-suites = [\"TLS_RSA_WITH_AES_128_CBC_SHA\"]";
+        for (binary, flags, is_accepted) in [
+            ("in-tree", "enable-v2 = true", false),
+            ("/opt/etcd-node", "experimental-enable-v2v3 = \"/v2\"", false),
+            ("in-tree", "enable-v2 = false", true),
+            ("/usr/bin/etcd", "enable-v2 = true", true),
+            ("/usr/bin/etcd", "cipher-suites = [\"TLS_BOGUS\"]", false),
+            ("in-tree", "cipher-suites = [\"TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256\"]", true),
+            ("in-tree", legacy, false),
+            ("/usr/bin/etcd", legacy, true),
+        ] {
+            let text = format!(
+                "[cluster]\nname = \"c\"\n[defaults.flags]\n{flags}\n[[node]]\nname = \"n1\"\n\
+                 host = \"127.0.0.1\"\nbinary = \"{binary}\"\n"
+            );
+            assert_eq!(parse_draft("/c.toml".as_ref(), &text).is_ok(), is_accepted, "{text}");
+            assert!(parse("/c.toml".as_ref(), &text).is_ok(), "{text}");
+        }
+    }
+
+    /// This crate may not import `tls`, so the names are compared with its source.
+    #[test]
+    fn the_suites_are_those_that_the_node_knows() {
+        let texts = include_str!("../tls/provider.rs").split('"');
+        let known: Vec<&str> = texts.filter(|text| text.starts_with("TLS_")).collect();
+        assert_eq!(known, [MODERN_SUITES, LEGACY_SUITES, TLS_13_SUITES].concat());
+    }
+}

@@ -1,0 +1,192 @@
+//! Everyday commands: confirmations on a terminal, `edit`, rolling restarts and the requester of an
+//! event.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::harness::{
+    ctl::Said,
+    manager::{Managed, pids},
+    oracle, wait,
+};
+
+const PROMPT: &str = "Type yes";
+
+/// Runs a command whose standard input is a terminal with `typed` waiting on it. Returns its exit
+/// status and its output.
+#[expect(clippy::disallowed_methods, reason = "the test runs the program under test")]
+fn on_terminal(managed: &Managed, arguments: &[&str], typed: &str) -> Result<(i32, String)> {
+    let (terminal, log) = (nix::pty::openpty(None, None)?, managed.root().join("terminal.log"));
+    let (mut keyboard, output) = (File::from(terminal.master), File::create(&log)?);
+    keyboard.write_all(typed.as_bytes())?;
+    let mut child = Command::new(oracle::manager())
+        .args(arguments)
+        .envs(managed.environment.iter().cloned())
+        .current_dir(managed.root())
+        .stdin(terminal.slave)
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .spawn()?;
+    let status = wait::until_blocking(Duration::from_secs(120), "the command exits", || {
+        child.try_wait()?.context("it is still running")
+    });
+    if status.is_err() {
+        child.kill()?;
+    }
+    let output = fs::read_to_string(log)?;
+    Ok((status.context(output.clone())?.code().context("an exit status")?, output))
+}
+
+/// Checks that a command asks, and that it is refused after the answer `no`.
+fn declined(managed: &Managed, arguments: &[&str]) -> Result<String> {
+    let (code, output) = on_terminal(managed, arguments, "no\n")?;
+    ensure!(code == 5 && output.contains(PROMPT), "{arguments:?}: {code}: {output}");
+    Ok(output)
+}
+
+/// Checks that a command succeeds on a terminal after this number of questions.
+fn accepted(managed: &Managed, arguments: &[&str], questions: usize) -> Result<()> {
+    let (code, output) = on_terminal(managed, arguments, "yes\nyes\nyes\n")?;
+    let asked = output.matches(PROMPT).count();
+    ensure!(code == 0 && asked == questions, "{arguments:?}: {code}: {output}");
+    Ok(())
+}
+
+fn json(managed: &Managed, arguments: &[&str]) -> Result<Value> {
+    let said = managed.run(&[arguments, &["--output", "json"]].concat())?;
+    serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))
+}
+
+pub(crate) fn events(said: &Said) -> Result<Vec<Value>> {
+    ensure!(said.code == 0, "{said:?}");
+    said.out.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+}
+
+fn use_editor(managed: &mut Managed, editor: &str) {
+    let drafts = managed.root().display().to_string();
+    let variables = [("VISUAL", editor), ("TMPDIR", &drafts)];
+    managed.environment = variables.map(|(name, value)| (name.into(), value.into())).into();
+}
+
+fn drafts(managed: &Managed) -> Result<Vec<String>> {
+    let names = fs::read_dir(managed.root())?.flatten().map(|item| item.file_name());
+    let names = names.filter_map(|name| name.into_string().ok());
+    Ok(names.filter(|name| name.starts_with("etcd-manager-")).collect())
+}
+
+#[test]
+fn dangerous_changes_ask_on_a_terminal_and_nowhere_else() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    accepted(&managed, &["apply"], 0)?;
+    let before = pids(&managed.status()?)?;
+    managed.write_spec("[log]\nkeep = 6\n")?;
+    accepted(&managed, &["apply"], 0)?;
+    let current = fs::read_to_string(managed.spec())?;
+
+    declined(&managed, &["stop"])?;
+    declined(&managed, &["stop", "n1", "n2"])?;
+    declined(&managed, &["member", "remove", "n3"])?;
+    assert_eq!(fs::read_to_string(managed.spec())?, current);
+    managed.write_spec_of(&[0, 1], "[log]\nkeep = 6\n")?;
+    ensure!(declined(&managed, &["apply"])?.contains("remove member n3"), "the plan is shown");
+    managed.write_spec("")?;
+    declined(&managed, &["apply"])?;
+    let status = managed.status()?;
+    assert_eq!((pids(&status)?, &status["spec_revision"]), (before, &Value::from(2)));
+
+    managed.ended(&["apply"], 0)?;
+    accepted(&managed, &["member", "remove", "n3"], 1)?;
+    ensure!(!managed.ended(&["stop", "n9"], 2)?.contains("n3"), "a removed node is not listed");
+    accepted(&managed, &["stop", "--yes"], 0)?;
+    ensure!(managed.ended(&["restart", "n1"], 5)?.contains("etcd-manager start"));
+    managed.ended(&["restart", "--all"], 5)?;
+    managed.ended(&["destroy", "--yes", "--confirm", "other"], 5)?;
+    accepted(&managed, &["destroy", "--yes"], 0)
+}
+
+#[test]
+fn an_edit_is_reviewed_is_never_lost_and_overwrites_nothing() -> Result<()> {
+    let mut managed = Managed::new(1, "[log]\nkeep = 5\n")?;
+    managed.ended(&["apply"], 0)?;
+    let first = fs::read_to_string(managed.spec())?;
+    use_editor(&mut managed, "true");
+    managed.ended(&["edit"], 0)?;
+    ensure!(drafts(&managed)?.is_empty());
+
+    use_editor(&mut managed, "sed -i s/keep/kept/");
+    managed.ended(&["edit", "--yes"], 3)?;
+    let draft = drafts(&managed)?.pop().context("the invalid edit is kept")?;
+    use_editor(&mut managed, "sed -i 's/kept = 5/keep = 6/'");
+    managed.ended(&["edit", "--resume", &draft], 5)?;
+    ensure!(declined(&managed, &["edit", "--resume", &draft])?.contains("+keep = 6"));
+    assert_eq!(managed.status()?["spec_revision"], 1);
+    accepted(&managed, &["edit", "--resume", &draft], 1)?;
+    let second = first.replace("keep = 5", "keep = 6");
+    assert_eq!(managed.run(&["spec"])?.out, second);
+    assert_eq!(fs::read_to_string(managed.spec())?, second);
+    assert_eq!(managed.run(&["spec", "--revision", "1"])?.out, first);
+    managed.ended(&["spec", "--revision", "3"], 2)?;
+    ensure!(drafts(&managed)?.is_empty());
+
+    // Another operator applies a change while the editor is open.
+    managed.write_spec("[log]\nkeep = 7\n")?;
+    let manager = oracle::manager().display().to_string();
+    use_editor(&mut managed, &format!("'{manager}' apply && sed -i 's/keep = 6/keep = 8/'"));
+    managed.ended(&["edit", "--yes"], 5)?;
+    ensure!(managed.run(&["spec"])?.out.contains("keep = 7"));
+    let draft = drafts(&managed)?.pop().context("the refused edit is kept")?;
+    managed.ended(&["edit", "--yes", "--resume", &draft], 5)?;
+
+    // A file with changes of its own is left alone.
+    managed.write_spec("# mine\n[log]\nkeep = 7\n")?;
+    let own = fs::read_to_string(managed.spec())?;
+    use_editor(&mut managed, "sed -i 's/keep = 7/max-bytes = \"1MiB\"/'");
+    ensure!(managed.ended(&["edit", "--yes"], 0)?.contains("was not updated"));
+    assert_eq!(fs::read_to_string(managed.spec())?, own);
+    Ok(())
+}
+
+#[test]
+fn all_nodes_restart_with_the_leader_last_and_events_name_the_requester() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    assert_eq!(json(&managed, &["version"])?["nodes"], serde_json::json!([]));
+    managed.ended(&["apply"], 0)?;
+    for (at, node) in [(1, "n2"), (0, "n1")] {
+        managed.ended(&["leader", "move", node], 0)?;
+        let member = &json(&managed, &["member", "list"])?[at];
+        assert_eq!(
+            [&member["name"], &member["role"], &member["host"]],
+            [node, "leader", "127.0.0.1"]
+        );
+    }
+    managed.ended(&["leader", "move", "n9"], 2)?;
+    let versions = json(&managed, &["version"])?;
+    assert_eq!(versions["agents"][0]["version"], versions["version"]);
+    ensure!(versions["nodes"][2]["version"].is_string(), "{versions}");
+
+    let before = pids(&managed.status()?)?;
+    let said = managed.run_in(&["restart", "--all"], &[("SUDO_USER".into(), "alice".into())])?;
+    ensure!(said.code == 0, "{said:?}");
+    ensure!(pids(&managed.status()?)?.iter().all(|pid| !before.contains(pid)));
+    let events = events(&managed.run(&["events", "--output", "json"])?)?;
+    let requests: Vec<_> = events.iter().filter(|event| event["kind"] == "request").collect();
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid())?.context("a user")?.name;
+    let restarts = &requests[requests.len() - 3..];
+    for (event, what) in restarts.iter().zip(["restart n2", "restart n3", "restart n1"]) {
+        assert_eq!(event["what"], what);
+        assert_eq!(event["requester"], format!("user {user} (claimed: sudo by alice)"));
+    }
+
+    managed.ended(&["stop", "n3"], 0)?;
+    managed.ended(&["leader", "move", "n3"], 5)?;
+    let log = fs::read_to_string(managed.root().join("data/agent/agent.log"))?;
+    ensure!(log.contains(" INFO ") && !log.contains("raft_id="), "{log}");
+    Ok(())
+}
