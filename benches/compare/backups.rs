@@ -28,7 +28,7 @@ pub(crate) async fn measure((rounds, length): (usize, Duration), keys: u64) -> R
     let (mut plain, mut recorded, mut behind) = (Vec::new(), Vec::new(), 0);
     let mut agent_peak_bytes = 0;
     for round in 0..rounds {
-        report::progress(&format!("puts beside deltas: round {} of {rounds}", round + 1));
+        report::progress(&format!("puts with and without deltas: round {} of {rounds}", round + 1));
         plain.push(puts(WITHOUT, length).await?.per_second);
         let run = puts(WITH, length).await?;
         recorded.push(run.per_second);
@@ -121,7 +121,7 @@ async fn large(keys: u64) -> Result<()> {
         |name: &str, value: String| report::figure(&format!("{keys} keys: {name}"), &value);
     let mib = |bytes: u64| (bytes >> 20).to_string();
     figure("snapshot, MiB", mib(listed[0]["snapshot_bytes"].as_u64().unwrap_or(0)));
-    figure("backup in the folder, MiB", mib(listed[0]["bytes"].as_u64().unwrap_or(0)));
+    figure("compressed backup, MiB", mib(listed[0]["bytes"].as_u64().unwrap_or(0)));
     figure("`backup create`, s", format!("{:.1}", taken.as_secs_f64()));
     figure("largest RSS of the agent, MiB", mib(peak));
     figure("`backup verify`, s", format!("{:.1}", verified.as_secs_f64()));

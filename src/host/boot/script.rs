@@ -87,7 +87,7 @@ pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> St
     let own = [
         (
             SETTINGS,
-            "# All settings are here: the files that the other script read were for that one.\n"
+            "# All settings are in this script. The original script's settings files are not read.\n"
                 .to_owned(),
         ),
         ("\nNAME=etcd\n", format!("\nNAME={name}\n")),

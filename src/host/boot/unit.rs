@@ -48,7 +48,7 @@ const ARGUMENTS: &str = "=--file /etc/etcd-manager/cluster.toml\"";
 const SERVICE: &str = ".service";
 /// The replacement for a drop-in of the original unit.
 const NO_SETTINGS: &str =
-    "# etcd-manager has put its own unit into the place of the one that this was for.\n";
+    "# Emptied by etcd-manager, which replaced the unit that this drop-in belonged to.\n";
 /// A temporary drop-in whose reload action makes `sleep` the unit's main process.
 const DETACH_DROP_IN: &str = "[Service]\nNotifyAccess=all\nExecReload=\n\
     ExecReload=/bin/sh -c '/bin/sleep infinity & systemd-notify MAINPID=$$!; sleep 1'\n";

@@ -120,7 +120,7 @@ impl Managed {
     /// If it does not exit with status `code`.
     pub(crate) fn ended(&self, arguments: &[&str], code: i32) -> Result<String> {
         let said = self.run(arguments)?;
-        ensure!(said.code == code, "{arguments:?} ends with {code}: {said:?}");
+        ensure!(said.code == code, "expected {arguments:?} to exit with status {code}: {said:?}");
         Ok(said.out + &said.err)
     }
 

@@ -35,7 +35,7 @@ where
             Err(error) => error,
         };
         if start.elapsed() > limit {
-            bail!("waited {limit:?} in vain until {what}; last: {last:?}");
+            bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
         tokio::time::sleep(pause(asked.elapsed())).await;
     }
@@ -56,7 +56,7 @@ pub(crate) fn until_blocking<T, E: Debug>(
             Err(error) => error,
         };
         if start.elapsed() > limit {
-            bail!("waited {limit:?} in vain until {what}; last: {last:?}");
+            bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
         std::thread::sleep(pause(asked.elapsed()));
     }
