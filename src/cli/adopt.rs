@@ -23,6 +23,7 @@ use crate::{
     options::{AgentOption, Environment, Output, SpecArgument},
     outcome::{Failure, NO_AGENT, Outcome, REFUSED},
     screen::{self, Screen},
+    ssh::{SshOption, adoption::Adoption},
 };
 
 /// The PID file that the replacement init script reads.
@@ -51,11 +52,11 @@ pub(crate) struct Adopt {
     #[arg(long, conflicts_with = "dry_run")]
     restart: bool,
     /// Stop managing the cluster. Members keep running, and the original init files are restored
-    #[arg(long, conflicts_with_all = ["restart", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["restart", "dry_run", "ssh"])]
     undo: bool,
     /// Re-adopt a cluster that has stopped members: identify them from the spec file and their data
     /// directories, then start them
-    #[arg(long, conflicts_with_all = ["restart", "undo", "endpoints"])]
+    #[arg(long, conflicts_with_all = ["restart", "undo", "endpoints", "ssh"])]
     stopped: bool,
     /// CA file, on each host, for members that serve TLS without a trusted CA of their own
     #[arg(long, value_name = "FILE")]
@@ -67,6 +68,8 @@ pub(crate) struct Adopt {
     #[arg(long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
+    ssh: SshOption,
+    #[command(flatten)]
     reach: AgentOption,
 }
 
@@ -77,6 +80,20 @@ pub(crate) async fn adopt(
 ) -> Result<Outcome, Failure> {
     if arguments.stopped {
         return adopt_stopped(arguments, environment, screen).await;
+    }
+    let adoption = Adoption {
+        file: &std::path::absolute(arguments.spec.file())?,
+        endpoints: &arguments.endpoints,
+        trusted: arguments.trusted_ca_file.as_deref(),
+        options: &arguments.ssh,
+        reach: &arguments.reach,
+        output: arguments.output,
+        is_dry_run: arguments.dry_run,
+    };
+    if Box::pin(adoption.prepare(environment, screen)).await?.lacks_agents() && arguments.dry_run {
+        screen
+            .error("then adopt the members; the spec can be generated only once these agents run");
+        return Ok(Outcome::Done);
     }
     let mut members = gather(arguments, environment).await?;
     members.sort_by(|one, other| one.listed.name.cmp(&other.listed.name));

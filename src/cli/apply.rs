@@ -9,14 +9,19 @@ use spec::Loaded;
 use wire::agentpb::{ApplyRequest, HelloRequest, PlanRequest};
 
 use crate::{
-    connect, offline,
+    connect::{self, CurrentSpec},
+    enrol, offline,
     options::{AgentOption, Environment, Output, SpecArgument},
-    outcome::{Failure, Outcome},
+    outcome::{Failure, OK, Outcome},
     screen::{self, Screen},
+    ssh::{self, Prepared, Setup, SshOption},
 };
 
 /// The default `--timeout` of `apply`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
+/// Replaces the cluster's plan in a dry run with `--ssh`.
+pub(crate) const NOT_PLANNED: &str =
+    "then apply the spec; its steps can be listed only once these agents run";
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
@@ -43,6 +48,8 @@ pub(crate) struct Apply {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
     #[command(flatten)]
+    ssh: SshOption,
+    #[command(flatten)]
     pub(crate) reach: AgentOption,
 }
 
@@ -59,6 +66,8 @@ pub(crate) struct Plan {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
     #[command(flatten)]
+    ssh: SshOption,
+    #[command(flatten)]
     pub(crate) reach: AgentOption,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
@@ -72,6 +81,22 @@ pub(crate) fn load(file: &Path, screen: &mut Screen) -> Result<Loaded, Failure> 
     Ok(loaded)
 }
 
+/// Loads the spec from its file, or else from the agents, and prints its warnings.
+async fn current(
+    file: &Path,
+    reach: &AgentOption,
+    screen: &mut Screen,
+) -> Result<CurrentSpec, Failure> {
+    let current = connect::current_spec(file, reach).await?;
+    if let Some(revision) = current.revision {
+        let (file, name) = (file.display(), &current.loaded.spec.name);
+        screen
+            .error(&format!("no {file} here; using revision {revision} of cluster {name}'s spec"));
+    }
+    screen.warnings(&current.loaded.warnings);
+    Ok(current)
+}
+
 fn source(loaded: &Loaded) -> String {
     loaded.spec.source.to_string_lossy().into_owned()
 }
@@ -81,16 +106,26 @@ pub(crate) async fn apply(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let loaded = load(&apply.spec.file(), screen)?;
+    let CurrentSpec { loaded, revision, .. } =
+        current(&apply.spec.file(), &apply.reach, screen).await?;
+    let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.reach, apply.output);
+    if apply.dry_run {
+        return Box::pin(preview(&loaded, setup, environment, screen)).await;
+    }
+    let prepared = Box::pin(ssh::prepare(setup, environment, screen)).await?;
     let how = HowToApply {
         timeout: apply.timeout(),
         output: apply.output,
         reach: &apply.reach,
-        expect: apply.expect,
+        expect: apply.expect.or(revision),
         deadline: apply.deadline,
         now: apply.now,
     };
-    apply_loaded(loaded, how, environment, screen).await
+    let spec = loaded.spec.clone();
+    let result = Box::pin(apply_loaded(loaded, how, environment, screen)).await;
+    let is_done = result.as_ref().is_ok_and(|outcome| outcome.code() == OK);
+    prepared.conclude(&spec, is_done, apply.output, screen);
+    result
 }
 
 #[derive(Debug)]
@@ -112,6 +147,7 @@ pub(crate) async fn apply_loaded(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
+    Box::pin(enrol::complete(&loaded.spec, how.reach, environment, screen)).await?;
     let mut agent = connect::find_or_start_agent(&loaded.spec, how.reach, environment).await?;
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
     if hello.version != control::BUILD {
@@ -133,21 +169,56 @@ pub(crate) async fn apply_loaded(
         now: how.now,
     };
     let lines = agent.apply(request).await?.into_inner();
-    screen::follow(lines, how.output, screen).await
+    let outcome = screen::follow(lines, how.output, screen).await?;
+    if outcome.code() == OK {
+        connect::refresh_context(&mut agent).await;
+    }
+    Ok(outcome)
 }
 
 pub(crate) async fn plan(
-    file: &Path,
-    reach: &AgentOption,
-    output: Output,
+    plan: &Plan,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let loaded = load(file, screen)?;
-    let plan = plan_of(&loaded, reach, environment).await?;
-    let shown = if output == Output::Json { plan.json.clone() } else { plan.text_for(screen) };
+    let loaded = current(&plan.spec.file(), &plan.reach, screen).await?.loaded;
+    let setup = Setup::new(&loaded.spec, &plan.ssh, &plan.reach, plan.output);
+    Box::pin(preview(&loaded, setup, environment, screen)).await
+}
+
+async fn preview(
+    loaded: &Loaded,
+    setup: Setup<'_>,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let (prepared, plan) = plan_with_hosts(loaded, setup, environment, screen).await?;
+    let shown = match (setup.output, &plan) {
+        (Output::Text, Some(plan)) => plan.text_for(screen),
+        (Output::Text, None) => NOT_PLANNED.to_owned(),
+        (Output::Json, Some(plan)) if prepared.hosts.is_empty() => plan.json.clone(),
+        (Output::Json, _) => {
+            let plan = plan.as_ref().map(Shown::value).transpose()?;
+            serde_json::json!({ "hosts": prepared.hosts, "plan": plan }).to_string()
+        }
+    };
     screen.line(shown.trim_end());
-    Ok(plan.outcome())
+    Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
+}
+
+/// Plans the work of `--ssh`, and the cluster's changes unless an agent has yet to be started.
+pub(crate) async fn plan_with_hosts(
+    loaded: &Loaded,
+    setup: Setup<'_>,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<(Prepared, Option<Shown>), Failure> {
+    let setup = Setup { is_dry_run: true, ..setup };
+    let prepared = Box::pin(ssh::prepare(setup, environment, screen)).await?;
+    if prepared.lacks_agents() {
+        return Ok((prepared, None));
+    }
+    Ok((prepared, Some(plan_of(loaded, setup.reach, environment).await?)))
 }
 
 /// A plan, rendered as text and as JSON.
@@ -159,6 +230,11 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
+    pub(crate) fn value(&self) -> Result<serde_json::Value, Failure> {
+        serde_json::from_str(&self.json)
+            .map_err(|error| Failure::failed(format!("cannot parse the plan: {error}")))
+    }
+
     /// The plan as text. With `--verbose`, it ends with the safety rules behind its notes.
     pub(crate) fn text_for(&self, screen: &Screen) -> String {
         let text = self.text.trim_end();

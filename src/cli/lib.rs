@@ -51,6 +51,7 @@ mod restore;
 mod run;
 mod run_agent;
 mod screen;
+mod ssh;
 mod status;
 mod support;
 mod variables;

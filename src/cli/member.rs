@@ -18,10 +18,12 @@ use wire::agentpb::SpecResponse;
 
 use crate::{
     apply::{self, HowToApply},
-    connect,
+    connect::{self, CurrentSpec},
+    enrol,
     options::{AgentOption, Asking, Environment, Output},
     outcome::{Failure, OK, Outcome, REFUSED, USAGE},
     screen::Screen,
+    ssh::{self, Setup, SshOption},
 };
 
 #[derive(Debug, Args)]
@@ -59,6 +61,8 @@ pub(crate) struct MemberAdd {
     #[command(flatten)]
     pub(crate) place: Place,
     #[command(flatten)]
+    ssh: SshOption,
+    #[command(flatten)]
     pub(crate) how: HowToEdit,
 }
 
@@ -87,10 +91,12 @@ pub(crate) struct MemberMove {
     #[arg(long)]
     pub(crate) host: Option<String>,
     /// The new host is the same machine under another name or address, so keep its data
-    #[arg(long, requires = "host")]
+    #[arg(long, requires = "host", conflicts_with = "ssh")]
     pub(crate) keep_data: bool,
     #[command(flatten)]
     pub(crate) place: Place,
+    #[command(flatten)]
+    ssh: SshOption,
     #[command(flatten)]
     pub(crate) how: HowToEdit,
 }
@@ -143,33 +149,34 @@ pub(crate) async fn member(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let how = match &member.verb {
-        MemberVerb::Add(add) => &add.how,
-        MemberVerb::Remove(remove) => &remove.how,
-        MemberVerb::Replace(replace) => &replace.how,
-        MemberVerb::Move(change) => &change.how,
+    let no_ssh = SshOption::default();
+    let (how, ssh) = match &member.verb {
+        MemberVerb::Add(add) => (&add.how, &add.ssh),
+        MemberVerb::Remove(remove) => (&remove.how, &no_ssh),
+        MemberVerb::Replace(replace) => (&replace.how, &no_ssh),
+        MemberVerb::Move(change) => (&change.how, &change.ssh),
     };
-    let file = &how.request.spec.file;
-    let own = spec::load(file)?;
-    let (before, revision) = if how.no_apply {
-        (own.clone(), None)
-    } else {
-        newest(file, own.clone(), &how.request.reach, screen).await?
-    };
+    let (file, reach) = (&how.request.spec.file, &how.request.reach);
+    let base = base(how, screen).await?;
     let edit = match &member.verb {
         MemberVerb::Add(add) => edits::add(add)?,
-        MemberVerb::Remove(remove) => edits::remove(remove, &before)?,
-        MemberVerb::Replace(replace) => edits::replace(replace, &before)?,
-        MemberVerb::Move(change) => edits::relocate(change, &before)?,
+        MemberVerb::Remove(remove) => edits::remove(remove, &base.before)?,
+        MemberVerb::Replace(replace) => edits::replace(replace, &base.before)?,
+        MemberVerb::Move(change) => edits::relocate(change, &base.before)?,
     };
-    let after = edited(&before, &edit)?;
+    let after = edited(&base.before, &edit)?;
     screen.warnings(&after.warnings);
-    let diff = diff(file, &own.text, &after.text);
+    let diff = diff(file, &base.own.as_ref().unwrap_or(&base.before).text, &after.text);
+    let only = after.spec.node(edit.name()).map(|node| node.host.as_str());
+    let is_outside = |host: &str| base.before.spec.nodes.iter().all(|node| node.host != host);
+    let setup = Setup::new(&after.spec, ssh, reach, how.request.output);
+    let setup = Setup { only, is_outside: only.is_some_and(is_outside), ..setup };
     if how.dry_run {
-        return dry_run(&diff, &after, how, environment, screen).await;
+        return Box::pin(dry_run(&diff, &after, setup, environment, screen)).await;
     }
+    Box::pin(set_up_host(setup, how, environment, screen)).await?;
     if !how.no_apply {
-        let plan = apply::plan_of(&after, &how.request.reach, environment).await?;
+        let plan = apply::plan_of(&after, reach, environment).await?;
         if plan.refused || plan.is_stuck(edit.name()) {
             let text = format!("{}\nnothing was written", plan.text_for(screen));
             return Err(Failure::new(REFUSED, text));
@@ -177,7 +184,9 @@ pub(crate) async fn member(
         crate::confirm::before_edit(&after, &how.request.reach, screen).await?;
     }
     show(&diff, how.request.output, screen);
-    write(file, &own.text, &after.text)?;
+    if let Some(own) = &base.own {
+        write(file, &own.text, &after.text)?;
+    }
     if how.no_apply {
         if after.spec.agent.auto_apply {
             let file = file.display();
@@ -187,6 +196,69 @@ pub(crate) async fn member(
         }
         return Ok(Outcome::Done);
     }
+    Box::pin(apply_edit(base, &edit, after, how, environment, screen)).await
+}
+
+/// The starting point of an edit.
+struct Base {
+    /// The spec file. `None` if only the agents hold the spec.
+    own: Option<Loaded>,
+    /// The spec to edit.
+    before: Loaded,
+    /// The applied revision.
+    revision: Option<u64>,
+}
+
+async fn base(how: &HowToEdit, screen: &mut Screen) -> Result<Base, Failure> {
+    let (file, reach) = (&how.request.spec.file, &how.request.reach);
+    if how.no_apply {
+        let before = spec::load(file)?;
+        return Ok(Base { own: Some(before.clone()), before, revision: None });
+    }
+    let CurrentSpec { loaded, revision, .. } = connect::current_spec(file, reach).await?;
+    if revision.is_some() {
+        return Ok(Base { own: None, before: loaded, revision });
+    }
+    if connect::is_missing(file) {
+        let source = loaded.spec.source.display();
+        let text =
+            format!("no spec has been applied yet; pass `--file {source}` to edit that file");
+        return Err(Failure::new(USAGE, text));
+    }
+    let (before, revision) = newest(file, loaded.clone(), reach, screen).await?;
+    Ok(Base { own: Some(loaded), before, revision })
+}
+
+/// Enrols the node's host, because the plan needs its agent. Without `--ssh`, a host that is new to
+/// the cluster gets a token, and the command fails until that host has joined.
+async fn set_up_host(
+    setup: Setup<'_>,
+    how: &HowToEdit,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    if setup.options.ssh.is_some() {
+        return ssh::prepare(setup, environment, screen).await.map(drop);
+    }
+    let Some(host) = setup.only else { return Ok(()) };
+    if setup.is_outside {
+        enrol::invite(setup.spec, host, environment)?;
+    }
+    if how.no_apply {
+        return Ok(());
+    }
+    enrol::complete(setup.spec, setup.reach, environment, screen).await
+}
+
+async fn apply_edit(
+    base: Base,
+    edit: &Edit,
+    after: Loaded,
+    how: &HowToEdit,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let (file, Base { own, before, revision }) = (&how.request.spec.file, base);
     let reach = &how.request.reach;
     let how = HowToApply {
         timeout: how.request.timeout,
@@ -196,15 +268,15 @@ pub(crate) async fn member(
         deadline: None,
         now: how.now,
     };
-    let is_edited = own.text != after.text;
     let (text, wanted) = (after.text.clone(), after.spec.clone());
     let ended = apply::apply_loaded(after, how, environment, screen).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
-    if is_edited && code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
+    let Some(own) = own.filter(|own| own.text != text) else { return ended };
+    if code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;
         screen.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
-    } else if is_edited && code != OK {
-        screen.error(&after_failure(file, &edit, &before.spec, &wanted, reach).await);
+    } else if code != OK {
+        screen.error(&after_failure(file, edit, &before.spec, &wanted, reach).await);
     }
     ended
 }
@@ -320,24 +392,27 @@ fn edited(before: &Loaded, change: &Edit) -> Result<Loaded, Failure> {
 async fn dry_run(
     diff: &str,
     after: &Loaded,
-    how: &HowToEdit,
+    setup: Setup<'_>,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let plan = apply::plan_of(after, &how.request.reach, environment).await?;
-    match how.request.output {
+    let (prepared, plan) = apply::plan_with_hosts(after, setup, environment, screen).await?;
+    match setup.output {
         Output::Text => {
-            show(diff, how.request.output, screen);
-            let text = plan.text_for(screen);
-            screen.line(&text);
+            show(diff, setup.output, screen);
+            let text = plan.as_ref().map(|plan| plan.text_for(screen));
+            screen.line(text.as_deref().unwrap_or(apply::NOT_PLANNED));
         }
         Output::Json => {
-            let parsed: serde_json::Value = serde_json::from_str(&plan.json)
-                .map_err(|error| Failure::failed(format!("cannot parse the plan: {error}")))?;
-            screen.line(&serde_json::json!({ "diff": diff, "plan": parsed }).to_string());
+            let plan = plan.as_ref().map(apply::Shown::value).transpose()?;
+            let mut json = serde_json::json!({ "diff": diff, "plan": plan });
+            if !prepared.hosts.is_empty() {
+                json["hosts"] = serde_json::json!(prepared.hosts);
+            }
+            screen.line(&json.to_string());
         }
     }
-    Ok(plan.outcome())
+    Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
 }
 
 /// A unified diff.

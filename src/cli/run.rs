@@ -23,6 +23,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     if arguments.get(1).is_some_and(|first| first == "shim") {
         return run_shim(&arguments, environment);
     }
+    if arguments.len() == 2 && arguments[1] == "probe" {
+        return crate::ssh::probe::run(environment);
+    }
     let matches = command().try_get_matches_from(arguments);
     let parse = |matches| Ok((Arguments::from_arg_matches(&matches)?, matches));
     let (parsed, matches) = match matches.and_then(parse) {
@@ -82,9 +85,6 @@ async fn dispatch(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     match command {
-        Command::Apply(apply) if apply.dry_run => {
-            apply::plan(&apply.spec.file(), &apply.reach, apply.output, environment, screen).await
-        }
         Command::Apply(apply) => apply::apply(&apply, environment, screen).await,
         Command::Init(init) => crate::init::init(&init, environment, screen),
         Command::Join(join) => Box::pin(crate::join::join(&join, environment, screen)).await,
@@ -92,9 +92,7 @@ async fn dispatch(
             Box::pin(crate::enrol::tokens::token(&token, environment, screen)).await
         }
         Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
-        Command::Plan(plan) => {
-            apply::plan(&plan.spec.file(), &plan.reach, plan.output, environment, screen).await
-        }
+        Command::Plan(plan) => apply::plan(&plan, environment, screen).await,
         Command::Context(arguments) => context::command::run(&arguments, screen).await,
         Command::Check(check) if agent_check::is_agent_file(&check.spec.file()) => {
             agent_check::check(&check.spec.file(), environment, screen)

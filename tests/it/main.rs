@@ -57,6 +57,7 @@ mod released;
 mod restore;
 mod slow_leader;
 mod space;
+mod ssh;
 mod timing;
 mod tls;
 mod traces;

@@ -24,7 +24,7 @@ const CONVERGE_MAX: Duration = Duration::from_secs(30);
 const SETUP: &str = "etcd-manager apply\neval \"$(etcd-manager endpoints)\"\n";
 
 /// The contents of all blocks fenced as `language`, without the indentation of their fences.
-fn blocks(page: &str, language: &str) -> String {
+pub(crate) fn blocks(page: &str, language: &str) -> String {
     let mut contents = String::new();
     let mut lines = page.lines();
     while let Some(line) = lines.next() {

@@ -17,12 +17,8 @@ use crate::{
     connect,
     options::Environment,
     outcome::{Failure, REFUSED},
+    ssh::adoption::{NAME_OTHERWISE, PACKAGED_DIR},
 };
-
-/// The `[cluster] dir` of a generated spec that is stored under `/etc`.
-const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
-/// The cluster name if the processes have no `--initial-cluster-token`.
-const NAME_OTHERWISE: &str = "etcd";
 
 pub(crate) struct Draft {
     pub(crate) file: PathBuf,
@@ -56,7 +52,8 @@ impl Draft {
                 .cloned()
                 .or_else(|| members.iter().find_map(token))
                 .unwrap_or_else(|| NAME_OTHERWISE.to_owned()),
-            dir: file.starts_with("/etc").then(|| PACKAGED_DIR.into()),
+            dir: (file.starts_with("/etc") || arguments.ssh.ssh.is_some())
+                .then(|| PACKAGED_DIR.into()),
             agent_port: connect::agent_port(),
             trusted: arguments.trusted_ca_file.clone(),
             default_binary: was_managed(members)

@@ -162,6 +162,28 @@ fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     are_healthy(&hosts.await_converged(15)?, 3)
 }
 
+/// The hosts share a file system, so the new host sees the member's own data in its directory.
+#[test]
+fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result<()> {
+    let mut hosts = Hosts::with_spare(3, 1, "")?;
+    hosts.apply()?;
+    hosts.await_converged(15)?;
+    for is_off in [false, true] {
+        if is_off {
+            hosts.power_off(17)?;
+        }
+        for host in ["10.0.34.18", "10.0.34.15"] {
+            let ports = ["--client-port", "3379", "--peer-port", "3380", "--timeout", "20s"];
+            let said =
+                hosts.run(&[&["member", "move", "n17", "--host", host], &ports[..]].concat())?;
+            ensure!(said.code == 5, "to {host}, off: {is_off}: {said:?}");
+        }
+    }
+    let status = hosts.status_of(15)?;
+    ensure!(status["spec_revision"] == 1 && status["quorum"]["voters"] == 3, "{status:#}");
+    Ok(())
+}
+
 /// Moves a node off a dead machine, and then off a healthy one.
 #[test]
 fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {

@@ -1,0 +1,100 @@
+//! Starts the `probe` command on a host and exchanges requests with it.
+
+use std::{io, time::Duration};
+
+use base::Clock;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    process::{Child, ChildStdout},
+    time::timeout,
+};
+
+use super::{
+    install::STAGE,
+    probe::{Answer, PREFIX, Request},
+    programs::Program,
+    session::{COPY_MAX, Session, SshError, frame},
+};
+
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+const EXIT_MAX: Duration = Duration::from_secs(10);
+/// Runs the installed program.
+const INSTALLED: &str = r#"exec "$1/etcd-manager" probe"#;
+/// Runs a temporary copy. It is placed in the programs' directory, since /tmp may be `noexec`.
+const COPIED: &str = r#"receive etcd-manager "$2" "$3"; "$stage/etcd-manager" probe"#;
+
+/// A running probe. Dropping this closes its connection, which stops it.
+pub(super) struct Prober {
+    session: Session,
+    child: Option<Child>,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Prober {
+    /// Starts the program installed in `dir`, or a temporary copy of `copy`.
+    pub(super) async fn start(
+        session: &Session,
+        dir: &str,
+        copy: Option<&Program>,
+    ) -> Result<Self, SshError> {
+        let mut child = session.spawn()?;
+        let stdout = child.stdout.take();
+        let stdout = stdout.ok_or_else(|| SshError::Spawn(io::ErrorKind::BrokenPipe.into()))?;
+        let lines = BufReader::new(stdout).lines();
+        let mut prober = Self { session: session.clone(), child: Some(child), lines };
+        let framed = match copy {
+            None => frame(INSTALLED, &[dir]),
+            Some(Program { bytes, sha256 }) => {
+                frame(&format!("{STAGE}\n{COPIED}"), &[dir, &bytes.len().to_string(), sha256])
+            }
+        };
+        let bytes = copy.map(|program| program.bytes.as_slice()).unwrap_or_default();
+        prober.exchange(&[framed.as_bytes(), bytes], COPY_MAX).await?;
+        Ok(prober)
+    }
+
+    pub(super) async fn ask(&mut self, request: &Request) -> Result<Answer, SshError> {
+        let line = serde_json::to_vec(request).map_err(|error| SshError::Script(error.to_string()));
+        self.exchange(&[&line?, b"\n"], ANSWER_MAX).await
+    }
+
+    /// The smallest offset of the host's clock from this machine's that fits a round trip, in
+    /// milliseconds. Positive if the host is ahead.
+    pub(super) async fn clock_ahead_ms(&mut self, clock: &dyn Clock) -> Result<i64, SshError> {
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        let before = signed(base::unix_ms(clock.wall()));
+        let there = signed(self.ask(&Request::default()).await?.unix_ms);
+        let after = signed(base::unix_ms(clock.wall()));
+        Ok(there - there.clamp(before, after.max(before)))
+    }
+
+    async fn exchange(&mut self, parts: &[&[u8]], limit: Duration) -> Result<Answer, SshError> {
+        let (stdin, lines) =
+            (self.child.as_mut().and_then(|it| it.stdin.as_mut()), &mut self.lines);
+        let exchange = async move {
+            let stdin = stdin?;
+            for part in parts {
+                stdin.write_all(part).await.ok()?;
+            }
+            loop {
+                if let Some(json) = lines.next_line().await.ok()??.strip_prefix(PREFIX) {
+                    return serde_json::from_str(json).ok();
+                }
+            }
+        };
+        match timeout(limit, exchange).await {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => Err(self.stop().await.unwrap_or(SshError::Timeout(EXIT_MAX))),
+            Err(_elapsed) => Err(SshError::Timeout(limit)),
+        }
+    }
+
+    /// Waits until the probe has released its ports and removed its copy. Returns the error to
+    /// report if the exit was unexpected.
+    pub(super) async fn stop(&mut self) -> Option<SshError> {
+        let mut child = self.child.take()?;
+        drop(child.stdin.take());
+        let output = timeout(EXIT_MAX, child.wait_with_output()).await.ok()?.ok()?;
+        Some(self.session.explain(&output))
+    }
+}

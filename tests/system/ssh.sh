@@ -1,0 +1,265 @@
+#!/bin/bash
+# Tests `--ssh` on containers that boot systemd and run an OpenSSH server, and have nothing of etcd-manager installed.
+# 10.0.0.1 to 10.0.0.4 are hosts, and 10.0.0.9 is the workstation. Their network is not connected to this machine's.
+#
+# Usage, as root: ssh.sh SCENARIO PROGRAMS ETCD [COMMANDS]
+#
+# SCENARIO is tutorial, faults or adopt. PROGRAMS is the directory of etcd-manager and etcd-node, and ETCD that of a stock
+# etcd and etcdctl. COMMANDS is the tutorial's script. The containers are removed on exit.
+set -u
+scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
+root=$(dirname "$(realpath "$0")")/../../.cache/trees/ssh
+work=$(mktemp -d /var/tmp/em-ssh.XXXXXX)
+switch=ems$$
+declare -A nspawn leader
+
+on() {
+    local at=$1; shift
+    nsenter -t "${leader[$at]}" -m -u -i -n -p -C -- env -i -C /root HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin "$@" </dev/null
+}
+finish() {
+    for at in "${!nspawn[@]}"; do
+        # Killing init kills every process in its PID namespace.
+        kill -9 "${leader[$at]:-${nspawn[$at]}}"
+        wait "${nspawn[$at]}"
+        umount "$work/$at/root"; ip netns del "$switch-$at"
+    done 2>/dev/null
+    ip netns del $switch; umount "$work" && rmdir "$work"
+}
+failed() {
+    for at in "${!leader[@]}"; do [ "$at" = 9 ] || { echo "== $at"; on "$at" journalctl -q --no-pager -n 6 -u etcd-manager; }; done
+    cat "$work/output"; echo "FAILED: $*"
+    exit 1
+}
+# eventually DESCRIPTION COMMAND...
+eventually() {
+    local what=$1; shift
+    for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
+    failed "$what"
+}
+# expect STATUS ARGUMENTS...: runs etcd-manager on the workstation.
+expect() {
+    local wanted=$1; shift
+    on 9 timeout 400 etcd-manager "$@" >"$work/output" 2>&1; local status=$?
+    { echo "\$ etcd-manager $*"; cat "$work/output"; } | tee -a "$work/transcript"
+    [ $status -eq "$wanted" ] || failed "etcd-manager $* exited with status $status, expected $wanted"
+}
+mentions() { grep -q -- "$1" "$work/output" || failed "the output does not mention $1"; }
+booted() {
+    local pid; read -r pid _ <"/proc/${nspawn[$1]}/task/${nspawn[$1]}/children"
+    leader[$1]=$pid
+    on "$1" systemctl is-active ssh
+}
+boot() {
+    local at=$1 dir=$work/$1
+    mkdir -p "$dir/up" "$dir/work" "$dir/root"
+    mount -t overlay overlay -o "lowerdir=$root,upperdir=$dir/up,workdir=$dir/work" "$dir/root"
+    printf '127.0.0.1 localhost host%s\n' "$at" >"$dir/root/etc/hosts"; echo "host$at" >"$dir/root/etc/hostname"
+    rm "$dir"/root/etc/ssh/ssh_host_*
+    ssh-keygen -q -t ed25519 -N '' -f "$dir/root/etc/ssh/ssh_host_ed25519_key"
+    echo "10.0.0.$at $(cat "$dir/root/etc/ssh/ssh_host_ed25519_key.pub")" >>"$work/known_hosts"
+    install -m 644 "$work/id_ed25519.pub" "$dir/root/etc/ssh/authorized_keys"
+    echo 'AuthorizedKeysFile /etc/ssh/authorized_keys' >"$dir/root/etc/ssh/sshd_config.d/test.conf"
+    ip netns add "$switch-$at"
+    ip link add eth0 netns "$switch-$at" type veth peer name "v$at" netns $switch
+    ip -n $switch link set "v$at" master br0 up
+    ip -n "$switch-$at" link set lo up; ip -n "$switch-$at" addr add "10.0.0.$at/24" dev eth0; ip -n "$switch-$at" link set eth0 up
+    systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit --resolv-conf=off --link-journal=no \
+        --network-namespace-path="/run/netns/$switch-$at" --boot --console=pipe </dev/null >"$dir/console" 2>&1 &
+    nspawn[$at]=$!
+}
+# start HOST...: boots these hosts and the workstation.
+start() {
+    ssh-keygen -q -t ed25519 -N '' -f "$work/id_ed25519"
+    ip netns add $switch; ip -n $switch link add br0 type bridge; ip -n $switch link set br0 up
+    for at in "$@" 9; do boot "$at"; done
+    for at in "$@" 9; do eventually "host $at boots" booted "$at"; done
+    home=$work/9/root/root bin=$work/9/root/usr/local/bin
+    install -D -m 600 -t "$home/.ssh" "$work/id_ed25519" "$work/known_hosts"
+    for name in etcd-manager etcd-node; do strip -o "$bin/$name" "$programs/$name"; done
+    cp "$etcd/etcdctl" "$bin"
+}
+# build VERSION: copies the programs to /root/VERSION on the workstation, with that version number in them.
+build() {
+    local own; own=$(version 9)
+    mkdir "$home/$1"
+    for name in etcd-manager etcd-node; do
+        OLD=$own NEW=$1 perl -0777 -pe 's/\Q$ENV{OLD}\E/$ENV{NEW}/g' "$bin/$name" >"$home/$1/$name"
+    done
+}
+version() { on "$1" etcd-manager --version | cut -d ' ' -f 2; }
+pids() { for at in "$@"; do on "$at" pgrep -f '^/usr/local/bin/etcd-(node$|manager agent)'; done; }
+# untouched HOST...
+untouched() {
+    for at in "$@"; do
+        [ -z "$(ls -A "$work/$at/root/usr/local/bin")" ] && [ ! -e "$work/$at/root/etc/etcd-manager" ] || failed "host $at was changed"
+    done
+}
+# healthy VOTERS
+healthy() {
+    on 9 etcd-manager status --output json | tr -d ' \n' | grep -q "\"converged\":true.*\"quorum\":{\"voters\":$1,\"healthy\":$1,"
+}
+# firewall HOST [RULE]: replaces the host's input rules.
+firewall() {
+    printf 'flush ruleset\ntable inet test {\nchain input {\ntype filter hook input priority 0;\n%s\n}\n}\n' "${2:-}" |
+        ip netns exec "$switch-$1" nft -f - || failed "nft"
+}
+
+tutorial() {
+    start 1 2 3
+    on 9 timeout 400 bash -euxc "$commands" >"$work/output" 2>&1 || failed "the tutorial"
+    cat "$work/output"
+    eventually "the cluster is healthy" healthy 3
+    local before; before=$(pids 1 2 3)
+    expect 0 apply --ssh root
+    [ "$(pids 1 2 3)" = "$before" ] || failed "a second run restarted something"
+    expect 0 plan --ssh root --output json
+    [ "$(grep -o '"actions":\[\]' "$work/output" | wc -l)" = 3 ] || failed "work remains"
+    # Without a spec file.
+    on 1 etcd-manager plan >"$work/output" 2>&1 || failed "plan on a host"
+    on 1 etcd-manager member replace n3 >"$work/output" 2>&1 || failed "member replace on a host"
+    eventually "the cluster is healthy" healthy 3
+}
+
+# Each fault is on the last host, and must be found before the first is changed.
+refusals() {
+    sed -i "s|^10.0.0.3 .*|10.0.0.3 $(cat "$work/id_ed25519.pub")|" "$home/.ssh/known_hosts"
+    expect 5 apply --ssh root; mentions '^10.0.0.3: .*host key'
+    sed -i '/^10.0.0.3 /d' "$home/.ssh/known_hosts"
+    expect 5 apply --ssh root; mentions '^10.0.0.3: .*host key'
+    cp "$work/known_hosts" "$home/.ssh"
+
+    for at in 1 2 3 4; do on $at useradd -m -p '*' ann; done
+    for at in 1 2 4; do echo 'ann ALL=(ALL) NOPASSWD: ALL' >"$work/$at/root/etc/sudoers.d/ann"; done
+    expect 5 apply --ssh ann; mentions '^10.0.0.3: .*sudo'
+    cp "$work/1/root/etc/sudoers.d/ann" "$work/3/root/etc/sudoers.d"
+
+    firewall 3 'ip saddr 10.0.0.2 tcp dport 2380 reject with tcp reset; ip saddr 10.0.0.9 tcp dport 2378 drop'
+    on 2 systemd-run -q -u squatter systemd-socket-activate -a -l 127.0.0.1:2379 true
+    expect 5 apply --ssh ann
+    mentions '10.0.0.3:2380 .* from 10.0.0.2:'; mentions '10.0.0.3:2378 .* this machine'; mentions '^10.0.0.2: .*127.0.0.1:2379'
+    firewall 3; on 2 systemctl stop squatter
+
+    expect 0 apply --ssh ann --dry-run
+    untouched 1 2 3
+}
+
+is_copying_to() { [ -e "$work/1/root/etc/etcd-manager/agent.toml" ] && ls -d "$work/$1"/root/usr/local/bin/.etcd-manager-stage.*; }
+
+# Also lists the processes of all containers throughout, and then searches that list and the logs for secrets.
+dropout() {
+    (while [ -d "$work/9" ] && [ ! -e "$work/done" ]; do
+        for at in 1 2 3 9; do on $at ps -ewwo args e; done; sleep 0.2
+    done >"$work/processes" 2>&1) &
+    local lister=$!
+    (eventually "the copy to host 2 starts" is_copying_to 2; ip -n $switch link set v2 down) &
+    expect 1 apply --ssh ann; mentions '^10.0.0.2: '
+    untouched 3
+    cp "$work/1/root/var/lib/etcd-manager/agent/enrolment/token" "$work/token" || failed "host 1 is not waiting"
+    ip -n $switch link set v2 up; on 9 ip neigh flush all
+    expect 0 apply --ssh ann
+    touch "$work/done"; wait $lister
+    eventually "the cluster is healthy" healthy 3
+
+    for at in 1 2 3; do on $at journalctl --no-pager --all; done >"$work/journals"
+    grep -q 'sudo -n' "$work/processes" && grep -q 'sudo.*COMMAND=' "$work/journals" || failed "nothing was recorded"
+    # All tokens of a cluster start with the same text.
+    ! grep -e "$(head -c 24 "$work/token")" -e 'PRIVATE KEY' "$work"/{processes,journals,transcript} || failed "a secret is visible"
+}
+
+members() {
+    expect 0 member add n4 --host 10.0.0.4 --ssh ann --dry-run
+    untouched 4
+    expect 4 member add n4 --host 10.0.0.4; mentions 'join'
+    firewall 1 'ip saddr 10.0.0.4 tcp dport 2380 drop'
+    expect 5 member add n4 --host 10.0.0.4 --ssh ann; mentions '10.0.0.1:2380 .* from 10.0.0.4:'
+    firewall 1
+    untouched 4; ! grep -q n4 "$home/cluster.toml" || failed "the spec was changed"
+    expect 0 member add n4 --host 10.0.0.4 --ssh ann
+    eventually "the cluster has four voters" healthy 4
+    expect 0 member remove n4
+    # The removed host is enrolled again.
+    expect 0 member move n3 --host 10.0.0.4 --ssh ann
+    eventually "the node has moved" healthy 3
+    expect 0 member move n3 --host 10.0.0.3 --ssh ann
+}
+
+upgrades() {
+    local first before; first=$(version 9) before=$(pids 1 2 3)
+    build 8.0.0; build 9.0.0
+    expect 0 apply --ssh root --programs 8.0.0
+    for at in 1 2 3; do
+        [ "$(version $at)" = 8.0.0 ] || failed "host $at was not upgraded"
+        [ "$(on $at etcd-manager.previous --version)" = "etcd-manager $first" ] || failed "host $at lacks its previous programs"
+        on $at sh -c 'cmp /proc/$(pgrep -fx /usr/local/bin/etcd-node)/exe /usr/local/bin/etcd-node' || failed "an old node on $at"
+    done
+    before=$(pids 1 2 3)
+    expect 0 apply --ssh root; mentions newer
+    [ "$(pids 1 2 3)" = "$before" ] && [ "$(version 1)" = 8.0.0 ] || failed "a silent downgrade"
+
+    # The agent of 9.0.0 does not start on host 2.
+    mkdir -p "$work/2/root/etc/systemd/system/etcd-manager.service.d"
+    printf '[Service]\nExecStartPre=/bin/sh -c "! etcd-manager --version | grep -q 9.0.0"\n' \
+        >"$work/2/root/etc/systemd/system/etcd-manager.service.d/fail.conf"
+    on 2 systemctl daemon-reload
+    before=$(pids 3)
+    for _ in 1 2; do
+        expect 1 apply --ssh root --programs 9.0.0; mentions '^10.0.0.2: '
+        [ "$(version 1) $(version 3)" = "9.0.0 8.0.0" ] && [ "$(pids 3)" = "$before" ] || failed "the upgrade did not stop at host 2"
+    done
+    on 2 sh -c "$(grep 'mv etcd-node.previous' "$work/output")" && [ "$(version 2)" = 8.0.0 ] || failed "the advice to go back"
+    eventually "the agent on host 2 is back" on 2 etcd-manager status
+    expect 0 apply --ssh root --programs 8.0.0 --replace-programs
+    [ "$(version 1)" = 8.0.0 ] || failed "no downgrade on request"
+    eventually "the cluster is healthy" healthy 3
+}
+
+faults() {
+    start 1 2 3 4
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3
+    for part in refusals dropout members upgrades; do $part; echo "ok: $part, after $SECONDS s"; done
+}
+
+adopt() {
+    start 1 2 3
+    for at in 1 2 3; do
+        mkdir "$work/$at/root/opt/etcd"; cp "$etcd/etcd" "$work/$at/root/opt/etcd"
+        cat >"$work/$at/root/etc/systemd/system/etcd.service" <<END
+[Service]
+ExecStart=/opt/etcd/etcd --name m$at --data-dir /var/db/etcd/m$at --initial-cluster-token old \\
+    --listen-client-urls http://10.0.0.$at:2379 --advertise-client-urls http://10.0.0.$at:2379 \\
+    --listen-peer-urls http://10.0.0.$at:2380 --initial-advertise-peer-urls http://10.0.0.$at:2380 \\
+    --initial-cluster m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
+[Install]
+WantedBy=multi-user.target
+END
+        on $at systemctl enable -q --now etcd
+    done
+    eventually "etcd serves" on 9 etcdctl --endpoints 10.0.0.1:2379 put key value
+    members() { for at in 1 2 3; do on $at pgrep -x etcd; done; }
+    local before; before=$(members)
+    expect 0 adopt --endpoints http://10.0.0.2:2379 --ssh root --dry-run
+    untouched 1 2 3; [ ! -e "$home/pki" ] || failed "the dry run created a CA"
+    for _ in 1 2; do
+        expect 0 adopt --endpoints http://10.0.0.2:2379 --ssh root
+        eventually "the cluster is managed" healthy 3
+        [ "$(members)" = "$before" ] || failed "a member was restarted"
+    done
+    expect 0 apply --ssh root
+    expect 0 restart m1
+    [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
+}
+
+if [ ! -d "$root" ]; then
+    mkdir -p "$(dirname "$root")"
+    mmdebstrap --quiet --variant=minbase --include=systemd,systemd-sysv,dbus,procps,iproute2,openssh-server,sudo \
+        bookworm "$root.$$" || exit 1
+    # Another scenario may have finished first.
+    mv -T "$root.$$" "$root" || rm -rf "$root.$$"
+fi
+mount -t tmpfs -o size=8g tmpfs "$work" || exit 1
+: >"$work/output"
+trap finish EXIT
+trap 'exit 1' TERM INT
+$scenario
+echo "passed: $scenario"
