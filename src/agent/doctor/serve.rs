@@ -28,7 +28,7 @@ pub(crate) async fn answer(
         host: own.to_owned(),
         // Without an applied spec there are no node logs, and a draft must not select files to read.
         spec: if applied.is_some() || request.collect { applied } else { draft(own, &request)? },
-        agent_file: cluster.group.as_ref().map(|group| group.file.clone()),
+        agent_file: cluster.group.as_ref().map(|group| (*group.file).clone()),
         state_dir: Some(settings.state_dir.clone()),
         is_agent: true,
         manager: settings.manager.clone(),
