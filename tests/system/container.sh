@@ -36,7 +36,7 @@ is_up() {
 }
 boot() {
     systemd-nspawn --quiet -D "$work/root" -M $name --register=no --keep-unit --private-network --boot \
-        --console=pipe </dev/null >>"$work/console" 2>&1 &
+        --capability=CAP_IPC_LOCK --console=pipe </dev/null >>"$work/console" 2>&1 &
     nspawn=$!
     for _ in $(seq 150); do
         sleep 0.2

@@ -72,7 +72,8 @@ echo "ok: three hosts, $(on 15 ps -o comm= -p 1) is pid 1"
 for at in 15 16 17; do
     on $at dpkg -i /pkg/first.deb >"$work/said" 2>&1 || failed "install on $at"
     etc=$work/$at/root/etc
-    sed -i "s/^DAEMON_ARGS/#&/; s/^#\(DAEMON_ARGS=.*agent.toml\)/\1/" "$etc/default/etcd"
+    # One host fixes its mode. The others choose it from agent.toml.
+    [ $at != 17 ] || sed -i "s/^DAEMON_ARGS/#&/; s/^#\(DAEMON_ARGS=.*agent.toml\)/\1/" "$etc/default/etcd"
     on $at service etcd start >"$work/said" 2>&1 && failed "it started without a host"
     sed -i "s/^# host = .*/host = \"10.0.34.$at\"/; s/^# insecure/insecure/" "$etc/etcd-manager/agent.toml"
     on $at service etcd restart >"$work/said" 2>&1 || failed "service etcd start on $at"

@@ -22,7 +22,7 @@ install "$first"
 [ "$kind" = rpm ] || ls "$work/root/etc/rc2.d/"S??etcd "$work/root/etc/rc0.d/"K??etcd >/dev/null || failed "no links"
 mode /usr/bin/etcd-manager 755 root:root; mode /usr/bin/etcd-node 755 root:root; mode $script 755 root:root
 mode $options 644 root:root; mode /etc/logrotate.d/etcd-manager 644 root:root
-mode /etc/etcd-manager 750 root:root; mode /etc/etcd-manager/agent.toml 644 root:root; mode /var/lib/etcd-manager 755 root:root
+mode /etc/etcd-manager 750 root:etcd; mode /etc/etcd-manager/agent.toml 644 root:root; mode /var/lib/etcd-manager 755 root:root
 [ "$(inside getent passwd etcd | cut -d: -f6)" = /var/lib/etcd-manager ] || failed "no user"
 for page in 1/etcd-manager.1 1/etcd-manager-apply.1 8/etcd-node.8; do
     ls "$work/root/usr/share/man/man$page"* >/dev/null || failed "no man page $page"

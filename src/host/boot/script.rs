@@ -94,7 +94,7 @@ pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> St
         ("subsys/etcd\n", format!("subsys/{name}\n")),
         ("# Provides:          etcd\n", format!("# Provides:          {name}\n")),
         ("DAEMON=/usr/bin/etcd-manager\n", format!("DAEMON={}\n", settings.manager.display())),
-        ("'--file /etc/etcd-manager/cluster.toml'", format!("'{arguments}'")),
+        ("DAEMON_ARGS='--auto'", format!("DAEMON_ARGS='{arguments}'")),
     ];
     own.iter().fold(OWN.to_owned(), |text, (packaged, own)| text.replace(packaged, own))
 }

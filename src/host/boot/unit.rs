@@ -44,7 +44,7 @@ const OWN_NODES: &str = include_str!("../../../systemd/etcd.service");
 const SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd\n\
     EnvironmentFile=-/etc/sysconfig/etcd\n\
     EnvironmentFile=-/etc/etcd-manager/service.conf\n";
-const ARGUMENTS: &str = "=--file /etc/etcd-manager/cluster.toml\"";
+const ARGUMENTS: &str = "=--auto\"";
 const SERVICE: &str = ".service";
 /// The replacement for a drop-in of the original unit.
 const NO_SETTINGS: &str =

@@ -1,0 +1,73 @@
+#!/bin/bash
+# Tests that the package works as installed, under systemd: the service chooses its mode, a node runs as etcd with
+# managed TLS, and a node can lock its memory.
+#
+# Usage, as root: defaults.sh ROOT PACKAGE
+#
+# ROOT is a Debian root file system with systemd (docs/testing.md) and is not modified.
+set -u
+root=$(realpath "$1") package=$(realpath "$2")
+kind=${package##*.}
+. "$(dirname "$0")/container.sh"
+etc=/etc/etcd-manager
+
+run() { inside "$@" >"$work/said" 2>&1 || failed "$*"; }
+listens() { [ -n "$(inside ss -Hltn "sport = :$1")" ]; }
+
+boot
+install "$package"
+{ grep -q 'etcd-manager init' "$work/said" && grep -q 'etcd-manager join' "$work/said"; } || failed "the hint lacks init or join"
+
+# A container cannot raise its limit on locked memory if this machine withholds CAP_SYS_RESOURCE. Then only root can
+# lock memory.
+locker=etcd
+inside sh -c 'ulimit -l unlimited' 2>/dev/null || { locker=root; echo "NOT TESTED: locking memory as etcd, because the limit cannot be raised here"; }
+[ "$(inside systemctl show -p LimitMEMLOCK --value etcd-manager)" = infinity ] || failed "the unit limits locked memory"
+cat >"$work/root$etc/cluster.toml" <<END
+[cluster]
+name = "single"
+dir = "/var/lib/etcd-manager/single"
+[defaults]
+user = "$locker"
+[defaults.flags]
+experimental-memory-mlock = true
+[[node]]
+name = "n1"
+host = "127.0.0.1"
+END
+expect 0 start
+run etcd-manager apply $etc/cluster.toml
+! listens 2378 || failed "the agent is in multi-host mode, although agent.toml names no host"
+locked=$(inside awk '$1 == "VmLck:" { print $2 }' "/proc/$(nodes)/status")
+[ "${locked:-0}" -gt 8192 ] || failed "the node has locked ${locked:-0} KiB, which is within the default limit"
+echo "ok: cluster.toml alone selects single-machine mode; a node of $locker locks $locked KiB"
+expect 0 stop; none || failed "a node is left after stop"
+
+cat >"$work/root$etc/cluster.toml" <<END
+[cluster]
+name = "secure"
+dir = "/var/lib/etcd-manager/secure"
+[defaults]
+user = "etcd"
+[tls]
+mode = "managed"
+dir = "$etc/pki"
+[[node]]
+name = "n1"
+host = "127.0.0.1"
+END
+run etcd-manager pki init --dir $etc/pki --spec $etc/cluster.toml
+run etcd-manager pki issue admin --for operator --dir $etc/pki
+sed -i 's/^# host = .*/host = "127.0.0.1"/; s/^# dir = /dir = /' "$work/root$etc/agent.toml"
+expect 0 start
+listens 2378 || failed "the agent is in single-machine mode, although agent.toml names a host"
+admin=$etc/pki/people/admin
+run etcd-manager apply $etc/cluster.toml --agent 127.0.0.1:2378 --cert $admin/client.pem --key $admin/client-key.pem --cacert $admin/ca.pem
+[ "$(inside ps -o user= -p "$(nodes)")" = etcd ] || failed "the node does not run as etcd"
+inside grep -qz '^ETCD_CERT_FILE=' "/proc/$(nodes)/environ" || failed "the node does not use TLS"
+for key in $(inside find $etc/pki/ca $admin -name '*key*' -type f); do
+    ! inside setpriv --reuid etcd --regid etcd --clear-groups test -r "$key" || failed "etcd can read $key"
+done
+echo "ok: \`host\` in agent.toml selects multi-host mode; a node runs as etcd with managed TLS"
+remove; none || failed "a node is left after the removal"
+echo "passed: defaults $kind"
