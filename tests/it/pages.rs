@@ -1,6 +1,9 @@
 //! The man pages and shell completions from `etcd-pages` match the programs' `--help`, and the
 //! completions work.
 
+#[path = "../../src/bin/pages.rs"]
+mod generator;
+
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -24,8 +27,7 @@ fn said_by(program: &Path, arguments: &[&str]) -> Result<String> {
 impl Pages {
     fn write() -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let path = folder.path().to_str().context("a path")?;
-        said_by(Path::new(env!("CARGO_BIN_EXE_etcd-pages")), &[path])?;
+        generator::write(folder.path())?;
         Ok(Self { folder })
     }
 

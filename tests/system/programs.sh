@@ -1,0 +1,93 @@
+#!/bin/bash
+# Runs installed programs away from the checkout. scripts/package/check starts it as pid 1 of new mount, network and
+# PID namespaces.
+#
+# Usage: programs.sh directory BIN_DIR
+#        programs.sh deb PACKAGE
+#        programs.sh old-system ROOT OLD_KERNEL GLIBC_VERSION
+#        programs.sh emulated BIN_DIR SYSROOT LIBGCC_DIR
+set -euo pipefail
+[ $$ = 1 ] || { echo "programs.sh: run this through scripts/package/check" >&2; exit 2; }
+cd /
+ip link set lo up
+mount -t tmpfs -o mode=755 tmpfs /mnt
+# The root directory of the programs, and the command that runs one of them there.
+root='' enter=(env)
+
+failed() {
+    echo "FAILED: $*"
+    find "$root/mnt/cluster" -name '*.log' -exec tail -n 10 {} + 2>/dev/null
+    exit 1
+}
+
+# call URL PATH JSON: calls a node's HTTP gateway.
+call() { curl --silent --fail --insecure --noproxy '*' --max-time 20 --data "$3" "$1/v3/$2"; }
+
+# put_and_get WRITE_URL READ_URL VALUE
+put_and_get() {
+    local value
+    value=$(printf %s "$3" | base64)
+    for _ in $(seq 120); do call "$1" kv/put "{\"key\": \"a2V5\", \"value\": \"$value\"}" >/dev/null && break; sleep 0.5; done
+    [[ $(call "$2" kv/range '{"key": "a2V5"}') == *"\"value\":\"$value\""* ]] || failed "$2 does not return the value written to $1"
+    echo "ok: put on $1, get on $2"
+}
+
+# cluster BIN_DIR [DEFAULTS]: starts three nodes, takes a verified backup, and kills a node.
+cluster() {
+    local manager=("${enter[@]}" "$1/etcd-manager") spec=/mnt/cluster/cluster.toml number
+    mkdir -p "$root/mnt/cluster"
+    {
+        printf '[cluster]\nname = "check"\ndir = "/mnt/cluster/state"\n[backup]\nto = "/mnt/cluster/backups"\n[defaults]\n%s\n' "${2:-}"
+        for number in 1 2 3; do
+            printf '[[node]]\nname = "n%s"\nhost = "127.0.0.1"\nclient-port = %s2379\npeer-port = %s2380\n' $number $number $number
+        done
+    } >"$root$spec"
+    export HOME=/mnt/cluster
+    "${manager[@]}" apply "$spec" >/dev/null || failed "apply"
+    put_and_get http://127.0.0.1:12379 http://127.0.0.1:32379 first
+    "${manager[@]}" backup create -f "$spec" >/dev/null || failed "backup"
+    kill -9 "$(pgrep -ox etcd-node)"
+    for number in 1 2 3; do put_and_get http://127.0.0.1:${number}2379 http://127.0.0.1:${number}2379 "after a crash $number"; done
+    "${manager[@]}" status -f "$spec" || :
+}
+
+mount_system() {
+    mkdir -p "$root"/{proc,dev,run,tmp}
+    mount -t proc proc "$root/proc"
+    mount --rbind /dev "$root/dev"
+    mount -t tmpfs tmpfs "$root/run"
+}
+
+case $1 in
+directory) cluster "$2" ;;
+deb)
+    root=/mnt/root enter=(chroot /mnt/root)
+    mkdir /mnt/{up,work,root}
+    mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/up,workdir=/mnt/work $root
+    mount_system
+    cp "$2" $root/run/package.deb
+    chroot $root dpkg -i /run/package.deb || failed "dpkg -i"
+    cluster /usr/bin 'user = "etcd"'
+    ;;
+old-system)
+    root=$2 enter=("$3" chroot "$2")
+    mount_system
+    printf 'root:x:0:0::/:/bin/false\netcd:x:990:990::/:/bin/false\n' >"$root/etc/passwd"
+    printf 'root:x:0:\netcd:x:990:\n' >"$root/etc/group"
+    cluster /usr/bin 'user = "etcd"'
+    node=$(pgrep -ox etcd-node)
+    grep -qF "/libc-$4.so" "/proc/$node/maps" || failed "the node does not use glibc $4"
+    echo "ok: the nodes use glibc $4"
+    ;;
+emulated)
+    emulate=(qemu-aarch64 -L "$3" -E "LD_LIBRARY_PATH=$3/lib64:$4")
+    "${emulate[@]}" "$2/etcd-manager" --version || failed "etcd-manager --version"
+    mkdir /mnt/cluster
+    # With TLS, which uses this architecture's assembly code.
+    url=https://127.0.0.1:2379
+    "${emulate[@]}" "$2/etcd-node" --data-dir /mnt/cluster/data --auto-tls --listen-client-urls $url \
+        --advertise-client-urls $url >/mnt/cluster/node.log 2>&1 &
+    put_and_get $url $url emulated
+    ;;
+*) echo "programs.sh: unknown scenario: $1" >&2; exit 2 ;;
+esac
