@@ -242,7 +242,7 @@ async fn set_up_host(
     }
     let Some(host) = setup.only else { return Ok(()) };
     if setup.is_outside {
-        enrol::invite(setup.spec, host, environment)?;
+        enrol::invite(setup.spec, host, environment, screen)?;
     }
     if how.no_apply {
         return Ok(());

@@ -67,9 +67,9 @@ pub(super) struct Session {
 impl Session {
     fn arguments(&self) -> Vec<String> {
         let batch = (!self.may_prompt).then_some("BatchMode=yes");
-        let options = OPTIONS.into_iter().chain(batch).flat_map(|option| ["-o", option]);
         let sudo = if self.user == "root" { "" } else { "sudo -n -- " };
         let command = format!("{sudo}{LOADER}");
+        let options = OPTIONS.into_iter().chain(batch).flat_map(|option| ["-o", option]);
         let rest = ["-T", "-l", &self.user, "--", bare(&self.host), &command];
         options.chain(rest).map(str::to_owned).collect()
     }
