@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn only_a_proven_difference_is_a_problem_and_only_a_proven_match_passes() {
-        let results = |least, most| {
+        let results = |least: i128, most: i128| {
             let good = |host| Reading { host, least: 59_990, most: 60_010 };
             let third = Reading { host: "c", least: 60_000 + least, most: 60_000 + most };
             let findings = judge(&[good("a"), good("b"), third], 3);
