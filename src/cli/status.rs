@@ -55,12 +55,16 @@ pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outco
         return Ok(Outcome::Done);
     }
     let file = file.filter(|file| *file != default);
+    let options = [("--agent", &status.reach.agent), ("--context", &status.reach.means.context)];
+    let options = options.into_iter().filter_map(|(option, value)| {
+        Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
+    });
     let view = StatusView {
         is_wide: status.wide,
         has_colour: screen.has_colour(),
         members,
         file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
-        options: status.reach.agent.iter().map(|it| format!("--agent {}", quoted(it))).collect(),
+        options: options.collect(),
     };
     screen.print(&agent::status_table(&report, &view));
     Ok(Outcome::Done)

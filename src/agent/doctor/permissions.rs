@@ -37,6 +37,8 @@ enum Use {
     Write,
     /// A directory that the agent creates and hands to the user.
     Own,
+    /// A key that the agent has issued, and hands to the user before it starts the node.
+    Issued,
 }
 
 #[derive(Debug)]
@@ -146,9 +148,16 @@ fn node_paths(subject: &Subject, is_handed_over: bool) -> Vec<(PathBuf, Use)> {
         let how = if is_handed_over { Use::Own } else { Use::Write };
         paths.extend([&node.data_dir].into_iter().chain(&node.wal_dir).map(|it| (it.clone(), how)));
         for flag in READ {
-            let how = if flag.ends_with("key-file") { Use::Secret } else { Use::Read };
-            let file = node.flags.get(flag).filter(|file| !file.is_empty());
-            paths.extend(file.map(|file| (PathBuf::from(file), how)));
+            let Some(file) = node.flags.get(flag).filter(|it| !it.is_empty()) else { continue };
+            let file = PathBuf::from(file);
+            let has_issuer = file.with_file_name(tls::issuer::ISSUER_FILE).exists();
+            match (flag.ends_with("key-file"), has_issuer) {
+                (true, true) => paths.push((file, Use::Issued)),
+                (true, false) => paths.push((file, Use::Secret)),
+                // The agent creates the revocation list before the first start.
+                (false, true) if flag.ends_with("crl-file") && !file.exists() => {}
+                (false, _) => paths.push((file, Use::Read)),
+            }
         }
     }
     paths
@@ -178,12 +187,13 @@ fn inspect(path: &Path, how: Use, account: &Account, is_certain: bool) -> Option
             Use::Read | Use::Secret => (4, "read"),
             Use::Run => (1, "run"),
             Use::Write => (7, "write to"),
-            Use::Own => (0, "own"),
+            Use::Own | Use::Issued => (0, "own"),
         };
         if !account.may(&found, bits) {
             return Some(denied(step, &found, verb, account, is_certain));
         }
-        exposed = exposed.or_else(|| exposure(step, &found, is_last && how == Use::Secret));
+        let is_secret = is_last && matches!(how, Use::Secret | Use::Issued);
+        exposed = exposed.or_else(|| exposure(step, &found, is_secret));
     }
     exposed
 }
@@ -207,7 +217,7 @@ fn missing(
             let found = fs::metadata(parent).ok().filter(|found| !account.may(found, 3))?;
             Some(denied(parent, &found, "write to", account, is_certain))
         }
-        Use::Read | Use::Secret | Use::Run => Some(Finding::problem(
+        Use::Read | Use::Secret | Use::Issued | Use::Run => Some(Finding::problem(
             Check::Permissions,
             format!("{} does not exist", path.display()),
             "install it on this host, or correct the path in the configuration",

@@ -30,7 +30,7 @@ use crate::{
 /// The time limit of one call. It exceeds the agent's limit for its checks.
 const CALL_MAX: Duration = Duration::from_secs(25);
 const PACKAGED: &str = "/etc/etcd-manager/agent.toml";
-const START: &str = "start the agent on that host, and check the firewall and the agent's log";
+const START: &str = "start the agent on that host, and check the firewall and the agent's log. A new host answers only after `apply` has set it up";
 
 /// The options that select the hosts.
 #[derive(Debug, Args)]
@@ -91,7 +91,13 @@ impl<'a> Survey<'a> {
     ) -> Result<Self, Failure> {
         let path = &scope.spec.file;
         let is_named = path != Path::new(connect::DEFAULT);
-        let file = (is_named || path.exists()).then(|| spec::load(path));
+        // A context selects its cluster whatever the current directory holds.
+        let context = scope.reach.means.context.as_ref().filter(|name| !name.is_empty());
+        let is_selected = |spec: &ClusterSpec| context.is_none_or(|name| *name == spec.name);
+        let is_used = path.metadata().is_ok_and(|found| found.len() > 0)
+            && (context.is_none()
+                || spec::load_despite_mistakes(path).is_ok_and(|it| is_selected(&it)));
+        let file = (is_named || is_used).then(|| spec::load(path));
         let config =
             scope.config.clone().or_else(|| Some(PathBuf::from(PACKAGED)).filter(|it| it.exists()));
         let agent_file = config.map(|path| {
@@ -125,6 +131,7 @@ impl<'a> Survey<'a> {
             }
         };
         let applied = applied.and_then(|(source, text)| spec::parse(source.as_ref(), &text).ok());
+        let applied = applied.filter(|it| survey.entry.is_ok() || is_selected(&it.spec));
         (survey.status, survey.is_applied) = (status, applied.is_some());
         survey.loaded = applied.or_else(|| survey.file.clone()?.ok());
         survey.hosts = survey.select_hosts()?;
@@ -156,6 +163,7 @@ impl<'a> Survey<'a> {
 
     fn state_dir(&self) -> Option<PathBuf> {
         let of_spec = || {
+            self.file.as_ref()?;
             let spec = spec::load_despite_mistakes(&self.scope.spec.file).ok()?;
             remote_hosts(&spec).is_empty().then_some(spec.agent.state_dir)
         };
