@@ -29,7 +29,7 @@ fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
 
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
     ensure!(said.contains("destroyed; all data is archived"), "{said}");
-    let status = managed.ended(&["status"], 0)?;
+    let status = managed.ended(&["status", "--wide"], 0)?;
     ensure!(
         status.contains("cluster it (UUID ") && status.contains("was destroyed at"),
         "{status}"

@@ -26,7 +26,7 @@ fn boot_without(managed: &Managed, dir: &str, waiting: &str) -> Result<()> {
     let arguments = ["agent".to_owned(), "--file".to_owned(), managed.spec().display().to_string()];
     let _agent = Process::start(&oracle::manager(), &arguments, &[], &root.join("agent.log"))?;
     wait::until_blocking(SOON, waiting, || {
-        let status = managed.run(&["status"])?;
+        let status = managed.run(&["status", "--wide"])?;
         ensure!(status.out.contains(waiting), "{status:?}");
         Ok::<_, anyhow::Error>(())
     })?;

@@ -46,7 +46,7 @@ fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
         Ok::<_, anyhow::Error>(member)
     })?;
     ensure!(looping["reason"].to_string().contains("out of cheese"), "{looping}");
-    let table = managed.run(&["status"])?;
+    let table = managed.run(&["status", "--wide"])?;
     for words in ["crash-loop", "exit code 3", "out of cheese"] {
         ensure!(table.out.contains(words), "{words} in {table:?}");
     }
@@ -84,7 +84,7 @@ fn flag_rejected_by_the_node_is_reported_as_bad_configuration() -> Result<()> {
         "[defaults.flags]\ntls-min-version = \"TLS1.3\"\ntls-max-version = \"TLS1.2\"\n",
     )?;
     let (said, _) = failed_apply(&managed, "bad-configuration")?;
-    let status = managed.run(&["status"])?.out;
+    let status = managed.run(&["status", "--wide"])?.out;
     for told in [format!("{}{}", said.out, said.err), status] {
         ensure!(told.contains("greater than") && !told.contains("is lost"), "{told}");
     }

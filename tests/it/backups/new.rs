@@ -232,9 +232,9 @@ fn api_v2_is_a_warning_because_backups_lack_its_keys() -> Result<()> {
     let warns = |command: &[&str]| anyhow::Ok(managed.ended(command, 0)?.contains("only v3 keys"));
     ensure!(warns(&["plan"])?, "without an agent");
     managed.ended(&["apply"], 0)?;
-    ensure!(warns(&["plan"])? && warns(&["status"])? && warns(&["backup", "create"])?);
+    ensure!(warns(&["plan"])? && warns(&["status", "--wide"])? && warns(&["backup", "create"])?);
     managed.write_spec(&spec(false))?;
     managed.ended(&["apply"], 0)?;
-    ensure!(!warns(&["status"])?);
+    ensure!(!warns(&["status", "--wide"])?);
     Ok(())
 }

@@ -58,7 +58,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     // This forms a control group and records the spec, which must not block the adoption.
     let apply = hosts.run(&["apply", "--timeout", "20s"])?;
     ensure!(apply.code != 0, "{apply:?}");
-    let status = hosts.run_at(15, &["status"])?.out;
+    let status = hosts.run_at(15, &["status", "--wide"])?.out;
     ensure!(
         status.contains("has a quorum and is serving") && status.contains("etcd-manager adopt"),
         "{status}"

@@ -1,0 +1,94 @@
+//! The text of `status`: its width, its colour, and the command with which it ends.
+
+use std::{fs, io::Read, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::SOON;
+use crate::harness::{hosts::Hosts, manager::Managed, oracle, wait};
+
+/// The arguments of the command on the last line.
+fn next_command(text: &str) -> Result<Vec<&str>> {
+    ensure!(text.lines().all(|line| line.len() <= 80), "{text}");
+    let command = text.lines().last().and_then(|line| line.strip_prefix("  etcd-manager "));
+    Ok(command.with_context(|| format!("no command: {text}"))?.split(' ').collect())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
+fn is_coloured_on_a_terminal(managed: &Managed, no_color: &str) -> Result<bool> {
+    let terminal = nix::pty::openpty(None, None)?;
+    let mut command = Command::new(oracle::manager());
+    command.arg("status").env("TERM", "xterm").env("NO_COLOR", no_color);
+    ensure!(command.current_dir(managed.root()).stdout(terminal.slave).status()?.success());
+    let mut shown = [0; 4096];
+    let count = fs::File::from(terminal.master).read(&mut shown)?;
+    Ok(shown[..count].contains(&0x1b))
+}
+
+#[test]
+fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    ensure!(managed.ended(&["status"], 4)?.contains("etcd-manager apply"));
+    managed.ended(&["apply"], 0)?;
+    ensure!(is_coloured_on_a_terminal(&managed, "")? && !is_coloured_on_a_terminal(&managed, "1")?);
+    ensure!(!managed.ended(&["status"], 0)?.contains('\x1b'));
+    let one: Value = serde_json::from_str(&managed.ended(&["status", "n2", "--output=json"], 0)?)?;
+    assert_eq!(one["members"].as_array().map(Vec::len), Some(1));
+    assert_eq!(one["members"][0]["host"], "127.0.0.1");
+    let dir = one["members"][0]["data_dir"].as_str().context("data_dir")?;
+    ensure!(managed.ended(&["status", "n2"], 0)?.contains(dir));
+    ensure!(managed.ended(&["status", "n9"], 2)?.contains("n1, n2, n3"));
+
+    managed.ended(&["stop", "n2"], 0)?;
+    assert_eq!(next_command(&managed.ended(&["status"], 0)?)?, ["start"]);
+    #[expect(clippy::disallowed_methods, reason = "the disk is lost")]
+    fs::rename(dir, managed.root().join("lost"))?;
+    let text = managed.ended(&["status"], 0)?;
+    ensure!(!text.contains("etcd-manager start"), "{text}");
+    managed.ended(&next_command(&text)?, 0)?;
+    assert_eq!(managed.status()?["quorum"]["healthy"], 3);
+    Ok(())
+}
+
+#[test]
+fn a_removed_host_refers_to_a_remaining_one() -> Result<()> {
+    let hosts = Hosts::with_tls(3, "")?;
+    hosts.apply()?;
+    let said = hosts.run(&["member", "remove", "n17"])?;
+    ensure!(said.code == 0, "{said:?}");
+    let socket = hosts.state_dir(17).join("agent.sock").display().to_string();
+    let status = wait::until_blocking(SOON, "the agent knows of its removal", || {
+        let said = hosts.run_at(17, &["status", "--agent", &socket, "--output=json"])?;
+        let status: Value = serde_json::from_str(&said.out)?;
+        ensure!(status["removed"] == true, "{status:#}");
+        anyhow::Ok(status)
+    })?;
+    ensure!(status["quorum"]["tolerance"].as_i64() >= Some(0), "{status:#}");
+    let text = hosts.run_at(17, &["status", "--agent", &socket])?.out;
+    ensure!(!text.to_lowercase().contains("quorum"), "{text}");
+    let said = hosts.run(&next_command(&text)?)?;
+    ensure!(said.out.contains("2 of 2 voters healthy"), "{said:?}");
+    Ok(())
+}
+
+#[test]
+fn the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
+    let mut hosts = Hosts::new(3, "")?;
+    hosts.apply()?;
+    hosts.await_converged(15)?;
+    hosts.power_off(16)?;
+    hosts.power_off(17)?;
+    let text = wait::until_blocking(SOON, "the loss is seen", || {
+        let text = hosts.run_at(15, &["status"])?.out;
+        ensure!(text.contains("NO QUORUM") && next_command(&text)?[0] == "recover", "{text}");
+        anyhow::Ok(text)
+    })?;
+    assert_eq!(text.matches("10.0.34.16").count(), 2, "its row and one problem: {text}");
+    let consent = ["--yes", "--accept-loss", "any"];
+    let said = hosts.run_at(15, &[&next_command(&text)?[..], &consent].concat())?;
+    ensure!(said.code == 0, "{said:?}");
+    let status = hosts.status_of(15)?;
+    ensure!(status["quorum"]["tolerance"].as_i64() >= Some(0), "{status:#}");
+    Ok(())
+}
