@@ -76,7 +76,7 @@ pub(crate) async fn control(arguments: &Control, screen: &mut Screen) -> Result<
 async fn recover(arguments: &Recover, screen: &mut Screen) -> Result<Outcome, Failure> {
     let mut file = arguments.spec.file();
     let lost = names::split(&arguments.confirm_lost, &mut file);
-    let spec = spec::load_despite_mistakes(&file)?;
+    let spec = Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
     let group = Group::inspect(&spec, &lost, &arguments.reach).await?;
     let found = &group.found;
     match arguments.output {

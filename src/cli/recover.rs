@@ -99,7 +99,7 @@ pub(crate) async fn recover(
     let mut file = arguments.spec.file();
     let hosts = names::split(&arguments.confirm_lost, &mut file);
     let named = names::split(&arguments.lost, &mut file);
-    let spec = &spec::load_despite_mistakes(&file)?;
+    let spec = &Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
     let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
     if arguments.lost.is_empty() {
         return Box::pin(job.recover(screen)).await;

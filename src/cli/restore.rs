@@ -108,8 +108,9 @@ async fn restore_cluster(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let loaded = spec::load(&arguments.place.spec.file)?;
-    let (spec, reach) = (loaded.spec.clone(), &arguments.place.reach);
+    let Where { spec, reach, .. } = &arguments.place;
+    let loaded = Box::pin(connect::current_spec(&spec.file, reach)).await?.loaded;
+    let spec = loaded.spec.clone();
     let is_new = form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
     let known = backups(arguments, is_new, environment, screen).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };

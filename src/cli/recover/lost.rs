@@ -2,7 +2,10 @@
 //!
 //! The command keeps no state. A second run finds the steps that are done, and follows a recovery that is in progress.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -19,10 +22,11 @@ use super::{
 use crate::{
     connect,
     control::Group,
-    options::Output,
+    options::{AgentOption, Output},
     outcome::{Failure, HELD, OK, Outcome, REFUSED},
     restore,
     screen::Screen,
+    variables::shell_word,
 };
 
 /// How long the agents may take to elect a leader and take over their nodes in a new control group.
@@ -91,8 +95,12 @@ async fn recover_without(
     let commands = run.next_commands(&found.plan);
     let outcome = if proceeds { Box::pin(run.act(found, screen)).await? } else { Outcome::Done };
     if outcome.code() == OK && (proceeds || !acts) && !commands.is_empty() {
-        let text =
-            format!("\nTo restore the full size of the cluster, run:\n  {}", commands.join("\n  "));
+        // A new host needs certificates, and the CA's key is not on the hosts.
+        let place = if job.spec.pki.is_some() { " on the machine with the CA" } else { "" };
+        let text = format!(
+            "\nTo restore the full size of the cluster, run{place}:\n  {}",
+            commands.join("\n  ")
+        );
         match arguments.output {
             Output::Text => screen.line(&text),
             Output::Json => screen.error(&text),
@@ -311,9 +319,19 @@ impl<'a> Run<'a> {
         let Job { spec, hosts, file, arguments, .. } = self.job;
         let file =
             Some(file.display().to_string()).filter(|_| *file != Path::new(connect::DEFAULT));
-        let options = [("--file", file), ("--agent", arguments.reach.agent.clone())];
-        let option =
-            |(name, value): (&str, Option<String>)| Some(format!(" {name} {}", quoted(&value?)));
+        let AgentOption { agent, means } = arguments.reach.clone();
+        let path = |path: Option<PathBuf>| path.map(|path| path.display().to_string());
+        let options = [
+            ("--file", file),
+            ("--context", means.context),
+            ("--agent", agent),
+            ("--cert", path(means.cert)),
+            ("--key", path(means.key)),
+            ("--cacert", path(means.cacert)),
+        ];
+        let option = |(name, value): (&str, Option<String>)| {
+            Some(format!(" {name} {}", shell_word(&value?)))
+        };
         let options: String = options.into_iter().filter_map(option).collect();
         let off = spec.nodes.iter().filter(|node| hosts.contains(&node.host));
         let moves = off.zip(1..).map(|(node, number): (_, u32)| {
@@ -343,12 +361,4 @@ fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
             voter.reason
         )
     })
-}
-
-/// Quotes a word for a shell, unless it is plain.
-fn quoted(word: &str) -> String {
-    if word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-:".contains(it)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
