@@ -38,7 +38,7 @@ pub(crate) use self::{
     dial::{file_denial, with_port},
     start::await_gone,
     this_host::agent_port,
-    without_spec::{identify, refresh_context},
+    without_spec::{identify, refresh_context, refuse_on_removed_host},
 };
 use self::{
     by_spec::Missed,

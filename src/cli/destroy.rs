@@ -42,7 +42,7 @@ pub(crate) async fn destroy(
     // or that of the current context.
     let is_implied = current.revision.is_some() || current.is_from_context;
     let is_named = arguments.confirm.is_some() || reach.means.context().is_some();
-    if is_implied && !is_named && !screen.can_ask() {
+    if is_implied && !is_named && (screen.assumes_yes || !screen.can_ask()) {
         let text = format!(
             "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
              `--confirm {0}`",

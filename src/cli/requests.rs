@@ -228,6 +228,9 @@ pub(crate) async fn stop(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
+    if stop.nodes.is_empty() {
+        connect::refuse_on_removed_host(&stop.reach()).await?;
+    }
     // As a guard against stopping the wrong cluster, stopping all nodes requires the spec file or a
     // confirmation.
     let known = match stop.nodes[..] {

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     context::{self, Context, host_of},
     options::{AgentOption, TlsOption},
-    outcome::{Failure, NO_AGENT},
+    outcome::{Failure, NO_AGENT, REFUSED},
     screen::Screen,
 };
 
@@ -92,6 +92,27 @@ async fn after_removal(host: &str, held: &Held, means: &TlsOption) -> Option<Age
     let note = format!("this host ({host}) was removed from cluster {cluster:?}; {next}");
     REPORTED.call_once(|| Screen::new().error(&note));
     member.map(|member| member.agent.clone())
+}
+
+/// Refuses if this host's agent was removed and no option selects a cluster. There, a command that
+/// is meant to retire the host would reach the cluster that it has left.
+pub(crate) async fn refuse_on_removed_host(reach: &AgentOption) -> Result<(), Failure> {
+    let is_implied = reach.agent.is_none() && reach.means.context().is_none();
+    let Some(file) = this_host::agent_file().filter(|_| is_implied) else { return Ok(()) };
+    let Some(link) = on_socket(file.state_dir.join(agent::SOCKET)).await else { return Ok(()) };
+    let standing = Candidate::examine(link).await.standing;
+    match &standing.held {
+        Some(Held { cluster, hosts, .. }) if !standing.is_member(cluster) => {
+            let text = format!(
+                "nothing was changed: this host was removed from cluster {cluster:?}. To stop all \
+                 nodes of that cluster, run the command on {}. To stop this host's agent, stop \
+                 its service",
+                hosts.join(" or ")
+            );
+            Err(Failure::new(REFUSED, text))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn routes_of(held: &Held) -> Vec<Route> {

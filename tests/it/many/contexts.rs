@@ -58,6 +58,12 @@ fn commands_work_on_a_host_and_with_only_a_context() -> Result<()> {
     for machine in [16, OPERATOR] {
         for line in [
             "spec",
+            "plan",
+            "apply",
+            "member list",
+            "member replace n17 --dry-run",
+            "control recover --dry-run",
+            "start",
             "events",
             "endpoints",
             "env n15",
@@ -68,6 +74,9 @@ fn commands_work_on_a_host_and_with_only_a_context() -> Result<()> {
             "resume",
             "backup create",
             "backup list",
+            "backup verify",
+            "restore --dry-run",
+            "defrag",
             "backup prune --dry-run",
             "archives list",
             "archives list --all-hosts",
@@ -81,7 +90,7 @@ fn commands_work_on_a_host_and_with_only_a_context() -> Result<()> {
         {
             expect(&hosts, machine, line, 3)?;
         }
-        expect(&hosts, machine, "destroy", 5)?;
+        expect(&hosts, machine, "destroy --yes", 5)?;
     }
     expect(&hosts, 16, "check /etc/etcd-manager/agent.toml", 0)?;
     // Root without its capabilities stands in for another user, who may be unable to run the build.
@@ -154,6 +163,7 @@ fn commands_use_an_agent_of_the_group_after_a_host_is_replaced() -> Result<()> {
     assert_eq!(status["quorum"]["healthy"], 3, "the first host's agent is empty: {status:#}");
     hosts.apply()?;
     hosts.await_converged(18)?;
+    expect(&hosts, 15, "stop --yes", 5)?;
     for machine in [15, OPERATOR] {
         let status = json_of(&hosts, machine, "status")?;
         ensure!(status["agent"]["host"] != "10.0.34.15", "{status:#}");
