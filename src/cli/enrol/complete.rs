@@ -16,7 +16,7 @@ use crate::{
     connect,
     enrol::{
         ledger::{Ledger, Record},
-        tokens::{join_over_ssh, shown},
+        tokens::{has_current_file, join_over_ssh, shown},
     },
     options::{AgentOption, Environment},
     outcome::{Failure, NO_AGENT, REFUSED},
@@ -170,11 +170,10 @@ impl<'a> Enroller<'a> {
     /// The command that makes a host join, with its token file if that is still usable.
     fn join_command(&self, host: &str) -> String {
         let join = join_over_ssh(host);
-        let now = self.environment.clock.wall();
-        match self.ledger.usable_token(&*self.environment.disk, host, now) {
-            Some(_) => format!("{join} < {}", shown(&self.ledger.token_file(host))),
-            None => format!("etcd-manager token {}{} | {join}", bare(host), self.file_option()),
+        if has_current_file(self.ledger, self.spec, host, self.environment) {
+            return format!("{join} < {}", shown(&self.ledger.token_file(host)));
         }
+        format!("etcd-manager token {}{} | {join}", bare(host), self.file_option())
     }
 
     /// The `--file` option, unless the spec is the default one.

@@ -3,7 +3,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use agent::enrol::{Secret, Token, protocol::Application};
@@ -96,7 +96,7 @@ impl Record {
         if !open.secret.accepts(host, &application.request, &application.proof) {
             return Err(Rejection::BadProof);
         }
-        if unix_seconds(now) > open.expires {
+        if now.duration_since(UNIX_EPOCH).is_ok_and(|it| it > Duration::from_secs(open.expires)) {
             return Err(Rejection::Expired);
         }
         Ok(())
@@ -206,7 +206,6 @@ fn write(disk: &dyn Disk, file: &Path, content: &[u8]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
 

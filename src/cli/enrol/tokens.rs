@@ -111,12 +111,23 @@ pub(crate) fn ensure_file(
     host: &str,
     environment: &Environment,
 ) -> Result<bool, Failure> {
-    if ledger.usable_token(&*environment.disk, host, environment.clock.wall()).is_some() {
+    if has_current_file(ledger, spec, host, environment) {
         return Ok(false);
     }
     let token = create(ledger, spec, host, (TTL, true), environment)?;
     ledger.save_token(&*environment.disk, &token)?;
     Ok(true)
+}
+
+/// Whether the host's token file is still usable, and was not made obsolete by an edit of the spec.
+pub(super) fn has_current_file(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> bool {
+    let token = ledger.usable_token(&*environment.disk, host, environment.clock.wall());
+    token.is_some_and(|token| token.port == spec.agent.port && token.setup == setup(spec, host))
 }
 
 fn ledger(spec: &ClusterSpec) -> Result<Ledger, Failure> {
@@ -194,6 +205,12 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
     }
     let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
     setup.hooks.extend(hooks.into_iter().flatten().map(|hook| hook.program.clone()));
+    for paths in [&mut setup.data_roots, &mut setup.binaries, &mut setup.hooks] {
+        paths.sort();
+        paths.dedup();
+    }
+    setup.environment.sort();
+    setup.environment.dedup();
     setup
 }
 

@@ -89,7 +89,7 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
         ensure!(said.out.contains("expired"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    site.expect(0, OPERATOR, "sleep 1")?;
+
     site.expect(5, OPERATOR, APPLY)?;
 
     site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
