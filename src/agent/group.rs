@@ -96,6 +96,8 @@ pub(crate) struct AgentGroup {
     pub(crate) unserved: parking_lot::Mutex<Option<String>>,
     /// Why an edit of this host's spec file was not applied.
     pub(crate) refused_edit: parking_lot::Mutex<Option<String>>,
+    /// Why the metrics port is not served.
+    pub(crate) metrics_error: parking_lot::Mutex<Option<String>>,
     /// The latest edit of that file.
     pub(crate) watched_edit: parking_lot::Mutex<Option<WatchedEdit>>,
 }
@@ -135,6 +137,7 @@ impl AgentGroup {
             has_tried_port: Notify::new(),
             unserved: parking_lot::Mutex::default(),
             refused_edit: parking_lot::Mutex::default(),
+            metrics_error: parking_lot::Mutex::default(),
             watched_edit: parking_lot::Mutex::default(),
         }
     }

@@ -173,7 +173,7 @@ pub(crate) async fn apply_loaded(
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;
     }
-    Ok(outcome)
+    crate::old_agent::check(&mut agent, &loaded.spec, outcome).await
 }
 
 pub(crate) async fn plan(

@@ -10,7 +10,7 @@ use wire::agentpb::{PlanRequest, agent_client::AgentClient};
 
 pub(crate) use self::dangers::dangers;
 use crate::{
-    connect,
+    connect, old_agent,
     options::AgentOption,
     outcome::{Failure, REFUSED},
     screen::Screen,
@@ -38,7 +38,11 @@ pub(crate) async fn before_apply(
     }
     let Some(applied) = connect::applied_spec(agent, &loaded.text).await? else { return Ok(None) };
     let source = loaded.spec.source.to_string_lossy().into_owned();
-    let plan = agent.plan(PlanRequest { source, text: loaded.text.clone() }).await?.into_inner();
+    let planned = agent.plan(PlanRequest { source, text: loaded.text.clone() }).await;
+    let plan = match planned {
+        Ok(plan) => plan.into_inner(),
+        Err(status) => return Err(old_agent::explain(agent, &loaded.spec, status.into()).await),
+    };
     // A refused plan gets its question too, because a paused cluster records the spec regardless.
     let dangers = dangers(&applied, loaded, &plan.json);
     if dangers.is_empty() {

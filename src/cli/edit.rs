@@ -20,7 +20,7 @@ use wire::agentpb::{
 
 use self::draft::Draft;
 use crate::{
-    confirm, connect,
+    confirm, connect, old_agent,
     options::{Asking, Environment, Output},
     outcome::{Failure, Outcome, REFUSED},
     requests,
@@ -127,7 +127,9 @@ impl Session<'_> {
                     let request = PlanRequest { source: self.base.source.clone(), text };
                     match self.agent.plan(request).await {
                         Ok(plan) => return Ok(Some((edited, plan.into_inner()))),
-                        Err(status) if is_about_the_spec(status.code()) => Failure::from(status),
+                        Err(status) if is_about_the_spec(status.code()) => {
+                            old_agent::explain(&mut self.agent, &edited.spec, status.into()).await
+                        }
                         Err(status) => return Err(status.into()),
                     }
                 }

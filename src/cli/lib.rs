@@ -42,6 +42,7 @@ mod member;
 mod members;
 mod meter;
 mod offline;
+mod old_agent;
 mod options;
 mod outcome;
 mod pki;

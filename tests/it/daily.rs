@@ -1,6 +1,8 @@
 //! Everyday commands: confirmations on a terminal, `edit`, rolling restarts and the requester of an
 //! event.
 
+mod hosts;
+
 use std::{
     fs::{self, File},
     io::Write,
@@ -64,7 +66,7 @@ fn json(managed: &Managed, arguments: &[&str]) -> Result<Value> {
     serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))
 }
 
-pub(crate) fn events(said: &Said) -> Result<Vec<Value>> {
+fn events(said: &Said) -> Result<Vec<Value>> {
     ensure!(said.code == 0, "{said:?}");
     said.out.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
 }

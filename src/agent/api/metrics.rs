@@ -44,6 +44,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let sizes = Arc::default();
     loop {
         let Some(address) = wanted(&cluster) else {
+            set_error(&cluster, None);
             if states.changed().await.is_err() {
                 return;
             }
@@ -52,6 +53,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         match tls::listen(address, false) {
             Ok(listener) => {
                 tracing::info!("serving metrics on {address}");
+                set_error(&cluster, None);
                 tokio::select! {
                     () = serve(listener, &cluster, &sizes) => {}
                     gone = moved(&cluster, address, &mut states) => {
@@ -62,11 +64,19 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 }
             }
             Err(error) => {
-                tracing::warn!("cannot serve metrics on {address}: {error}");
+                let text = format!("cannot serve metrics on {address}: {error}");
+                if set_error(&cluster, Some(text.clone())).is_none() {
+                    tracing::warn!("{text}");
+                }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
+}
+
+/// Sets the warning in `status`, and returns the previous one.
+fn set_error(cluster: &Cluster, error: Option<String>) -> Option<String> {
+    std::mem::replace(&mut *cluster.group.as_ref()?.metrics_error.lock(), error)
 }
 
 /// Returns when the configured address has changed or been removed.

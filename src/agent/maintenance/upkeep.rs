@@ -80,9 +80,15 @@ pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
     let lost =
         group.file.fault().map(|why| format!("the agent would fail at its next start: {why}"));
     let refused = group.refused_edit.lock().clone();
+    let metrics = group.metrics_error.lock().clone();
     let returned = group.returned.lock().clone().into_values();
     let clones = group.clones.suspects.lock().clone().into_values();
-    [unused, unserved, lost, refused].into_iter().flatten().chain(returned).chain(clones).collect()
+    [unused, unserved, lost, metrics, refused]
+        .into_iter()
+        .flatten()
+        .chain(returned)
+        .chain(clones)
+        .collect()
 }
 
 /// Logs certificate warnings when they change, and again once a day. Never returns.

@@ -1,0 +1,81 @@
+//! Everyday commands on several hosts: forwarded requests, the spec's metrics address, and agents
+//! of an earlier build.
+
+use std::{net::TcpListener, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+
+use super::events;
+use crate::harness::{
+    hosts::{Build, Hosts, OPERATOR, joined},
+    http,
+    release::Release,
+    wait,
+};
+
+const SOON: Duration = Duration::from_secs(60);
+
+#[test]
+fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> Result<()> {
+    let hosts = Hosts::with_tls(3, "[agent]\nmetrics = \":2377\"\n")?;
+    let blocked = format!("{}:2377", hosts.host(17));
+    let blocker = joined(hosts.network.on(17, move || Ok(TcpListener::bind(blocked)?)))?;
+    hosts.apply()?;
+    let leader = hosts.leader()?;
+    let other = hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
+    let agent = format!("{}:2378", hosts.host(*other));
+    for command in [&["leader", "move", "n15"][..], &["leader", "move", "n16"], &["pause"]] {
+        let said = hosts.run(&[command, &["--agent", &agent]].concat())?;
+        ensure!(said.code == 0, "{command:?}: {said:?}");
+    }
+    let asked = format!("{}:2378", hosts.host(leader));
+    let events = events(&hosts.run(&["events", "--output", "json", "--agent", &asked])?)?;
+    for what in ["revision 1", "converge", "move leadership from n15 to n16", "paused"] {
+        let event = events.iter().find(|it| it["what"].as_str().unwrap().starts_with(what));
+        let requester = event.and_then(|event| event["requester"].as_str()).unwrap_or_default();
+        ensure!(requester.starts_with("certificate") && requester.contains("ann"), "{event:?}");
+    }
+
+    let await_warning = |is_wanted: bool| {
+        wait::until_blocking(SOON, "status follows the metrics port", || {
+            let warnings = hosts.status_of(leader)?["warnings"].to_string();
+            ensure!(warnings.contains(":2377") == is_wanted, "{warnings}");
+            anyhow::Ok(())
+        })
+    };
+    await_warning(true)?;
+    drop(blocker);
+    await_warning(false)?;
+    for number in &hosts.numbers {
+        let url = format!("http://{}:2377", hosts.host(*number));
+        let page = hosts.network.on(OPERATOR, move || http::request("GET", &url, "/metrics"));
+        ensure!(joined(page)?.body.contains("etcd_manager_"), "host {number}");
+    }
+    Ok(())
+}
+
+#[test]
+fn soak_an_older_agent_is_named_instead_of_being_sent_what_it_cannot_read() -> Result<()> {
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, "")?;
+    let said = hosts.run_of(Build::Released(Release::Latest), &["apply"])?;
+    ensure!(said.code == 0, "{said:?}");
+    hosts.exchange(15, Build::This)?;
+    hosts.exchange(16, Build::This)?;
+    let (new, old) = (format!("{}:2378", hosts.host(15)), format!("{}:2378", hosts.host(17)));
+    let run = |hosts: &Hosts, command: &[&str], agent: &str| {
+        hosts.run_of(Build::This, &[command, &["--agent", agent]].concat())
+    };
+    hosts.write_spec("[apply]\ndeadline = \"1d\"\n")?;
+    for (command, agent) in
+        [(&["apply"][..], &new), (&["apply"], &old), (&["leader", "move", "n15"], &old)]
+    {
+        let said = run(&hosts, command, agent)?;
+        ensure!(said.code == 5 && said.err.contains(&hosts.host(17)), "{command:?}: {said:?}");
+    }
+    // The older agent reads entries that name their requester.
+    hosts.write_spec("[apply]\ndeadline = \"24h\"\n")?;
+    let said = run(&hosts, &["apply"], &new)?;
+    ensure!(said.code == 0, "{said:?}");
+    assert_eq!(hosts.await_converged(17)?["spec_revision"], 2);
+    Ok(())
+}
