@@ -6,7 +6,10 @@ mod print;
 mod settings;
 pub(crate) mod survey;
 
-use agent::doctor::{Check, Finding, HostDiagnosis, Verdict, cluster_findings};
+use agent::{
+    doctor::{Check, Finding, HostDiagnosis, Verdict, cluster_findings},
+    layout::{Page, WIDTH},
+};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
@@ -71,7 +74,10 @@ pub(crate) async fn doctor(
     let diagnosis = Box::pin(diagnose(&survey)).await;
     match arguments.output {
         Output::Json => screen.json(&diagnosis)?,
-        Output::Text => screen.print(&text(&diagnosis, screen.is_verbose, screen.has_colour())),
+        Output::Text => {
+            let page = Page::new(WIDTH, screen.has_colour());
+            screen.print(&text(&diagnosis, screen.is_verbose, page));
+        }
     }
     Ok(match diagnosis.result {
         Verdict::Problem => Outcome::Verdict(progress::Outcome::Failed),
@@ -125,17 +131,12 @@ fn agent_finding(survey: &Survey<'_>, host: &str, answer: &Answer<HostDiagnosis>
 
 /// The findings that need the agents' view of the cluster.
 fn of_cluster(survey: &Survey<'_>) -> Vec<Finding> {
-    let mut findings = match &survey.status {
-        Ok(report) => cluster_findings(report),
-        Err(_) => {
-            let remedy = "run `doctor` again when an agent answers";
-            vec![Finding::not_checked(
-                Check::Cluster,
-                "no agent reported the members' health",
-                remedy,
-            )]
-        }
-    };
+    let mut findings = survey.status.as_ref().map(cluster_findings).unwrap_or_default();
+    if survey.status.is_err() {
+        let (text, remedy) =
+            ("no agent reported the members' health", "run `doctor` again when an agent answers");
+        findings.push(Finding::not_checked(Check::Cluster, text, remedy));
+    }
     let Some(spec) = survey.spec() else {
         let remedy = "pass the spec with --file, or ask an agent that has it with --agent";
         let skipped =

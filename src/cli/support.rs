@@ -12,6 +12,7 @@ use std::{
 use agent::{
     StatusReport, StatusView,
     doctor::{CollectedFile, FileKind},
+    layout::{Page, WIDTH},
 };
 use clap::Args;
 use disk::{Disk, Open};
@@ -116,7 +117,7 @@ async fn gather(survey: &Survey<'_>) -> Contents {
     let mut diagnosis = doctor::diagnose(survey).await;
     diagnosis.rewrite(|text| redactor.text(text));
     add("doctor.json", serde_json::to_string_pretty(&diagnosis).map_err(|it| it.to_string()));
-    add("doctor.txt", Ok(doctor::text(&diagnosis, true, false)));
+    add("doctor.txt", Ok(doctor::text(&diagnosis, true, Page::new(WIDTH, false))));
     let events = events(survey).await.and_then(|events| redactor.document(&events));
     add("events.json", events.map(|events| format!("{events:#}\n")));
     let applied = survey.loaded.as_ref().filter(|_| survey.is_applied);

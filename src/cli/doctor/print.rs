@@ -2,15 +2,14 @@
 
 use agent::{
     doctor::{Finding, Verdict},
-    layout::{Page, Tone, WIDTH},
+    layout::{Page, Tone},
 };
 use host::serde_word;
 
 use super::Diagnosis;
 
 /// One line per check, then each finding with its remedy. Passed findings need `is_verbose`.
-pub(crate) fn text(diagnosis: &Diagnosis, is_verbose: bool, has_colour: bool) -> String {
-    let mut page = Page::new(WIDTH, has_colour);
+pub(crate) fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     let findings = &diagnosis.findings;
     for group in findings.chunk_by(|a, b| a.check == b.check) {
         let worst = group.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked);
@@ -95,6 +94,6 @@ problem: disks on a: full
 not checked: ports, clocks on b: no answer
   fix: start it
 ";
-        assert_eq!(text(&diagnosis, false, false), expected);
+        assert_eq!(text(&diagnosis, false, Page::new(80, false)), expected);
     }
 }
