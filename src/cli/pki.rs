@@ -1,24 +1,35 @@
-//! `pki`: manages the directory of certificates. It works on files only and needs no agent.
+//! `pki`: manages the directory of certificates. Most commands work on files only; those for
+//! hosts that renew their own certificates go through the agents.
 
+mod agents;
 pub(crate) mod folder;
 mod issue;
+mod issuers;
+mod online;
+pub(crate) mod operator;
+mod place;
+mod revoke;
 mod rotate;
 mod show;
 
 #[cfg(test)]
 mod tests;
 
-use std::{fmt::Write, path::PathBuf, time::Duration};
+use std::{fmt::Write, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
-use spec::{ClusterSpec, tls::names_of_host};
+use spec::tls::{bare, names_of_host};
 
 use crate::{
     options::{Environment, Output},
     outcome::{Failure, Outcome, REFUSED, USAGE},
     pki::{
+        agents::Agents,
         folder::{Holder, IssueRequest, PkiError, Store},
         issue::{IssueResult, IssuedFile},
+        online::Rotation,
+        place::{Found, Place},
+        revoke::Revoke,
         rotate::RotationPhase,
         show::Shown,
     },
@@ -41,27 +52,22 @@ pub(crate) enum PkiCommand {
     Init(Init),
     /// Issue certificates for a host or user, or renew those that expire soon
     Issue(Issue),
-    /// Replace the CA, in three phases
+    /// Replace the CA
     ///
-    /// `trust` creates a new CA and trusts it alongside the old one. `reissue` signs all
+    /// With `renew = true` under [tls], run this without a phase: the agents receive and confirm
+    /// each phase, and running it again resumes it. It exits with status 6 while applications need
+    /// their new files.
+    ///
+    /// Otherwise run the three phases. `trust` creates a new CA and trusts it alongside the old one. `reissue` signs all
     /// certificates with the new CA. `drop` stops trusting the old CA. After each phase, copy the
     /// changed files to the hosts. An interrupted phase can be run again.
     Rotate(Rotate),
+    /// Revoke the certificate of a user or application; requires `renew = true` under [tls]
+    Revoke(Revoke),
     /// List all certificates with their names and expiry
     ///
-    /// Exits with status 1 if any certificate is expired or unusable.
+    /// Exits with status 1 if any certificate is expired or unusable, or if there are none.
     Show(Show),
-}
-
-/// The options that locate the PKI directory.
-#[derive(Debug, Args)]
-pub(crate) struct Place {
-    /// PKI directory [default: from the spec, else pki]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-    /// Spec file that supplies the PKI directory and the host names
-    #[arg(short = 'f', long = "file", alias = "spec", value_name = "FILE")]
-    pub(crate) spec: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -74,6 +80,7 @@ pub(crate) struct Init {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
 pub(crate) struct Issue {
     /// A host as written in the spec, or the name of a user or application
     #[arg(value_name = "HOST", required_unless_present = "expiring")]
@@ -93,6 +100,10 @@ pub(crate) struct Issue {
     /// With --renew: renew every certificate that has expired or expires soon
     #[arg(long, requires = "renew", conflicts_with_all = ["holder", "kind", "names"])]
     pub(crate) expiring: bool,
+    /// With --for client: omit the common name, which etcd's HTTP gateway rejects when
+    /// authentication is enabled. The client then logs in with a password
+    #[arg(long, conflicts_with = "expiring")]
+    pub(crate) no_common_name: bool,
     #[command(flatten)]
     pub(crate) place: Place,
 }
@@ -113,12 +124,15 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Args)]
 pub(crate) struct Rotate {
-    /// Phase to run
+    /// Phase to run offline [default: all phases, through the agents]
     #[arg(value_enum, value_name = "PHASE")]
-    pub(crate) step: Step,
-    /// Confirm that the files from the previous phase have been copied to every host
+    pub(crate) step: Option<Step>,
+    /// Confirm that the files from the previous phase have been copied to their hosts and clients
     #[arg(long)]
     pub(crate) carried: bool,
+    /// Time limit for each restart of a node
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration, conflicts_with = "step")]
+    pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) place: Place,
 }
@@ -143,15 +157,19 @@ pub(crate) struct Show {
     pub(crate) output: Output,
 }
 
-pub(crate) fn run(
+pub(crate) async fn run(
     pki: &Pki,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     match &pki.command {
         PkiCommand::Init(init) => begin(init, environment, screen),
-        PkiCommand::Issue(issue) => issued(issue, environment, screen),
-        PkiCommand::Rotate(rotate) => rotated(rotate, environment, screen),
+        PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, screen)).await,
+        PkiCommand::Rotate(rotate) => match rotate.step {
+            Some(step) => rotated(step, rotate, environment, screen),
+            None => Box::pin(rotate_online(rotate, environment, screen)).await,
+        },
+        PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, screen)).await,
         PkiCommand::Show(show) => shown(show, environment, screen),
     }
 }
@@ -166,21 +184,19 @@ impl From<PkiError> for Failure {
     }
 }
 
-/// Opens the PKI directory, and loads the spec if one is given.
-fn open(place: &Place, environment: &Environment) -> Result<(Store, Option<ClusterSpec>), Failure> {
-    let spec = match &place.spec {
-        Some(file) => Some(spec::load(file)?.spec),
-        None => None,
-    };
-    let of_spec = || spec.as_ref().and_then(|spec| spec.pki.clone());
-    let dir = place.dir.clone().or_else(of_spec).unwrap_or_else(|| PathBuf::from("pki"));
-    let store = Store::open(environment.disk.clone(), &dir, &*environment.clock)?;
-    Ok((store, spec))
-}
-
 fn begin(init: &Init, environment: &Environment, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let (store, spec) = open(&init.place, environment)?;
-    let of_spec = spec.as_ref().map(|spec| spec.name.clone());
+    let found = init.place.find_for_new()?;
+    let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
+    if let Some(dir) = store.carried()?.first().filter(|_| !store.authority_file().exists()) {
+        let text = format!(
+            "{} has certificates from a CA that is elsewhere, and a second CA would not be \
+             trusted. Run `pki` commands on the machine that has the CA, or pass another --dir",
+            dir.display()
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let spec = found.spec.as_ref().filter(|_| init.place.spec.is_some());
+    let of_spec = spec.map(|spec| spec.name.clone());
     let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
     let made = store.create(&name)?;
     let what = if made { "created" } else { "kept" };
@@ -188,7 +204,7 @@ fn begin(init: &Init, environment: &Environment, screen: &mut Screen) -> Result<
     let Some(spec) = spec else { return Ok(Outcome::Done) };
     let mut hosts: Vec<&str> = Vec::new();
     for node in &spec.nodes {
-        if !hosts.contains(&node.host.as_str()) {
+        if !hosts.contains(&node.host.as_str()) && !store.is_enrolled(&node.host) {
             hosts.push(&node.host);
         }
     }
@@ -196,53 +212,106 @@ fn begin(init: &Init, environment: &Environment, screen: &mut Screen) -> Result<
         let order = IssueRequest {
             name: host.to_owned(),
             holder: Holder::Host,
-            hosts: names_of_host(&spec, host).unwrap_or_default(),
+            hosts: names_of_host(spec, host).unwrap_or_default(),
             life: tls::authority::LEAF_LIFE,
             renew: false,
         };
-        print(&store.issue(&order)?, screen);
+        print(&store.issue_host(&order, spec.renewal)?, screen);
     }
     Ok(Outcome::Done)
 }
 
-fn issued(
+async fn issued(
     issue: &Issue,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let (store, spec) = open(&issue.place, environment)?;
+    let found = issue.place.find()?;
+    let store = found.open(environment)?;
     let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
     let Some(name) = &issue.holder else {
         return renewed(&store, issue.days.map(days), screen);
     };
     let holder = match issue.kind {
+        Kind::Client if issue.no_common_name => Holder::AnonymousClient,
+        _ if issue.no_common_name => {
+            return Err(Failure::new(USAGE, "--no-common-name requires --for client"));
+        }
         Kind::Host => Holder::Host,
         Kind::Operator => Holder::Operator,
         Kind::Reader => Holder::Reader,
         Kind::Client => Holder::Client,
     };
-    let mut hosts = issue.names.clone();
-    if holder != Holder::Host && !hosts.is_empty() {
-        return Err(Failure::new(USAGE, "--san applies only to host certificates"));
+    let life = issue.days.map_or(tls::authority::LEAF_LIFE, days);
+    let (hosts, renew) = (issue.names.clone(), issue.renew);
+    let mut order = IssueRequest { name: name.clone(), holder, hosts, life, renew };
+    if holder != Holder::Host {
+        if !order.hosts.is_empty() {
+            return Err(Failure::new(USAGE, "--san applies only to host certificates"));
+        }
+        print(&store.issue(&order)?, screen);
+        return Ok(Outcome::Done);
     }
-    if let Some(spec) = spec.filter(|_| holder == Holder::Host) {
-        let known = names_of_host(&spec, name).ok_or_else(|| {
-            let known: Vec<&str> = spec.nodes.iter().map(|node| node.host.as_str()).collect();
-            let text =
-                format!("host {name:?} is not in the spec; its hosts are {}", known.join(", "));
-            Failure::new(USAGE, text)
-        })?;
-        hosts.extend(known);
+    if let Some(spec) = found.spec.as_ref().filter(|_| issue.place.spec.is_some()) {
+        let known = names_of_host(spec, name);
+        if known.is_none() {
+            screen.error(&format!(
+                "note: {name} is not in the spec yet. If its URLs will use other names, add them \
+                 with --san"
+            ));
+        }
+        order.hosts.extend(known.unwrap_or_default());
     }
-    let order = IssueRequest {
-        name: name.clone(),
-        holder,
-        hosts,
-        life: issue.days.map_or(tls::authority::LEAF_LIFE, days),
-        renew: issue.renew,
-    };
-    print(&store.issue(&order)?, screen);
+    if issue.days.is_some() && found.renews() {
+        let text = "--days does not apply to hosts that renew; set `lifetime` under [tls]";
+        return Err(Failure::new(USAGE, text));
+    }
+    if store.is_enrolled(name) {
+        return reissue_online(&found, &store, &order, screen).await;
+    }
+    print(&store.issue_host(&order, found.spec.and_then(|spec| spec.renewal))?, screen);
     Ok(Outcome::Done)
+}
+
+/// Replaces the issuer of an enrolled host through its agent.
+async fn reissue_online(
+    found: &Found,
+    store: &Store,
+    order: &IssueRequest,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let name = &order.name;
+    if !order.renew {
+        let text = format!(
+            "{name} has its own issuer, and its agent renews its certificates. To replace the \
+             issuer, for example to add a --san, pass --renew"
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let agents = Agents::find(found, store, None).await?;
+    let Some(host) = agents.hosts.iter().find(|host| bare(host) == bare(name)) else {
+        let text = format!(
+            "{name} is not in the cluster. To add it again, create a token with `etcd-manager \
+             token {name}`"
+        );
+        return Err(Failure::new(REFUSED, text));
+    };
+    agents.replace_issuer(store, host, &order.hosts).await?;
+    agents.await_issuer(host).await?;
+    screen.line(&format!("renewed  the issuer and certificates on {host}"));
+    Ok(Outcome::Done)
+}
+
+async fn rotate_online(
+    rotate: &Rotate,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let found = rotate.place.find()?;
+    let store = found.open(environment)?.without_hosts();
+    let agents = Agents::find(&found, &store, None).await?;
+    let (carried, timeout) = (rotate.carried, rotate.timeout);
+    Rotation { store: &store, agents: &agents, carried, timeout, screen }.run().await
 }
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
@@ -296,12 +365,14 @@ fn print(done: &[IssuedFile], screen: &mut Screen) {
 }
 
 fn rotated(
+    step: Step,
     rotate: &Rotate,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let (store, _) = open(&rotate.place, environment)?;
-    let (phase, next) = match rotate.step {
+    let store = rotate.place.find()?.open(environment)?;
+    store.check_offline_rotation()?;
+    let (phase, next) = match step {
         Step::Trust => (
             RotationPhase::Trust,
             "copy each directory's ca.pem to its host, and restart any nodes that do not run \
@@ -325,8 +396,15 @@ fn rotated(
 }
 
 fn shown(show: &Show, environment: &Environment, screen: &mut Screen) -> Result<Outcome, Failure> {
-    let (store, _) = open(&show.place, environment)?;
-    let shown = store.show()?;
+    let found = show.place.find()?;
+    let none = || {
+        let dir = found.dir.display();
+        Failure::failed(format!("no certificates in {dir}; pass the PKI directory with --dir"))
+    };
+    if !found.dir.exists() {
+        return Err(none());
+    }
+    let shown = found.open(environment)?.show()?;
     match show.output {
         Output::Json => {
             let text = serde_json::to_string_pretty(&shown);
@@ -336,6 +414,7 @@ fn shown(show: &Show, environment: &Environment, screen: &mut Screen) -> Result<
     }
     let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
     match bad.count() {
+        0 if shown.certificates.is_empty() => Err(none()),
         0 => Ok(Outcome::Done),
         count => Err(Failure::failed(format!("{count} certificates cannot be used"))),
     }
@@ -352,6 +431,9 @@ fn table(shown: &Shown) -> String {
     for it in &shown.certificates {
         let said = match (it.state, &it.problem, &it.expires) {
             (_, Some(problem), _) => problem.clone(),
+            ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
+                format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
+            }
             ("expiring", _, Some(expires)) => {
                 format!(
                     "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
@@ -366,5 +448,8 @@ fn table(shown: &Shown) -> String {
         Some("reissue") => "drop",
         _ => return text,
     };
+    if shown.certificates.iter().any(|it| it.role == "issuer") {
+        return format!("{text}a CA rotation is in progress; `pki rotate` resumes it\n");
+    }
     format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")
 }

@@ -42,6 +42,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         return failure.code;
     }
     screen.assumes_yes = parsed.yes;
+    if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_)) {
+        pki::operator::refresh(environment, &mut screen);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => {
@@ -136,7 +139,7 @@ async fn dispatch(
         Command::Edit(edit) => Box::pin(crate::edit::edit(&edit, environment, screen)).await,
         Command::Leader(leader) => crate::leader::run(&leader, screen).await,
         Command::Version(version) => crate::version::version(&version, screen).await,
-        Command::Pki(pki) => pki::run(&pki, environment, screen),
+        Command::Pki(pki) => pki::run(&pki, environment, screen).await,
         Command::Agent(agent) if agent.instead.check => {
             run_agent::check(&agent, environment, screen)
         }

@@ -404,9 +404,7 @@ impl ControlState {
                 self.note_begun();
             }
             Entry::Outcome { done, text } => {
-                let step = self.intent.take().unwrap_or_default();
-                let verb = if *done { "done" } else { "failed" };
-                self.log(envelope, "", format!("{step}: {verb}: {text}"));
+                self.note_outcome(envelope, *done, text);
             }
             Entry::MemberSeen { .. }
             | Entry::Joined { .. }
@@ -465,6 +463,12 @@ impl ControlState {
             _ => {}
         }
         Ok(())
+    }
+
+    fn note_outcome(&mut self, envelope: &Envelope, done: bool, text: &str) {
+        let step = self.intent.take().unwrap_or_default();
+        let verb = if done { "done" } else { "failed" };
+        self.log(envelope, "", format!("{step}: {verb}: {text}"));
     }
 
     fn note_backup(&mut self, at_ms: u64, entry: &BackupEntry) {

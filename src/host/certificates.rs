@@ -27,6 +27,9 @@ const FILES: [(&str, &str); 4] = [
     (MANAGER_SHOWS[0], MANAGER_TRUSTS),
 ];
 
+/// The advice for a certificate that no agent renews, before and after it expires.
+const RENEW: [&str; 2] = ["renew it", "issue a new one"];
+
 /// The expiry status of a node's or an agent's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
@@ -279,10 +282,7 @@ pub fn read_certificate(file: &Path, trusted: Option<&Path>, now: SystemTime) ->
     }
     match authority.filter(|(_, authority)| authority.not_after < all[0].not_after) {
         Some((trusted, authority)) => rotate(trusted, &authority),
-        None => {
-            let advice = ["renew it", "issue a new one"];
-            report(file, &all[0], all[0].is_near_expiry(now), advice, now)
-        }
+        None => report(file, &all[0], all[0].is_near_expiry(now), RENEW, now),
     }
 }
 

@@ -14,6 +14,7 @@ use spec::tls::{BUNDLE_FILE, HOSTS_DIR, bare};
 use tls::{
     Certificate, TlsError,
     authority::{self, Authority},
+    issuer::{CRL_FILE, ISSUER_FILE},
 };
 
 /// A CA is written here, then renamed, so that a partial one is never used.
@@ -35,6 +36,8 @@ pub(crate) struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) now: SystemTime,
+    /// False while the agents maintain the hosts' directories.
+    covers_hosts: bool,
     _lock: Box<dyn DiskLock>,
 }
 
@@ -61,11 +64,16 @@ impl Store {
             )),
             _ => failed(source),
         })?;
-        let store = Self { disk, dir: dir.to_owned(), now: clock.wall(), _lock: lock };
+        let store = Self { disk, dir: dir.to_owned(), now: clock.wall(), covers_hosts: true, _lock: lock };
         if !store.exists(&store.dir.join(AUTHORITY))? && store.has_next()? {
             store.rename(NEXT, AUTHORITY)?;
         }
         Ok(store)
+    }
+
+    /// Makes rotation phases skip the hosts' directories.
+    pub(crate) fn without_hosts(self) -> Self {
+        Self { covers_hosts: false, ..self }
     }
 
     /// Creates the CA. Returns `false` if one exists, and an error if that one is unusable.
@@ -89,11 +97,7 @@ impl Store {
     pub(crate) fn authority(&self) -> Result<Authority, PkiError> {
         let folder = self.dir.join(AUTHORITY);
         if !self.exists(&folder)? {
-            return Err(PkiError::Refused(format!(
-                "{} contains no CA. Run this command on the machine that has the CA, or create \
-                 one with `etcd-manager pki init`",
-                self.dir.display()
-            )));
+            return Err(PkiError::no_authority(&self.dir));
         }
         Ok(Authority::load(&folder)?)
     }
@@ -177,27 +181,33 @@ impl Store {
 
     /// The directories of all hosts and users, sorted.
     pub(crate) fn carried(&self) -> Result<Vec<PathBuf>, PkiError> {
-        let mut folders = Vec::new();
-        for kind in [HOSTS_DIR, PEOPLE] {
-            let items = self.list(&self.dir.join(kind))?;
-            folders.extend(items.into_iter().filter(|item| item.is_dir).map(|item| item.path));
-        }
-        Ok(folders)
+        let hosts = if self.covers_hosts { self.directories(HOSTS_DIR)? } else { Vec::new() };
+        Ok([hosts, self.people()?].concat())
     }
 
-    /// The certificates in a host's or user's directory, excluding the CA bundle.
+    /// The directories of all users and applications, sorted.
+    pub(crate) fn people(&self) -> Result<Vec<PathBuf>, PkiError> {
+        self.directories(PEOPLE)
+    }
+
+    fn directories(&self, kind: &str) -> Result<Vec<PathBuf>, PkiError> {
+        let items = self.list(&self.dir.join(kind))?.into_iter();
+        Ok(items.filter(|item| item.is_dir).map(|item| item.path).collect())
+    }
+
+    /// The certificates in a host's or user's directory, excluding those of CAs.
     pub(crate) fn leaves(&self, folder: &Path) -> Result<Vec<PathBuf>, PkiError> {
         let items = self.list(folder)?.into_iter();
         let names = items.filter(|item| {
             !item.is_dir
                 && item.name.ends_with(".pem")
                 && !item.name.ends_with("-key.pem")
-                && item.name != BUNDLE_FILE
+                && ![BUNDLE_FILE, ISSUER_FILE, CRL_FILE].contains(&item.name.as_str())
         });
         Ok(names.map(|item| item.path).collect())
     }
 
-    fn list(&self, folder: &Path) -> Result<Vec<disk::DirItem>, PkiError> {
+    pub(crate) fn list(&self, folder: &Path) -> Result<Vec<disk::DirItem>, PkiError> {
         match self.disk.list(folder) {
             Ok(items) => Ok(items),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -242,6 +252,8 @@ pub(crate) enum Holder {
     Reader,
     /// An etcd client. With authentication enabled, the name is its etcd user.
     Client,
+    /// An etcd client whose certificate names no user.
+    AnonymousClient,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -268,6 +280,16 @@ pub(crate) enum PkiError {
     /// An I/O error. The command can be run again.
     #[error("{}: {source}", path.display())]
     Disk { path: PathBuf, source: io::Error },
+}
+
+impl PkiError {
+    pub(crate) fn no_authority(dir: &Path) -> Self {
+        Self::Refused(format!(
+            "{} contains no CA. If the cluster has one, pass its directory with --dir, on the \
+             machine that has it. Only for a new cluster, create one with `etcd-manager pki init`",
+            dir.display()
+        ))
+    }
 }
 
 /// Reads the first certificate in a file.

@@ -10,13 +10,15 @@ use std::{
 use spec::tls::{HOSTS_DIR, bare};
 use tls::{
     Certificate, CertificateFiles, Role,
-    authority::{self, Authority, LEAF_LIFE, Purpose, Request},
+    authority::{Authority, LEAF_LIFE, LOOPBACK, Purpose, Request},
+    issuer::{DEFAULT_LIFE, ISSUER_FILE},
 };
 
-use crate::pki::folder::{Holder, IssueRequest, PEOPLE, PkiError, Store, leaf};
+use crate::pki::{
+    folder::{Holder, IssueRequest, PEOPLE, PkiError, Store, leaf},
+    issuers::has_issuer,
+};
 
-/// Added to the names of every host.
-const LOOPBACK: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 /// The etcd user that the manager acts as when authentication is enabled.
 const ROOT: &str = "root";
 
@@ -69,6 +71,33 @@ impl Store {
         Ok(done)
     }
 
+    /// Like [`Store::issue`] for a host. A host that has an issuer keeps one, and with `renewal`,
+    /// the spec's lifetime, a new host gets one.
+    pub(crate) fn issue_host(
+        &self,
+        asked: &IssueRequest,
+        renewal: Option<Duration>,
+    ) -> Result<Vec<IssuedFile>, PkiError> {
+        let name = bare(&asked.name);
+        check_name(name)?;
+        let dir = self.dir.join(HOSTS_DIR).join(name);
+        let is_there = self.exists(&dir.join("agent.pem"))?;
+        let is_person = self.exists(&self.dir.join(PEOPLE).join(name))?;
+        let gets_one = renewal.is_some() && !is_person && (asked.renew || !is_there);
+        if !has_issuer(&dir) && !gets_one {
+            return self.issue(asked);
+        }
+        let file = dir.join(ISSUER_FILE);
+        if is_there && !asked.renew {
+            let (_, agent) = &requests(asked, name)[0];
+            self.check_kept(&dir.join("agent.pem"), agent, asked)?;
+            return Ok(vec![IssuedFile { file, result: IssueResult::Kept }]);
+        }
+        self.create_issuer(name, &asked.hosts, renewal.unwrap_or(DEFAULT_LIFE))?;
+        let result = if is_there { IssueResult::Renewed } else { IssueResult::Made };
+        Ok(vec![IssuedFile { file, result }])
+    }
+
     /// Fails if an existing certificate would be kept but does not match the request.
     fn check_kept(
         &self,
@@ -85,7 +114,8 @@ impl Store {
         let (lacks, what) = match lacking {
             Some(host) => (true, format!("is not valid for {host}")),
             None => (
-                purpose_of(&certificate, &stem_of(file)) != request.purpose,
+                purpose_of(&certificate, &stem_of(file)) != request.purpose
+                    || certificate.common_name.is_empty() != request.common_name.is_empty(),
                 format!("is of a different kind ({})", certificate.subject),
             ),
         };
@@ -139,7 +169,8 @@ impl Store {
     /// interrupted run.
     pub(crate) fn expiring(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut due = Vec::new();
-        for folder in self.carried()? {
+        // Agents renew the certificates of an issuer.
+        for folder in self.carried()?.into_iter().filter(|folder| !has_issuer(folder)) {
             for file in self.leaves(&folder)? {
                 let is_due = leaf(&file)?.is_near_expiry(self.now);
                 let (certificate, key) = pair(&folder, &stem_of(&file));
@@ -170,13 +201,11 @@ impl Store {
         life: Option<Duration>,
     ) -> Result<(), PkiError> {
         let (certificate, stem) = (leaf(file)?, stem_of(file));
-        let before = certificate.not_after.duration_since(certificate.not_before);
-        let before = before.unwrap_or_default().saturating_sub(authority::BACKDATED);
         let request = Request {
             common_name: certificate.common_name.clone(),
             hosts: certificate.names(),
             purpose: purpose_of(&certificate, &stem),
-            life: life.unwrap_or(before),
+            life: life.unwrap_or_else(|| certificate.life()),
         };
         let (file, key) = pair(file.parent().unwrap_or(&self.dir), &stem);
         authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
@@ -242,6 +271,7 @@ fn requests(asked: &IssueRequest, name: &str) -> Vec<(&'static str, Request)> {
         Holder::Operator => person(Purpose::Person(Role::Operator)),
         Holder::Reader => person(Purpose::Person(Role::Reader)),
         Holder::Client => person(Purpose::Client),
+        Holder::AnonymousClient => vec![("client", request("", &[], Purpose::Client))],
         Holder::Host => {
             let mut hosts: Vec<String> = vec![name.to_owned()];
             let more = asked.hosts.iter().map(|host| bare(host));

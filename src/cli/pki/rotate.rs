@@ -9,6 +9,7 @@ use tls::authority::Authority;
 use crate::pki::{
     folder::{AUTHORITY, NEXT, PkiError, Store, leaf},
     issue::{pair, stem_of},
+    issuers::has_issuer,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +88,19 @@ impl Store {
         }
     }
 
+    /// Refuses the offline phases if they would skip an enrolled host and so cut it off. After the
+    /// CA has expired, they are the only way, and the hosts enrol again.
+    pub(crate) fn check_offline_rotation(&self) -> Result<(), PkiError> {
+        let Some(host) = self.any_enrolled()? else { return Ok(()) };
+        if tls::authority::inspect(&self.authority_file())?.iter().any(|ca| ca.not_after < self.now) {
+            return Ok(());
+        }
+        Err(PkiError::Refused(format!(
+            "{host} keeps its own issuer, which the offline phases cannot replace. Run \
+             `etcd-manager pki rotate` without a phase"
+        )))
+    }
+
     pub(crate) fn state(&self) -> Result<RotationState, PkiError> {
         Ok(if self.has_next()? {
             RotationState::Trusting
@@ -100,7 +114,12 @@ impl Store {
     fn introduce(&self) -> Result<Vec<PathBuf>, PkiError> {
         let current = leaf(&self.dir.join(AUTHORITY).join(spec::tls::BUNDLE_FILE))?;
         let name = current.common_name.split(" CA ").next().unwrap_or("etcd").to_owned();
-        let next = self.authority()?.succeed(&self.authority_name(&name), self.now)?;
+        let mut name = self.authority_name(&name);
+        // Names have whole seconds, and must tell the two CAs apart.
+        if current.common_name.starts_with(&name) {
+            name = format!("{}+", current.common_name);
+        }
+        let next = self.authority()?.succeed(&name, self.now)?;
         next.save(&*self.disk, &self.dir.join(NEXT))?;
         self.spread_trust()
     }
@@ -110,6 +129,12 @@ impl Store {
         let authority = self.authority()?;
         let mut written = Vec::new();
         for folder in self.carried()? {
+            if has_issuer(&folder) {
+                if self.rotate_issuer(&folder)? {
+                    written.extend(self.leaves(&folder)?);
+                }
+                continue;
+            }
             for file in self.leaves(&folder)? {
                 if !self.is_good(&authority, &folder, &file)? {
                     self.issue_again(&authority, &file, None)?;

@@ -4,11 +4,12 @@ use std::path::Path;
 
 use serde::Serialize;
 use spec::tls::BUNDLE_FILE;
-use tls::{Certificate, CertificateFiles, Usage, authority};
+use tls::{Certificate, CertificateFiles, Usage, authority, issuer::ISSUER_FILE};
 
 use crate::pki::{
-    folder::{AUTHORITY, NEXT, PkiError, Store},
+    folder::{AUTHORITY, ISSUERS, NEXT, PkiError, Store, leaf},
     issue::{pair, purpose_of, stem_of},
+    issuers::has_issuer,
 };
 
 /// The JSON document of `pki show`.
@@ -28,7 +29,7 @@ pub(crate) struct ShownCertificate {
     pub file: String,
     /// Its subject; empty if the file cannot be read.
     pub subject: String,
-    /// `authority`, `agent`, `operator`, `reader`, `server`, `peer` or `client`.
+    /// `authority`, `issuer`, `agent`, `operator`, `reader`, `server`, `peer` or `client`.
     pub role: String,
     /// DNS names and IP addresses.
     pub names: Vec<String>,
@@ -51,10 +52,24 @@ impl Store {
         for folder in [AUTHORITY, NEXT] {
             let file = self.dir.join(folder).join(BUNDLE_FILE);
             if self.exists(&file)? {
-                certificates.extend(self.bundle(&file));
+                certificates.extend(self.bundle(&file, "authority"));
+            }
+        }
+        let trusted: Vec<String> = certificates.iter().map(|ca| ca.subject.clone()).collect();
+        for record in self.list(&self.dir.join(ISSUERS))? {
+            // A removed host's record outlives its CA.
+            if leaf(&record.path).is_ok_and(|issuer| trusted.contains(&issuer.issuer)) {
+                certificates.extend(self.bundle(&record.path, "issuer"));
             }
         }
         for folder in self.carried()? {
+            if has_issuer(&folder) && has_authority {
+                // The host renews its certificates; any here are only the first ones.
+                continue;
+            }
+            if has_issuer(&folder) {
+                certificates.extend(self.bundle(&folder.join(ISSUER_FILE), "issuer"));
+            }
             for file in self.leaves(&folder)? {
                 certificates.push(self.leaf_shown(&folder, &file));
             }
@@ -62,10 +77,10 @@ impl Store {
         Ok(Shown { schema: 1, rotation, certificates })
     }
 
-    fn bundle(&self, file: &Path) -> Vec<ShownCertificate> {
+    fn bundle(&self, file: &Path, role: &str) -> Vec<ShownCertificate> {
         match authority::inspect(file) {
-            Ok(all) => all.iter().map(|it| self.described(file, it, "authority", None)).collect(),
-            Err(error) => vec![self.unreadable(file, "authority", &error.to_string())],
+            Ok(all) => all.iter().map(|it| self.described(file, it, role, None)).collect(),
+            Err(error) => vec![self.unreadable(file, role, &error.to_string())],
         }
     }
 
@@ -94,11 +109,16 @@ impl Store {
         role: &str,
         problem: Option<String>,
     ) -> ShownCertificate {
+        let is_due = if file.parent().is_some_and(has_issuer) && !certificate.is_authority {
+            certificate.is_overdue(self.now)
+        } else {
+            certificate.is_near_expiry(self.now)
+        };
         let state = if self.now > certificate.not_after {
             "expired"
         } else if problem.is_some() {
             "unusable"
-        } else if certificate.is_near_expiry(self.now) {
+        } else if is_due {
             "expiring"
         } else {
             "good"

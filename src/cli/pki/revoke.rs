@@ -1,0 +1,63 @@
+//! `pki revoke`: revokes a user's or application's certificate through the agents.
+
+use clap::Args;
+use wire::agentpb::CertificatesRequest;
+
+use crate::{
+    options::Environment,
+    outcome::{Failure, Outcome, REFUSED},
+    pki::{
+        agents::Agents,
+        folder::{PEOPLE, leaf},
+        issue::pair,
+        place::Place,
+    },
+    screen::Screen,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Revoke {
+    /// The name of the user or application
+    #[arg(value_name = "NAME")]
+    pub(crate) holder: String,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+pub(crate) async fn run(
+    revoke: &Revoke,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let (found, name) = (revoke.place.find()?, &revoke.holder);
+    let store = found.open(environment)?;
+    let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
+    let Some(dir) = store.people()?.into_iter().find(is_named) else {
+        let text = format!(
+            "{} has no user or application named {name:?}; `etcd-manager pki show` lists them. To \
+             revoke a host, remove it from the cluster",
+            store.dir.display()
+        );
+        return Err(Failure::new(REFUSED, text));
+    };
+    let serial = base::hex(&leaf(&pair(&dir, "client").0)?.serial);
+    let agents = Agents::find(&found, &store, Some(&dir)).await?;
+    let request =
+        CertificatesRequest { revoke: vec![serial.clone()], ..CertificatesRequest::default() };
+    let mut is_committed = false;
+    for host in &agents.hosts {
+        match agents.call(host, request.clone()).await {
+            Ok(answer) if answer.revoked.contains(&serial) => is_committed = true,
+            Ok(_) => screen.error(&format!(
+                "warning: {host} has not updated its revocation list; see `etcd-manager status`"
+            )),
+            Err(failure) => screen.error(&format!("warning: {}", failure.text)),
+        }
+    }
+    if !is_committed {
+        return Err(Failure::failed("no agent confirmed the revocation; run this command again"));
+    }
+    store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
+    screen.line(&format!("revoked  {name} (serial {serial}); nodes refuse its new connections"));
+    Ok(Outcome::Done)
+}
