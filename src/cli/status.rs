@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use agent::{StatusReport, StatusView, layout::quoted};
 use clap::Args;
 use host::MemberReport;
+use spec::NodeSpec;
 
 use crate::{
     connect,
@@ -46,7 +47,8 @@ impl Status {
 pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outcome, Failure> {
     let (file, node) = status.file_and_node();
     let default = Path::new(connect::DEFAULT);
-    let mut agent = connect::agent_for(file.unwrap_or(default), &status.reach).await?;
+    let found = connect::agent_for(file.unwrap_or(default), &status.reach).await;
+    let mut agent = found.map_err(|failure| with_missing_data(failure, file.unwrap_or(default)))?;
     let mut report = connect::status(&mut agent).await?;
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     if status.output == Output::Json {
@@ -68,6 +70,21 @@ pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outco
     };
     screen.print(&agent::status_table(&report, &view));
     Ok(Outcome::Done)
+}
+
+/// Corrects the advice to run `start` if a node has no data to start with.
+fn with_missing_data(failure: Failure, file: &Path) -> Failure {
+    let Some((cause, _)) = failure.text.split_once("; run `etcd-manager start`") else { return failure };
+    let Ok(spec) = spec::load_despite_mistakes(file) else { return failure };
+    let is_empty = |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
+    let Some(node) = spec.nodes.iter().find(is_empty) else { return failure };
+    let text = format!(
+        "{cause}, and {} has no data in {}. If a disk is only unmounted, mount it first. Then run `etcd-manager apply {}`, which starts an agent",
+        node.name,
+        node.data_dir.display(),
+        quoted(&file.to_string_lossy())
+    );
+    Failure::new(failure.code, text)
 }
 
 /// The member with this name, or the members on this host.

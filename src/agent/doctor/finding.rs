@@ -120,7 +120,8 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     } else {
         Finding::problem(Check::Cluster, summary, next("fix the other findings of this report"))
     }];
-    findings.extend(members.into_iter().map(|text| Finding::problem(Check::Cluster, text, logs)));
+    findings
+        .extend(members.into_iter().map(|text| Finding::problem(Check::Cluster, text, next(logs))));
     let plan = next("run `etcd-manager plan` to see the remaining steps");
     findings.extend(differences.into_iter().map(|it| Finding::warning(Check::Cluster, it, &plan)));
     // Each host checks its own certificates.

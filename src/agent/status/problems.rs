@@ -60,7 +60,10 @@ impl Problems {
         let is_new = |warning: &&String| !warning.starts_with(THIN) && !repeated.contains(warning);
         let mut warnings = grouped(certificate_warnings(report));
         warnings.extend(report.warnings.iter().filter(is_new).cloned());
-        let differences = notes.iter().map(|note| without_advice(note, report)).collect();
+        let (steps, notes): (Vec<&str>, Vec<&str>) =
+            notes.into_iter().partition(|note| note.starts_with("to do: "));
+        let notes = notes.iter().map(|note| without_advice(note, report));
+        let differences = notes.chain(first_step(&steps)).collect();
         Self { agents, members: grouped(members), warnings, differences }
     }
 
@@ -68,6 +71,15 @@ impl Problems {
         let Self { agents, members, warnings, differences } = self;
         [agents, members, warnings, differences].iter().all(|list| list.is_empty())
     }
+}
+
+/// The first step of a plan gives the cause. The others follow from it.
+fn first_step(steps: &[&str]) -> Option<String> {
+    Some(match steps {
+        [] => return None,
+        [only] => (*only).to_owned(),
+        [first, ..] => format!("{first} (step 1 of {}; `status --wide` lists all)", steps.len()),
+    })
 }
 
 /// The member's host. Older agents do not report it, but it is usually in the peer URL.

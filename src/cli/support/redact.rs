@@ -54,6 +54,7 @@ const NODE_FIELDS: &[&str] = &[
     "leader", "from", "to", "id", "member-id", "cluster-id", "local-member-id", "local-member-cluster-id",
     "remote-peer-id", "remote-peer-cluster-id", "added-peer-id", "removed-remote-peer-id", "stream-reader-type",
     "stream-writer-type", "version", "etcd-version", "cluster-version", "go-version", "stacktrace",
+    "etcd-node-version", "cluster", "initial-cluster", "consistent-index", "memory", "stream", "action",
 ];
 
 #[derive(Debug)]

@@ -46,6 +46,9 @@ fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result
     fs::rename(dir, managed.root().join("lost"))?;
     let text = managed.ended(&["status"], 0)?;
     ensure!(!text.contains("etcd-manager start"), "{text}");
+    managed.ended(&["stop", "--agent"], 0)?;
+    let without_agent = managed.ended(&["status"], 4)?;
+    ensure!(without_agent.contains("etcd-manager apply"), "{without_agent}");
     managed.ended(&next_command(&text)?, 0)?;
     assert_eq!(managed.status()?["quorum"]["healthy"], 3);
     Ok(())
