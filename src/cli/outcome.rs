@@ -5,7 +5,7 @@ use wire::agentpb::progress;
 pub(crate) const OK: u8 = 0;
 pub(crate) const FAILED: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
-pub(crate) pub(crate) const BAD_SPEC: u8 = 3;
+pub(crate) const BAD_SPEC: u8 = 3;
 pub(crate) const NO_AGENT: u8 = 4;
 pub(crate) const REFUSED: u8 = 5;
 /// The request is recorded but unfinished. The current step still completes.
