@@ -57,7 +57,9 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     match members.verb {
         Verb::List(arguments) => list(&arguments, screen).await,
-        Verb::Change(verb) => Box::pin(member::member(&Member { verb: *verb }, environment, screen)).await,
+        Verb::Change(verb) => {
+            Box::pin(member::member(&Member { verb: *verb }, environment, screen)).await
+        }
     }
 }
 

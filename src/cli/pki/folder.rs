@@ -64,7 +64,8 @@ impl Store {
             )),
             _ => failed(source),
         })?;
-        let store = Self { disk, dir: dir.to_owned(), now: clock.wall(), covers_hosts: true, _lock: lock };
+        let store =
+            Self { disk, dir: dir.to_owned(), now: clock.wall(), covers_hosts: true, _lock: lock };
         if !store.exists(&store.dir.join(AUTHORITY))? && store.has_next()? {
             store.rename(NEXT, AUTHORITY)?;
         }

@@ -94,7 +94,8 @@ impl Rotation<'_> {
             tokio::time::sleep(RECONNECTED).await;
         }
         for (host, node) in stale {
-            self.screen.line(&format!("  restarting {node}: etcd reads the bundle only at startup"));
+            self.screen
+                .line(&format!("  restarting {node}: etcd reads the bundle only at startup"));
             let request =
                 RestartRequest { node: node.clone(), timeout_ms: base::millis(self.timeout) };
             let lines = self.agents.client(host)?.restart(request).await?.into_inner();
@@ -147,8 +148,12 @@ impl Rotation<'_> {
         let copy = format!("{HOSTS_DIR}/{}", bare(host));
         let dir = store.dir.join(&copy);
         let is_in_use = has_issuer(&dir)
-            && tls::is_signed_by(&dir.join("agent.pem"), store.authority()?.certificate(), store.now)
-                .unwrap_or(true);
+            && tls::is_signed_by(
+                &dir.join("agent.pem"),
+                store.authority()?.certificate(),
+                store.now,
+            )
+            .unwrap_or(true);
         if dir.exists() && !is_in_use {
             store.move_to_archive(&copy, &copy.replace('/', "-"))?;
         }

@@ -92,7 +92,8 @@ impl Store {
     /// CA has expired, they are the only way, and the hosts enrol again.
     pub(crate) fn check_offline_rotation(&self) -> Result<(), PkiError> {
         let Some(host) = self.any_enrolled()? else { return Ok(()) };
-        if tls::authority::inspect(&self.authority_file())?.iter().any(|ca| ca.not_after < self.now) {
+        if tls::authority::inspect(&self.authority_file())?.iter().any(|ca| ca.not_after < self.now)
+        {
             return Ok(());
         }
         Err(PkiError::Refused(format!(
