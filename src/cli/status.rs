@@ -74,9 +74,12 @@ pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outco
 
 /// Corrects the advice to run `start` if a node has no data to start with.
 fn with_missing_data(failure: Failure, file: &Path) -> Failure {
-    let Some((cause, _)) = failure.text.split_once("; run `etcd-manager start`") else { return failure };
+    let Some((cause, _)) = failure.text.split_once("; run `etcd-manager start`") else {
+        return failure;
+    };
     let Ok(spec) = spec::load_despite_mistakes(file) else { return failure };
-    let is_empty = |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
+    let is_empty =
+        |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
     let Some(node) = spec.nodes.iter().find(is_empty) else { return failure };
     let text = format!(
         "{cause}, and {} has no data in {}. If a disk is only unmounted, mount it first. Then run `etcd-manager apply {}`, which starts an agent",

@@ -7,6 +7,8 @@ mod issued;
 mod managed;
 mod members;
 mod pki;
+mod places;
+mod renewed;
 mod rotation;
 mod users;
 
