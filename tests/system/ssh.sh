@@ -10,7 +10,7 @@ set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
 root=$(dirname "$(realpath "$0")")/../../.cache/trees/ssh
 work=$(mktemp -d /var/tmp/em-ssh.XXXXXX)
-switch=ems$$
+switch=ems$$ lister='' cutter=''
 declare -A nspawn leader
 
 on() {
@@ -18,13 +18,14 @@ on() {
     nsenter -t "${leader[$at]}" -m -u -i -n -p -C -- env -i -C /root HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin "$@" </dev/null
 }
 finish() {
+    for job in $lister $cutter; do kill "$job"; wait "$job"; done 2>/dev/null
     for at in "${!nspawn[@]}"; do
         # Killing init kills every process in its PID namespace.
         kill -9 "${leader[$at]:-${nspawn[$at]}}"
         wait "${nspawn[$at]}"
         umount "$work/$at/root"; ip netns del "$switch-$at"
     done 2>/dev/null
-    ip netns del $switch; umount "$work" && rmdir "$work"
+    ip netns del $switch; umount -l "$work" && rmdir "$work"
 }
 failed() {
     for at in "${!leader[@]}"; do [ "$at" = 9 ] || { echo "== $at"; on "$at" journalctl -q --no-pager -n 6 -u etcd-manager; }; done
@@ -33,8 +34,8 @@ failed() {
 }
 # eventually DESCRIPTION COMMAND...
 eventually() {
-    local what=$1; shift
-    for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
+    local what=$1 limit=$((SECONDS + 300)); shift
+    while [ $SECONDS -lt $limit ]; do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
     failed "$what"
 }
 # expect STATUS ARGUMENTS...: runs etcd-manager on the workstation.
@@ -148,17 +149,16 @@ is_copying_to() { [ -e "$work/1/root/etc/etcd-manager/agent.toml" ] && ls -d "$w
 
 # Also lists the processes of all containers throughout, and then searches that list and the logs for secrets.
 dropout() {
-    (while [ -d "$work/9" ] && [ ! -e "$work/done" ]; do
-        for at in 1 2 3 9; do on $at ps -ewwo args e; done; sleep 0.2
-    done >"$work/processes" 2>&1) &
-    local lister=$!
+    while sleep 0.3; do for at in 1 2 3 9; do on $at ps axeww; done; done >"$work/processes" 2>&1 &
+    lister=$!
     (eventually "the copy to host 2 starts" is_copying_to 2; ip -n $switch link set v2 down) &
+    cutter=$!
     expect 1 apply --ssh ann; mentions '^10.0.0.2: '
     untouched 3
     cp "$work/1/root/var/lib/etcd-manager/agent/enrolment/token" "$work/token" || failed "host 1 is not waiting"
     ip -n $switch link set v2 up; on 9 ip neigh flush all
     expect 0 apply --ssh ann
-    touch "$work/done"; wait $lister
+    kill $lister; wait $lister $cutter; lister='' cutter=''
     eventually "the cluster is healthy" healthy 3
 
     for at in 1 2 3; do on $at journalctl --no-pager --all; done >"$work/journals"

@@ -3,7 +3,7 @@
 
 use std::{
     fmt, fs,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use sha2::{Digest, Sha256};
@@ -45,7 +45,6 @@ pub(super) struct Program {
 /// `etcd-manager` and `etcd-node` from one directory.
 #[derive(Default)]
 pub(super) struct Programs {
-    pub(super) dir: PathBuf,
     pub(super) machine: &'static str,
     /// `None` for static programs.
     pub(super) glibc: Option<Glibc>,
@@ -56,7 +55,7 @@ pub(super) struct Programs {
 impl Programs {
     /// Reads the given `etcd-manager` and the `etcd-node` in the same directory.
     pub(super) fn read(manager: &Path) -> Result<Self, Failure> {
-        let dir = manager.parent().unwrap_or(manager).to_owned();
+        let dir = manager.parent().unwrap_or(manager);
         let (node, node_machine, node_glibc) = read(&dir.join("etcd-node"))?;
         let (manager, machine, glibc) = read(manager)?;
         if machine != node_machine {
@@ -65,7 +64,7 @@ impl Programs {
                 dir.display()
             )));
         }
-        Ok(Self { dir, machine, glibc: glibc.max(node_glibc), manager, node })
+        Ok(Self { machine, glibc: glibc.max(node_glibc), manager, node })
     }
 
     pub(super) fn bytes(&self) -> u64 {
