@@ -70,7 +70,7 @@ pub(super) async fn search(
         context.iter().filter(|it| shares_a_host(it, spec)).for_each(|it| probed.refresh(it));
         return Ok(member.agent.clone());
     }
-    let missed = missed(spec, &probed, is_alone, selected.is_some());
+    let missed = missed(spec, &probed, is_alone, selected);
     let first = local.or_else(|| probed.answers.into_iter().next().map(|(_, it)| it));
     match (first, selected) {
         (Some(candidate), Some(context)) => Ok(verified(candidate, context).await?),
@@ -126,13 +126,18 @@ fn retain_relevant(probed: &mut Probed, spec: &ClusterSpec, is_alone: bool) {
 }
 
 /// Lists the addresses that were tried, with advice.
-fn missed(spec: &ClusterSpec, probed: &Probed, is_alone: bool, is_selected: bool) -> Missed {
+fn missed(
+    spec: &ClusterSpec,
+    probed: &Probed,
+    is_alone: bool,
+    selected: Option<&Context>,
+) -> Missed {
     let socket = spec.agent.state_dir.join(SOCKET);
     let is_a_host = spec.nodes.iter().any(|node| is_local(&node.host));
     let denial = sockets(spec).iter().find_map(|socket| socket_denial(socket));
     let denial = denial.or_else(|| this_host::denial().filter(|_| !is_alone)).filter(|_| is_a_host);
     let is_rejected = spec.pki.is_some() && probed.failures.iter().any(|(_, it)| it.is_listening);
-    let is_embedded = is_alone && !is_rejected && !is_selected;
+    let is_embedded = is_alone && !is_rejected && selected.is_none();
     let may_start = is_embedded && denial.is_none();
     let (socket, tried) = (socket.display(), probed.reasons().join(", "));
     let mut text = match denial {

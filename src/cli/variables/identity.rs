@@ -107,7 +107,11 @@ mod tests {
         [name; 3].map(PathBuf::from)
     }
 
-    fn chosen(clients: &[&str], wanted: Option<&str>, has_root: bool, has_auth: bool) -> String {
+    fn chosen(
+        clients: &[&str],
+        wanted: Option<&str>,
+        (has_root, has_auth): (bool, bool),
+    ) -> String {
         let clients = clients.iter().map(|&name| (name.to_owned(), files(name))).collect();
         let available = Available { clients, own: Some(files("own")) };
         match choose(&available, wanted, Situation { has_root, has_auth }) {
@@ -119,16 +123,16 @@ mod tests {
 
     #[test]
     fn a_client_certificate_is_preferred_unless_it_would_lose_permissions() {
-        assert_eq!(chosen(&["web", "api"], None, true, false), "api");
-        assert_eq!(chosen(&["web"], None, true, true), "host");
-        assert_eq!(chosen(&[], None, true, false), "host");
-        assert_eq!(chosen(&[], None, false, false), "own");
+        assert_eq!(chosen(&["web", "api"], None, (true, false)), "api");
+        assert_eq!(chosen(&["web"], None, (true, true)), "host");
+        assert_eq!(chosen(&[], None, (true, false)), "host");
+        assert_eq!(chosen(&[], None, (false, false)), "own");
     }
 
     #[test]
     fn a_name_selects_exactly_that_certificate() {
-        assert_eq!(chosen(&["web", "api"], Some("web"), true, true), "web");
-        assert_eq!(chosen(&["web"], Some("root"), true, false), "host");
-        assert_eq!(chosen(&["web"], Some("wbe"), true, false), "2");
+        assert_eq!(chosen(&["web", "api"], Some("web"), (true, true)), "web");
+        assert_eq!(chosen(&["web"], Some("root"), (true, false)), "host");
+        assert_eq!(chosen(&["web"], Some("wbe"), (true, false)), "2");
     }
 }
