@@ -43,29 +43,18 @@ locked=$(inside awk '$1 == "VmLck:" { print $2 }' "/proc/$(nodes)/status")
 echo "ok: cluster.toml alone selects single-machine mode; a node of $locker locks $locked KiB"
 expect 0 stop; none || failed "a node is left after stop"
 
-cat >"$work/root$etc/cluster.toml" <<END
-[cluster]
-name = "secure"
-dir = "/var/lib/etcd-manager/secure"
-[defaults]
-user = "etcd"
-[tls]
-mode = "managed"
-dir = "$etc/pki"
-[[node]]
-name = "n1"
-host = "127.0.0.1"
-END
-run etcd-manager pki init --dir $etc/pki --spec $etc/cluster.toml
-run etcd-manager pki issue admin --for operator --dir $etc/pki
-sed -i 's/^# host = .*/host = "127.0.0.1"/; s/^# dir = /dir = /' "$work/root$etc/agent.toml"
-expect 0 start
+# Follow the hint. `join` refuses a machine that has a cluster of its own.
+rm "$work/root$etc/cluster.toml"
+operator=(env -C /root HOME=/root XDG_CONFIG_HOME=/root/.config etcd-manager)
+run "${operator[@]}" init secure 127.0.0.1
+run etcd-manager join --token-file /root/pki/tokens/127.0.0.1.token
+! grep -qs DAEMON_ARGS "$work/root$etc/service.conf" || failed "join had to override the service's options"
 listens 2378 || failed "the agent is in single-machine mode, although agent.toml names a host"
-admin=$etc/pki/people/admin
-run etcd-manager apply $etc/cluster.toml --agent 127.0.0.1:2378 --cert $admin/client.pem --key $admin/client-key.pem --cacert $admin/ca.pem
+run "${operator[@]}" apply
 [ "$(inside ps -o user= -p "$(nodes)")" = etcd ] || failed "the node does not run as etcd"
 inside grep -qz '^ETCD_CERT_FILE=' "/proc/$(nodes)/environ" || failed "the node does not use TLS"
-for key in $(inside find $etc/pki/ca $admin -name '*key*' -type f); do
+for key in $etc/pki/hosts/127.0.0.1/{agent,issuer}-key.pem; do
+    run test -f "$key"
     ! inside setpriv --reuid etcd --regid etcd --clear-groups test -r "$key" || failed "etcd can read $key"
 done
 echo "ok: \`host\` in agent.toml selects multi-host mode; a node runs as etcd with managed TLS"
