@@ -11,6 +11,7 @@ use wire::agentpb::StoreListing;
 use crate::{
     backups::{catalog, notes::v2_warning, upload_reports::uploads},
     cluster::Cluster,
+    group::refusal::GroupRefusal,
     group_membership::current,
     hosts::{self, HostAnswer},
     progress,
@@ -80,6 +81,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
         }
     };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
+    let was_removed = was_removed(cluster.host.name(), &state, &spec, &answers);
+    let current = if was_removed { Err(current::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
     let history = host::history(&state);
@@ -101,11 +104,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     {
         report.notes.insert(0, waits);
     }
-    report.cluster_id = observation
-        .nodes
-        .iter()
-        .find_map(|node| node.status.known())
-        .map(|status| status.cluster.to_string());
+    let answered = observation.nodes.iter().find_map(|node| node.status.known());
+    report.cluster_id = answered.map(|status| status.cluster.to_string());
     report.members = members(&state, &spec, &observation, &answers);
     for member in report.members.iter_mut().filter(|member| unknown.contains(&member.name)) {
         "unknown".clone_into(&mut member.state);
@@ -133,6 +133,24 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
     advice::add(&mut report, &situation, is_current);
     report
+}
+
+/// Whether the spec has no node on this host, and its agent has left the group or is rejected by
+/// it. Such an agent holds no elections, so it may still remember a leader.
+fn was_removed(
+    own: Option<&str>,
+    state: &ControlState,
+    spec: &ClusterSpec,
+    answers: &[HostAnswer],
+) -> bool {
+    let Some(own) = own.filter(|own| spec.nodes.iter().all(|node| node.host != *own)) else {
+        return false;
+    };
+    let has_left = !state.group.voters.is_empty() && state.group.of_host(own).is_none();
+    let is_rejection = |reason: &String| {
+        GroupRefusal::of(&tonic::Status::unknown(reason)) == Some(GroupRefusal::NotAMember)
+    };
+    has_left || answers.iter().any(|answer| answer.facts.as_ref().is_err_and(is_rejection))
 }
 
 /// Older command lines recognise a lost quorum only by the exact text of its note.
@@ -310,9 +328,9 @@ fn members(
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, seen));
             placed(&mut member, spec, listed);
-            let keeper = answers.iter().find(|it| it.reports().any(|it| it.name == name));
+            let reporter = answers.iter().find(|it| it.reports().any(|it| it.name == name));
             let hosts = [
-                keeper.map(|answer| answer.host.clone()),
+                reporter.map(|answer| answer.host.clone()),
                 state.node(name).and_then(|record| record.host.clone()),
                 spec.node(name).map(|node| node.host.clone()),
             ];

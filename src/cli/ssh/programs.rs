@@ -1,10 +1,7 @@
 //! The programs on this machine that can be copied to hosts: their checksums, their architecture
 //! and the glibc that they need.
 
-use std::{
-    fmt, fs,
-    path::Path,
-};
+use std::{fmt, fs, path::Path};
 
 use sha2::{Digest, Sha256};
 

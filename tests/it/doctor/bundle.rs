@@ -84,7 +84,7 @@ fn stock(version: Version) -> Result<String> {
 }
 
 #[test]
-fn a_bundle_of_etcd_node_holds_no_secret() -> Result<()> {
+fn soak_a_bundle_of_etcd_node_holds_no_secret() -> Result<()> {
     holds_no_secret("", false)
 }
 

@@ -76,12 +76,14 @@ fn a_removed_host_refers_to_a_remaining_one() -> Result<()> {
 }
 
 #[test]
-fn the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
+fn soak_the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
     let mut hosts = Hosts::new(3, "")?;
     hosts.apply()?;
     hosts.await_converged(15)?;
-    hosts.power_off(16)?;
-    hosts.power_off(17)?;
+    for number in [16, 17] {
+        hosts.power_off(number)?;
+        hosts.network.cut(number)?;
+    }
     let text = wait::until_blocking(SOON, "the loss is seen", || {
         let text = hosts.run_at(15, &["status"])?.out;
         ensure!(text.contains("NO QUORUM") && next_command(&text)?[0] == "recover", "{text}");
