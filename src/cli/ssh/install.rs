@@ -8,7 +8,8 @@ use super::{
 /// Creates `$stage` in the directory `$1`, and defines `receive NAME BYTES SHA256`, which stores a
 /// program there. The stage is removed on exit.
 pub(super) const STAGE: &str = r#"
-stage=$(mktemp -d "$1/.etcd-manager-stage.XXXXXX")
+stage=$1/.etcd-manager-stage.$$.$(date +%s)
+mkdir -m 700 "$stage"
 trap 'rm -rf "$stage"' EXIT
 trap 'exit 1' HUP INT PIPE TERM
 receive() {

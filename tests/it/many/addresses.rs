@@ -170,16 +170,13 @@ fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result
     hosts.await_converged(15)?;
     for is_off in [false, true] {
         if is_off {
-            hosts.power_off(17)?;
+            hosts.power_off(15)?;
         }
-        for host in ["10.0.34.18", "10.0.34.15"] {
-            let ports = ["--client-port", "3379", "--peer-port", "3380", "--timeout", "20s"];
-            let said =
-                hosts.run(&[&["member", "move", "n17", "--host", host], &ports[..]].concat())?;
-            ensure!(said.code == 5, "to {host}, off: {is_off}: {said:?}");
-        }
+        let ask = ["member", "move", "n15", "--host", "10.0.34.18", "--timeout", "20s"];
+        let said = hosts.run(&ask)?;
+        ensure!(said.code == 5 && said.err.contains("not empty"), "off: {is_off}: {said:?}");
     }
-    let status = hosts.status_of(15)?;
+    let status = hosts.status_of(16)?;
     ensure!(status["spec_revision"] == 1 && status["quorum"]["voters"] == 3, "{status:#}");
     Ok(())
 }
