@@ -3,6 +3,7 @@
 
 mod complete;
 pub(crate) mod ledger;
+mod revoked;
 pub(crate) mod tokens;
 
 pub(crate) use complete::complete;

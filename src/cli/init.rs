@@ -158,7 +158,7 @@ fn spec_text(name: &str, hosts: &[String]) -> String {
     // The agent's own directories are siblings of the cluster's.
     let suffix = if ["agent", "nodes"].contains(&name) { "-cluster" } else { "" };
     let mut text = format!(
-        r#"# Edit this file, then run `etcd-manager plan` and `etcd-manager apply`.
+        r#"# After each edit, run `etcd-manager apply`.
 # All keys are described in docs/spec.md.
 
 [cluster]

@@ -149,7 +149,8 @@ fn missed(
         }
         None => format!(
             "no agent answers on {socket} or on {tried}; start one on each host with \
-             `etcd-manager agent --config agent.toml` (docs/agent-toml.md)"
+             `service etcd start` or `etcd-manager agent --config agent.toml`. For a new cluster \
+             from `init`, run `etcd-manager apply`"
         ),
     };
     if !is_embedded && let Err(unreadable) = context::load() {

@@ -16,6 +16,7 @@ use crate::{
     connect,
     enrol::{
         ledger::{Ledger, Record},
+        revoked,
         tokens::{has_current_file, join_over_ssh, shown},
     },
     options::{AgentOption, Environment},
@@ -79,7 +80,21 @@ pub(crate) async fn complete(
         Err(failure) if records.iter().any(|(_, record)| record.has_open()) => return Err(failure),
         Err(_) => return Ok(()),
     };
-    let attempts = records.iter().map(|(host, record)| enroller.attend(host, record));
+    let probes = records.iter().map(|(host, record)| {
+        enroller.probe(host, if record.has_open() { CONNECT_MAX } else { GLANCE_MAX })
+    });
+    let ports = join_all(probes).await;
+    let (mut enrolled, mut returning) = (Vec::new(), Vec::new());
+    for ((host, record), port) in records.iter().zip(&ports) {
+        if let Port::Enrolled(Some(issuer)) = port {
+            enrolled.push(*host);
+            returning.extend(record.replaces(issuer).then_some(issuer));
+        }
+    }
+    let revoked = Box::pin(revoked::serials(spec, reach, &enrolled, &returning)).await;
+    let attempts = records.iter().zip(ports);
+    let attempts =
+        attempts.map(|((host, record), port)| enroller.attend(host, record, port, &revoked));
     let mut failures = Vec::new();
     for result in join_all(attempts).await {
         match result {
@@ -125,15 +140,26 @@ impl<'a> Enroller<'a> {
     }
 
     /// Handles one host. Returns a line to report, if any.
-    async fn attend(&self, host: &str, record: &Record) -> Result<Option<String>, Failure> {
-        let limit = if record.has_open() { CONNECT_MAX } else { GLANCE_MAX };
-        let now = self.environment.clock.wall();
-        match self.probe(host, limit).await {
+    async fn attend(
+        &self,
+        host: &str,
+        record: &Record,
+        port: Port,
+        revoked: &[String],
+    ) -> Result<Option<String>, Failure> {
+        match port {
             Port::Waiting(io) => {
                 Box::pin(self.enrol(host, record, io)).await?;
                 Ok(Some(format!("enrolled {host}")))
             }
-            Port::Enrolled(issuer) if record.is_outdated_by(issuer.as_ref(), now) => {
+            Port::Enrolled(Some(issuer)) if revoked.contains(&issuer) => {
+                let text = format!(
+                    "{host} must join again, because its certificates were revoked. Run:\n    {}",
+                    self.join_command(host, " --again")
+                );
+                Err(Failure::new(REFUSED, text))
+            }
+            Port::Enrolled(issuer) if record.has_open() || issuer != record.issuer => {
                 self.close(host, issuer).map(|()| None)
             }
             Port::Enrolled(_) => Ok(None),
@@ -146,7 +172,7 @@ impl<'a> Enroller<'a> {
                 let port = self.spec.agent.port;
                 let text = format!(
                     "{host} has not joined, or its port {port} is blocked ({reason}). Run:\n    {}",
-                    self.join_command(host)
+                    self.join_command(host, "")
                 );
                 Err(Failure::new(NO_AGENT, text))
             }
@@ -155,7 +181,7 @@ impl<'a> Enroller<'a> {
                     "cannot enrol {host}: the server on its port {} is not an agent of this \
                      cluster ({reason}). Stop it, then run:\n    {}",
                     self.spec.agent.port,
-                    self.join_command(host)
+                    self.join_command(host, "")
                 );
                 Err(Failure::new(REFUSED, text))
             }
@@ -168,8 +194,8 @@ impl<'a> Enroller<'a> {
     }
 
     /// The command that makes a host join, with its token file if that is still usable.
-    fn join_command(&self, host: &str) -> String {
-        let join = join_over_ssh(host);
+    fn join_command(&self, host: &str, options: &str) -> String {
+        let join = join_over_ssh(host) + options;
         if has_current_file(self.ledger, self.spec, host, self.environment) {
             return format!("{join} < {}", shown(&self.ledger.token_file(host)));
         }
@@ -214,7 +240,7 @@ impl<'a> Enroller<'a> {
 
     async fn enrol(&self, host: &str, record: &Record, mut io: TlsIo) -> Result<(), Failure> {
         let refused = |reason: String| {
-            let command = self.join_command(host);
+            let command = self.join_command(host, "");
             Failure::new(REFUSED, format!("cannot enrol {host}: {reason}. Run:\n    {command}"))
         };
         let failed = |reason: String| Failure::failed(format!("cannot enrol {host}: {reason}"));

@@ -58,15 +58,9 @@ impl Record {
         self.open.push(OpenToken { secret, expires, replaces });
     }
 
-    /// Whether a host that serves with this issuer makes the record out of date. It does not if it
-    /// has left the cluster and can still use a token to return.
-    pub(crate) fn is_outdated_by(&self, issuer: Option<&String>, now: SystemTime) -> bool {
-        let is_for_return = |open: &OpenToken| {
-            issuer.is_some()
-                && open.replaces.as_ref() == issuer
-                && unix_seconds(now) <= open.expires
-        };
-        (self.has_open() || issuer != self.issuer.as_ref()) && !self.open.iter().any(is_for_return)
+    /// Whether an open token was created to replace this issuer.
+    pub(crate) fn replaces(&self, issuer: &String) -> bool {
+        self.open.iter().any(|open| open.replaces.as_ref() == Some(issuer))
     }
 
     pub(crate) fn has_open(&self) -> bool {

@@ -10,7 +10,7 @@ use clap::Args;
 use spec::{Binary, ClusterSpec, agent_file};
 
 use crate::{
-    connect,
+    connect, context,
     enrol::ledger::{Ledger, unix_seconds},
     options::{AgentOption, Environment, SpecOption},
     outcome::{Failure, Outcome, REFUSED, USAGE},
@@ -40,8 +40,11 @@ pub(crate) async fn token(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
-    let spec =
-        connect::current_spec_despite_mistakes(&arguments.spec.file, &arguments.reach).await?;
+    let NewToken { spec: SpecOption { file }, reach, .. } = arguments;
+    let spec = match Box::pin(connect::current_spec_despite_mistakes(file, reach)).await {
+        Ok(spec) => spec,
+        Err(failure) => spec_of_context(file, reach).ok_or(failure)?,
+    };
     let node = spec.nodes.iter().find(|node| node.name == arguments.host);
     let host = node.map_or(&arguments.host, |node| &node.host);
     let ledger = ledger(&spec)?;
@@ -64,6 +67,17 @@ pub(crate) async fn token(
         ));
     }
     Ok(Outcome::Done)
+}
+
+/// The context's spec file, for a cluster whose agents cannot supply the spec yet.
+fn spec_of_context(file: &Path, reach: &AgentOption) -> Option<ClusterSpec> {
+    if file != Path::new(connect::DEFAULT) || file.exists() || reach.agent.is_some() {
+        return None;
+    }
+    let selected = context::selected(&reach.means).ok()?;
+    let context = selected.or_else(|| context::load().ok()?.current().cloned())?;
+    let spec = spec::load(context.spec.as_ref()?).ok()?.spec;
+    (spec.name == context.name).then_some(spec)
 }
 
 /// Creates and records a token for a host that has no working agent. Its earlier tokens stay valid

@@ -69,7 +69,7 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
     site.expect(2, 15, "etcd-manager join </dev/null")?;
     let said = site.expect(2, 15, &format!("etcd-manager join $(cat {own})"))?;
     ensure!(!said.err.contains("etcd-join-"), "{said:?}");
-    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15 --ttl 0s >expired.token")?;
+    site.expect(0, OPERATOR, "(cd / && etcd-manager token n1 --ttl 0s) >expired.token")?;
     site.expect(5, 15, "etcd-manager join <expired.token")?;
     for machine in [15, 16] {
         ensure!(!site.file(machine, "/etc/etcd-manager").exists(), "a refusal wrote files");
@@ -147,7 +147,7 @@ fn soak_hosts_are_reinstalled_added_removed_and_added_again() -> Result<()> {
     site.expect(0, OPERATOR, APPLY)?;
     site.await_healthy(3)?;
 
-    let add = "etcd-manager member add n4 --host 10.0.34.18";
+    let add = "etcd-manager member add n4 --host 10.0.34.18 --timeout 60s";
     for _ in 0..2 {
         let said = site.run(OPERATOR, add)?;
         ensure!(said.code != 0 && said.err.contains("pki/tokens/10.0.34.18.token"), "{said:?}");
