@@ -83,7 +83,10 @@ fn check(cluster: &Cluster) -> Vec<String> {
         let has_issuer = match renew(disk, &dir, life, now) {
             Ok(has_issuer) => has_issuer,
             Err(error) => {
-                warnings.push(format!("cannot renew this host's certificates: {error}"));
+                warnings.push(format!(
+                    "cannot renew this host's certificates: {error}. If the issuer is damaged, \
+                     replace it with `etcd-manager pki issue HOST --renew` before they expire"
+                ));
                 true
             }
         };

@@ -60,6 +60,14 @@ pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<Certifi
     let fault = judge(file, now).err().or_else(|| group.peers.obstacle().map(AgentError::from));
     let warning = fault.map(|fault| {
         let again = match &fault {
+            // `pki issue` would have to reach this agent.
+            AgentError::Tls(TlsError::Expired { .. } | TlsError::Unreadable { .. })
+                if tls.certificate.with_file_name(tls::issuer::ISSUER_FILE).exists() =>
+            {
+                " (fix the cause of the failed renewal, or enrol this host again with \
+                 `etcd-manager join --again`)"
+                    .to_owned()
+            }
             AgentError::Tls(TlsError::Expired { .. } | TlsError::Unreadable { .. }) => {
                 format!(" (`etcd-manager pki issue {} --renew`, docs/pki.md)", file.host)
             }

@@ -58,9 +58,11 @@ fn any_command_renews_the_certificate_of_a_context_whose_ca_is_here() -> Result<
     let request = Request { common_name: "ann".to_owned(), hosts: Vec::new(), purpose, life };
     let old = Authority::load(&pki.join("ca"))?.issue(&request, SystemClock.wall() - life)?;
     old.save(&RealDisk, &file, &key)?;
+    let bundle = pki.join("people/ann/ca.pem");
     let contexts = managed.root().join("contexts.toml");
     let text = format!(
-        "version = 1\n[[context]]\nname = \"c\"\nagents = []\ncert = {file:?}\npki = {pki:?}\n"
+        "version = 1\n[[context]]\nname = \"c\"\nagents = [\"127.0.0.1:1\"]\ncert = {file:?}\n\
+         key = {key:?}\ncacert = {bundle:?}\npki = {pki:?}\n"
     );
     disk::replace(&RealDisk, &contexts, text.as_bytes())?;
     let said = managed.run(&["check"])?;

@@ -64,7 +64,11 @@ fn copied(hosts: &Hosts, dir: &Path, name: &str) -> Result<PathBuf> {
 }
 
 fn certificate_warnings(status: &Value) -> Vec<String> {
-    let all = status["warnings"].as_array().into_iter().flatten().map(Value::to_string);
+    let list = |field: &str| status[field].as_array().cloned().unwrap_or_default();
+    let holders = [list("hosts"), list("members")].concat();
+    let own = holders.iter().map(|holder| holder["certificate"]["warning"].clone());
+    let all = list("warnings").into_iter().chain(list("notes")).chain(own);
+    let all = all.map(|warning| warning.to_string());
     all.filter(|warning| warning.contains(".pem") || warning.contains("certificate")).collect()
 }
 
@@ -161,7 +165,7 @@ fn renews(kind: Kind, count: u8, extra: &str, lifetimes: usize) -> Result<Hosts>
 
 #[test]
 fn certificates_renew_for_a_node_of_another_user_and_a_failure_is_a_warning() -> Result<()> {
-    let extra = format!("{}[defaults]\nuser = \"nobody\"\n", renewing("10s"));
+    let extra = format!("{}[defaults]\nuser = \"nobody\"\n", renewing("12s"));
     let hosts = renews(Kind::Ours, 1, &extra, 1)?;
     let dir = hosts.certificates_of(15);
     for name in ["agent", "issuer", "client", "server", "peer"] {
@@ -258,7 +262,8 @@ fn agent_admits(hosts: &Hosts, dir: &Path, number: u8) -> bool {
     status.is_ok()
 }
 
-fn revokes(kind: Kind) -> Result<()> {
+/// Removes host 17, and returns a copy of its certificates.
+fn removes(kind: Kind) -> Result<(Hosts, PathBuf)> {
     let extra = renewing("1h");
     let mut hosts = cluster(kind, 3, &extra)?;
     let removed = copied(&hosts, &hosts.certificates_of(17), "removed")?;
@@ -270,7 +275,11 @@ fn revokes(kind: Kind) -> Result<()> {
     for number in [15, 16] {
         await_admission(&hosts, &removed, number, false)?;
     }
+    Ok((hosts, removed))
+}
 
+fn revokes(kind: Kind) -> Result<()> {
+    let (extra, (mut hosts, removed)) = (renewing("1h"), removes(kind)?);
     hosts.power_off(17)?;
     hosts.lose_state(17)?;
     hosts.numbers.push(17);
@@ -298,7 +307,12 @@ fn revokes(kind: Kind) -> Result<()> {
 }
 
 #[test]
-fn removed_and_replaced_issuers_are_revoked_on_etcd_node() -> Result<()> {
+fn a_removed_host_is_refused() -> Result<()> {
+    removes(Kind::Ours).map(drop)
+}
+
+#[test]
+fn soak_removed_and_replaced_issuers_are_revoked_on_etcd_node() -> Result<()> {
     revokes(Kind::Ours)
 }
 
