@@ -108,20 +108,21 @@ fn every_page_is_reachable_from_the_index() {
     none(&faults);
 }
 
+/// `scripts/package/assemble` installs all of `docs` and these three files, and nothing else of the repository.
 #[test]
-fn the_packages_install_every_page() {
-    let manifest = read(&root().join("Cargo.toml"));
-    let mut faults = BTreeSet::new();
-    for file in files("docs", "") {
-        let directory = short(file.parent().expect("a file has a directory"));
-        let ending = file.extension().unwrap_or_default().to_string_lossy();
-        let source = format!("\"{directory}/*.{ending}\"");
-        let destination = format!("usr/share/doc/etcd-manager/{directory}/\"");
-        let assets =
-            manifest.lines().filter(|line| line.contains(&source) && line.contains(&destination));
-        if assets.count() != 2 {
-            faults.insert(format!("Cargo.toml: add {source} to the assets of the .deb and .rpm"));
+fn the_manual_links_only_to_files_that_the_packages_install() {
+    let top = root().canonicalize().expect("the repository exists");
+    let installed = ["docs", "README.md", "CHANGELOG.md", "LICENSE"].map(|name| top.join(name));
+    let mut pages = files("docs", ".md");
+    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    let mut faults = Vec::new();
+    for page in &pages {
+        for link in links(&read(page)) {
+            let target = resolve(page, &link);
+            if target.is_some_and(|target| !installed.iter().any(|it| target.starts_with(it))) {
+                faults.push(format!("{}: {link}: the packages lack this file", short(page)));
+            }
         }
     }
-    none(&Vec::from_iter(faults));
+    none(&faults);
 }

@@ -171,6 +171,20 @@ expect 0 status
 expect 0 stop
 expect 3 status
 
+# Without DAEMON_ARGS, agent.toml takes precedence if it names a host, and cluster.toml is used otherwise.
+printf 'DAEMON=/walk/bin/etcd-manager\n' >/etc/default/etcd
+listens() { [ -n "$(ss -Hltn 'sport = :2378')" ]; }
+expect 0 start
+listens || failed "agent.toml names a host, but the agent does not listen for other agents"
+expect 0 stop
+cp "$repo/config/agent.toml" /etc/etcd-manager/agent.toml
+expect 0 start
+! listens || failed "agent.toml names no host, but the agent listens for other agents"
+expect 0 stop
+rm /etc/etcd-manager/cluster.toml
+expect 6 start
+expect 0 stop
+
 printf 'nonsense\n' >/var/run/etcd-manager.pid
 expect 1 status
 printf 'DAEMON=/walk/absent\n' >/etc/default/etcd
