@@ -82,7 +82,7 @@ fn old_spellings_still_parse() {
         "archives list --folder d",
         "archives purge a --folder d",
         "pki init --spec f",
-        "pki issue --spec f",
+        "pki issue h --spec f",
         "pki show --spec f",
         "pki rotate trust --spec f",
     ] {

@@ -75,7 +75,7 @@ fn commands_work_on_a_host_and_with_only_a_context() -> Result<()> {
             "backup create",
             "backup list",
             "backup verify",
-            "restore --dry-run",
+            "restore --dry-run --revision 1",
             "defrag",
             "backup prune --dry-run",
             "archives list",
