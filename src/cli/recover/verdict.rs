@@ -83,7 +83,7 @@ impl Situation<'_> {
             format!("The data of {}.", live.join(", "))
         };
         let writes = match (&plan.snapshot, plan.revision()) {
-            _ if plan.serves() => Some("Every acknowledged write.".to_owned()),
+            _ if plan.serves() => None,
             (Some(snapshot), _) => Some(format!("The snapshot {snapshot}")),
             (None, Some(revision)) if Some(revision) > plan.seed_revision => {
                 Some(format!("With backups and deltas, every write up to revision {revision}."))
@@ -117,6 +117,8 @@ impl Situation<'_> {
     fn may_be_lost(&self) -> Vec<String> {
         let plan = self.plan;
         let writes = match plan.bound() {
+            // An earlier run may have finished without its client, and lost writes.
+            _ if plan.serves() && plan.replaces > 1 => "Nothing more. `etcd-manager report` shows what the last recovery or restore lost.".to_owned(),
             _ if plan.serves() => "No writes.".to_owned(),
             _ if !plan.recovers() => "Not known yet.".to_owned(),
             _ if plan.snapshot.is_some() => "Every write after the snapshot.".to_owned(),
@@ -217,7 +219,7 @@ mod tests {
             "The data of n2 on h2",
             "Revisions 61 to 70",
             "May be lost:",
-            "100 log entries",
+            "at most 100",
             "You confirm:   h1 is permanently off",
             "control group on h3",
         ];

@@ -32,7 +32,6 @@ fn at_terminal(hosts: &Hosts, arguments: &[&str], typed: &str) -> Result<Said> {
 }
 
 /// Sets a host up as a package does, and removes the only spec file.
-#[expect(clippy::disallowed_methods, reason = "the operator has no spec file")]
 fn without_spec_file(hosts: &Hosts, number: u8) -> Result<()> {
     let directory = hosts.own_etc(number)?.join("etcd-manager");
     fs::create_dir_all(&directory)?;
@@ -59,17 +58,11 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     }
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
-    let said = run(&hosts, &["--lost", "n15", "10.0.34.16", "--yes", "--output", "json"])?;
-    ensure!(said.code == 5, "the loss is not accepted: {said:?}");
-    let plan: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
-    assert_eq!(plan["lost_hosts"], json!(["10.0.34.15", "10.0.34.16"]), "{plan:#}");
-    assert_eq!(plan["control_group"]["verdict"], "successor", "{plan:#}");
-
     let own = agent(17);
     let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
     note(&format!("{}{}", said.out, said.err));
     ensure!(said.code == 0, "{said:?}");
-    ensure!(said.err.contains("new control group"), "the refusal changed nothing: {said:?}");
+    ensure!(said.err.contains("new control group"), "{said:?}");
     ensure!(said.out.contains("member move n16 --host"), "{said:?}");
     assert_eq!(read(&hosts, 17)?.0.len(), 10);
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
@@ -95,6 +88,11 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     ensure!(said.err.contains("--lost 10.0.34.16"), "n16 may be running: {said:?}");
     expect("recover --lost n15,n16 --dry-run --verbose", 0)?;
     expect("recover --lost n15,n16", 5)?;
+    let said = expect("recover --lost n15 10.0.34.16 --yes --output json", 5)?;
+    let plan: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+    assert_eq!(plan["lost_hosts"], json!(["10.0.34.15", "10.0.34.16"]), "{plan:#}");
+    assert_eq!(plan["control_group"]["verdict"], "successor", "{plan:#}");
+
     let own = agent(17);
     let declined = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "no")?;
     ensure!(declined.code == 5, "{declined:?}");
