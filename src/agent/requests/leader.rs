@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::ErrorChain;
 use client::ClientOptions;
-use host::MOVE_LEADER_MAX;
+use host::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE};
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::ClusterSpec;
 use wire::agentpb::progress::Outcome;
@@ -72,5 +72,20 @@ async fn transfer(
     host::hand_over(&client, target.member)
         .await
         .map_err(|error| (Outcome::Failed, ErrorChain(&error).to_string()))?;
+    // The old leader may know the result before the new one reports it.
+    let is_confirmed = async {
+        while !is_leader(cluster, spec, node).await {
+            tokio::time::sleep(MOVE_LEADER_PAUSE).await;
+        }
+    };
+    tokio::time::timeout(MOVE_LEADER_MAX, Box::pin(is_confirmed)).await.map_err(|_elapsed| {
+        (Outcome::Failed, "it has not confirmed the transfer; see `etcd-manager status`".to_owned())
+    })?;
     Ok(format!("moved leadership from {name} to {node}"))
+}
+
+async fn is_leader(cluster: &Cluster, spec: &ClusterSpec, node: &str) -> bool {
+    let observation = hosts::observe(cluster, spec).await;
+    let status = observation.node(node).and_then(|node| node.status.known());
+    status.is_some_and(|status| status.role == Role::Leader)
 }

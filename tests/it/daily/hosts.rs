@@ -38,8 +38,8 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
 
     let await_warning = |is_wanted: bool| {
         wait::until_blocking(SOON, "status follows the metrics port", || {
-            let warnings = hosts.status_of(leader)?["warnings"].to_string();
-            ensure!(warnings.contains(":2377") == is_wanted, "{warnings}");
+            let notes = hosts.status_of(leader)?["notes"].to_string();
+            ensure!(notes.contains(":2377") == is_wanted, "{notes}");
             anyhow::Ok(())
         })
     };
