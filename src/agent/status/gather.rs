@@ -81,7 +81,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
         }
     };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
-    let was_removed = was_removed(cluster.host.name(), &state, &spec, &answers);
+    let was_removed = was_removed(cluster, &state, &spec, &answers);
     let current = if was_removed { Err(current::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
@@ -138,15 +138,16 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
 /// Whether the spec has no node on this host, and its agent has left the group or is rejected by
 /// it. Such an agent holds no elections, so it may still remember a leader.
 fn was_removed(
-    own: Option<&str>,
+    cluster: &Cluster,
     state: &ControlState,
     spec: &ClusterSpec,
     answers: &[HostAnswer],
 ) -> bool {
-    let Some(own) = own.filter(|own| spec.nodes.iter().all(|node| node.host != *own)) else {
+    let Some((member, _)) = cluster.control.membership() else { return false };
+    if cluster.host.name().is_none_or(|own| spec.nodes.iter().any(|node| node.host == own)) {
         return false;
-    };
-    let has_left = !state.group.voters.is_empty() && state.group.of_host(own).is_none();
+    }
+    let has_left = !state.group.voters.is_empty() && !state.group.agents.contains_key(&member);
     let is_rejection = |reason: &String| {
         GroupRefusal::of(&tonic::Status::unknown(reason)) == Some(GroupRefusal::NotAMember)
     };

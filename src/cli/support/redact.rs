@@ -16,11 +16,12 @@ const HARMLESS: [&str; 6] =
 /// The spec keys and flags whose values are secret. A discovery URL contains a token.
 const SECRET_KEYS: [&str; 4] = ["token", "initial-cluster-token", "auth-token", "discovery"];
 /// In any text, the rest is dropped after one of these. They are compared in lower case.
-const MARKERS: [&str; 19] = [
+const MARKERS: [&str; 20] = [
     "key:\"",
     "key:\\\"",
     "header:<",
     "range_end:",
+    "/v2/keys/",
     "-----begin",
     "age-secret-key-",
     "bearer ",

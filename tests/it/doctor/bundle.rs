@@ -61,7 +61,7 @@ fn holds_no_secret(binary: &str, logs_requests: bool) -> Result<()> {
         let leaks: Vec<&str> = all.lines().filter(|line| line.contains(SECRET)).collect();
         ensure!(leaks.is_empty(), "{leaks:#?}");
         for (name, kept) in [
-            ("hosts/local/node-n1.log", "ready to serve client requests"),
+            ("hosts/local/node-n1.log", "starting an etcd"),
             ("hosts/local/agent.log", "n1"),
             ("applied-spec.toml", "log-level"),
             ("events.json", "restart"),
@@ -93,7 +93,7 @@ fn a_bundle_of_stock_etcd_holds_no_secret() -> Result<()> {
     holds_no_secret(&stock(Version::V35)?, true)
 }
 
-/// etcd 3.4 logs unstructured text.
+/// etcd 3.4 also logs unstructured text.
 #[test]
 fn soak_a_bundle_of_etcd_3_4_holds_no_secret() -> Result<()> {
     holds_no_secret(&stock(Version::V34)?, true)
