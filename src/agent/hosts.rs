@@ -310,7 +310,9 @@ impl Cluster {
     ) -> Result<HostFacts, PeerError> {
         let state = self.control.state();
         let group = self.control.membership().map_or(0, |(_, group)| group);
-        let min_index = self.leader_term().map_or(0, |_| state.applied);
+        // A removed agent receives no log until the draft that adds it again is committed.
+        let is_outside = draft.is_some() && state.group.of_host(host).is_none();
+        let min_index = self.leader_term().filter(|_| !is_outside).map_or(0, |_| state.applied);
         let answer = self.ask(host, spec, draft, group, min_index).await;
         if !answer.as_ref().is_err_and(|error| error.is(GroupRefusal::NoGroup)) {
             return answer;
