@@ -25,7 +25,10 @@ use crate::{
 /// A cluster was not adopted or released. Nothing has been recorded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdoptError {
-    #[error("cannot adopt: this manager has already created its own cluster ({0})")]
+    #[error(
+        "cannot adopt: this manager has already created its own cluster ({0}). If most of its \
+         agents have lost their state, run `etcd-manager control recover`"
+    )]
     HasOwnCluster(Uuid),
     #[error(
         "the cluster is already adopted with a different spec; use `etcd-manager apply` to \
