@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::{
     diagnostic::{Code, Report},
-    nodes::Draft,
     raw::Section,
 };
 
@@ -51,12 +50,12 @@ pub(crate) fn has_only_a_port(section: &Section) -> bool {
 }
 
 /// Rejects the address of one machine in a spec for several.
-pub(crate) fn check(section: &Section, drafts: &[Draft], report: &mut Report<'_>) {
+pub(crate) fn check(section: &Section, has_several_hosts: bool, report: &mut Report<'_>) {
     let Some(given) = section.text("metrics") else { return };
     let Some(MetricsAddress { ip: Some(ip), port }) = MetricsAddress::parse(given.value) else {
         return;
     };
-    let has_several_hosts = drafts.windows(2).any(|pair| pair[0].machine != pair[1].machine);
+
     if has_several_hosts && !ip.is_loopback() && !ip.is_unspecified() {
         let reason = format!("every host's agent serves metrics, but only one host can use {ip}");
         let remedy = format!("use `metrics = \":{port}\"` for each agent's own address");

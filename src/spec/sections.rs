@@ -76,7 +76,8 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     let folders = backup.as_ref().map_or(&[][..], |(_, folders)| folders);
     collisions::check(&drafts, &agent.1, &log, folders, report);
     collisions::check_equal(&drafts, report);
-    metrics::check(raw.section(Table::Agent), &drafts, report);
+    let has_several_hosts = drafts.windows(2).any(|pair| pair[0].machine != pair[1].machine);
+    metrics::check(raw.section(Table::Agent), has_several_hosts, report);
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
     Some(ClusterSpec {

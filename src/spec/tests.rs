@@ -214,7 +214,8 @@ fn the_documented_defaults_are_the_real_ones() {
             Table::Backup => "to = \"/b\"\n",
             _ => "",
         };
-        for key in table.keys() {
+        // `lifetime` is valid only with `renew`, which is off by default.
+        for key in table.keys().filter(|key| key.name != "lifetime") {
             let Some((literal, _)) =
                 key.default.strip_prefix('`').and_then(|rest| rest.split_once('`'))
             else {
