@@ -55,7 +55,7 @@ fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result
 }
 
 #[test]
-fn a_removed_host_refers_to_a_remaining_one() -> Result<()> {
+fn soak_a_removed_host_refers_to_a_remaining_one() -> Result<()> {
     let hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
     let said = hosts.run(&["member", "remove", "n17"])?;
