@@ -151,9 +151,13 @@ pub(crate) async fn apply_loaded(
     let mut agent = connect::find_or_start_agent(&loaded.spec, how.reach, environment).await?;
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
     if hello.version != control::BUILD {
+        let advice = if hello.host.is_empty() {
+            "To upgrade the agent, send it SIGTERM (nodes keep running) and run `apply` again"
+        } else {
+            "Upgrade the older one (docs/install.md)"
+        };
         screen.error(&format!(
-            "the agent (pid {}) is version {}, but this program is {}. To upgrade the agent, \
-             send it SIGTERM (nodes keep running) and run `apply` again",
+            "the agent (pid {}) is version {}, but this program is {}. {advice}",
             hello.pid,
             hello.version,
             control::BUILD
