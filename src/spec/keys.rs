@@ -274,7 +274,7 @@ pub(crate) const KEYS: &[Key] = &[
         "With `managed`: the PKI directory, relative to the spec file. Each host reads its own files from `hosts/HOST` under it."),
     key(Table::Tls, "renew", Kind::Switch, "`false`",
         "With `managed`: each agent renews its host's certificates from the host's own issuer, and the certificates of removed hosts are revoked. See docs/operations/certificates.md."),
-    key(Table::Tls, "lifetime", Kind::Duration, "`\"90d\"`",
+    key(Table::Tls, "lifetime", Kind::Duration, "with `renew`: `\"90d\"`",
         "With `renew`: the lifetime of the hosts' certificates, at least 10 s. They are renewed when half of it has passed."),
     key(Table::Tls, "cert-file", Kind::Path, "required with `files`",
         "The node's certificate, followed by any intermediates. In all paths of this table, `{node}` is replaced by the node's name and `{host}` by its host."),

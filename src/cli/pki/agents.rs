@@ -152,9 +152,9 @@ impl Agents {
         // The earlier names come from this machine's records: a host must not choose its own.
         let earlier = store.dir.join(spec::tls::HOSTS_DIR).join(spec::tls::bare(host));
         let records = [store.issuer_file(host), earlier.join("server.pem")];
-        names.extend(
-            records.iter().find_map(|file| leaf(file).ok()).iter().flat_map(|it| it.names()),
-        );
+        if let Some(record) = records.iter().find_map(|file| leaf(file).ok()) {
+            names.extend(record.names());
+        }
         let (issuer, bundle) = (store.sign_issuer(&request, host, &names)?, store.trusted()?);
         let install = CertificatesRequest { bundle, issuer, ..CertificatesRequest::default() };
         self.call(host, install).await.map(drop)

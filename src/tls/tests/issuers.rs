@@ -6,7 +6,7 @@ use disk::RealDisk;
 
 use super::*;
 use crate::{
-    issuer::{self, CRL_FILE, ISSUER_FILE, ISSUER_KEY_FILE},
+    issuer::{CRL_FILE, ISSUER_FILE, ISSUER_KEY_FILE},
     revoked::Revoked,
 };
 
