@@ -219,7 +219,7 @@ fn managed(
         flags.insert("client-cert-auth", "true".to_owned());
     }
     if renewal.is_some() {
-        flags.extend(CRL_FLAGS.map(|flag| (flag, file("crl.pem"))));
+        flags.extend(CRL_FLAGS.map(|flag| (flag, file("crl.der"))));
     }
     Tls {
         renewal,

@@ -29,7 +29,7 @@ pub(crate) fn create_directory(disk: &dyn Disk, host_dir: &Path) -> Result<(), T
 /// Makes the agent the owner of `DIR/hosts/HOST`, and lets other users traverse these three
 /// directories.
 pub(crate) fn open_directory(disk: &dyn Disk, host_dir: &Path) -> Result<(), TlsError> {
-    let own = draft(disk, &host_dir.join(BUNDLE_FILE), "", Access::Agent)?;
+    let own = draft(disk, &host_dir.join(BUNDLE_FILE), &[], Access::Agent)?;
     disk.chown_like(host_dir, &own).map_err(failed(host_dir))?;
     disk.remove_file(&own).map_err(failed(&own))?;
     let is_standard = host_dir.parent().is_some_and(|parent| parent.ends_with("hosts"));
@@ -51,7 +51,17 @@ pub(crate) fn write(
     text: &str,
     access: Access,
 ) -> Result<(), TlsError> {
-    disk.rename(&draft(disk, file, text, access)?, file).map_err(failed(file))
+    write_bytes(disk, file, text.as_bytes(), access)
+}
+
+/// Like [`write()`], for content that is not text.
+pub(crate) fn write_bytes(
+    disk: &dyn Disk,
+    file: &Path,
+    content: &[u8],
+    access: Access,
+) -> Result<(), TlsError> {
+    disk.rename(&draft(disk, file, content, access)?, file).map_err(failed(file))
 }
 
 /// Replaces a certificate and its key, with nothing between the two renames.
@@ -63,14 +73,19 @@ pub(crate) fn write_pair(
     key: &str,
     access: Access,
 ) -> Result<(), TlsError> {
-    let key = draft(disk, &files.key, key, access)?;
-    let certificate = draft(disk, &files.certificate, certificate, Access::Public)?;
+    let key = draft(disk, &files.key, key.as_bytes(), access)?;
+    let certificate = draft(disk, &files.certificate, certificate.as_bytes(), Access::Public)?;
     fs::rename(key, &files.key).map_err(failed(&files.key))?;
     disk.rename(&certificate, &files.certificate).map_err(failed(&files.certificate))
 }
 
 /// Writes the new content next to `file`, with its final owner and mode.
-fn draft(disk: &dyn Disk, file: &Path, text: &str, access: Access) -> Result<PathBuf, TlsError> {
+fn draft(
+    disk: &dyn Disk,
+    file: &Path,
+    content: &[u8],
+    access: Access,
+) -> Result<PathBuf, TlsError> {
     let draft = file.with_extension("tmp");
     let write = || {
         // A leftover could have another owner or mode.
@@ -78,7 +93,7 @@ fn draft(disk: &dyn Disk, file: &Path, text: &str, access: Access) -> Result<Pat
             disk.remove_file(&draft)?;
         }
         let open = disk.open(&draft, Open::Create)?;
-        open.write_at(text.as_bytes(), 0)?;
+        open.write_at(content, 0)?;
         match access {
             Access::Public => fs::set_permissions(&draft, Permissions::from_mode(0o644))?,
             Access::SameOwner if file.exists() => disk.chown_like(&draft, file)?,

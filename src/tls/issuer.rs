@@ -32,8 +32,9 @@ pub const ISSUER_FILE: &str = "issuer.pem";
 pub const ISSUER_KEY_FILE: &str = "issuer-key.pem";
 /// The key of an issuer that has been requested but not installed.
 pub const NEXT_KEY_FILE: &str = "issuer-next-key.pem";
-/// The revocation list that the agent keeps for itself and its nodes.
-pub const CRL_FILE: &str = "crl.pem";
+/// The revocation list that the agent keeps for itself and its nodes. etcd 3.6 and later read only
+/// DER.
+pub const CRL_FILE: &str = "crl.der";
 /// The keys that nodes read. All other keys belong to the agent alone.
 pub const NODE_KEYS: [&str; 2] = ["server-key.pem", "peer-key.pem"];
 /// The default lifetime of the certificates that an issuer signs: 90 days.

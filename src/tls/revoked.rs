@@ -71,8 +71,8 @@ pub(crate) fn extend_list(
         key_identifier_method: KeyIdMethod::Sha256,
     };
     let signer = authority::params("etcd-manager agent", now, AUTHORITY_LIFE)?;
-    let text = params.signed_by(&Issuer::new(signer, KeyPair::generate()?))?.pem()?;
-    host_files::write(disk, file, &text, Access::Public)?;
+    let signed = params.signed_by(&Issuer::new(signer, KeyPair::generate()?))?;
+    host_files::write_bytes(disk, file, signed.der(), Access::Public)?;
     Ok(true)
 }
 

@@ -14,7 +14,7 @@ use spec::tls::{BUNDLE_FILE, HOSTS_DIR, bare};
 use tls::{
     Certificate, TlsError,
     authority::{self, Authority},
-    issuer::{CRL_FILE, ISSUER_FILE},
+    issuer::ISSUER_FILE,
 };
 
 /// A CA is written here, then renamed, so that a partial one is never used.
@@ -203,7 +203,7 @@ impl Store {
             !item.is_dir
                 && item.name.ends_with(".pem")
                 && !item.name.ends_with("-key.pem")
-                && ![BUNDLE_FILE, ISSUER_FILE, CRL_FILE].contains(&item.name.as_str())
+                && ![BUNDLE_FILE, ISSUER_FILE].contains(&item.name.as_str())
         });
         Ok(names.map(|item| item.path).collect())
     }

@@ -98,7 +98,9 @@ impl Rotation<'_> {
                 .line(&format!("  restarting {node}: etcd reads the bundle only at startup"));
             let request =
                 RestartRequest { node: node.clone(), timeout_ms: base::millis(self.timeout) };
-            let lines = self.agents.client(host)?.restart(request).await?.into_inner();
+            // Dropping the client would close its connection, and with it the stream.
+            let mut agent = self.agents.client(host)?;
+            let lines = agent.restart(request).await?.into_inner();
             let interrupted = "interrupted; run `etcd-manager pki rotate` to resume";
             let outcome =
                 screen::follow_with_message(interrupted, lines, Output::Text, self.screen).await?;
