@@ -25,6 +25,11 @@ pub use self::{
     finding::{Check, Finding, Verdict, cluster_findings},
     ports::{Connection, Endpoint, Probe},
 };
+use crate::enrol::Pending;
+
+/// The next step for a host that has joined with a token.
+pub const ENROL: &str = "run `etcd-manager apply` on the workstation. It enrols the host, or \
+    reports that the host needs a new token";
 
 /// The time limit of a group of checks. A hung mount must not hide the other results.
 const CHECK_MAX: Duration = Duration::from_secs(15);
@@ -47,6 +52,13 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// Whether this host has joined with a token, and waits for its certificates.
+    #[must_use]
+    pub fn awaits_enrolment(&self) -> bool {
+        let has_token = |dir: &PathBuf| Pending::of(dir).exists(&*self.disk).unwrap_or(false);
+        self.state_dir.as_ref().is_some_and(has_token)
+    }
+
     /// This host's nodes.
     fn nodes(&self) -> impl Iterator<Item = &NodeSpec> {
         let all = self.spec.iter().flat_map(|spec| &spec.nodes);

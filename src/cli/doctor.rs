@@ -7,7 +7,7 @@ mod settings;
 pub(crate) mod survey;
 
 use agent::{
-    doctor::{Check, Finding, HostDiagnosis, Verdict, cluster_findings},
+    doctor::{Check, ENROL, Finding, HostDiagnosis, Verdict, cluster_findings},
     layout::{Page, WIDTH},
 };
 use clap::Args;
@@ -93,8 +93,11 @@ pub(crate) async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     for (host, answer) in survey.hosts.iter().zip(&answers) {
         findings.push(agent_finding(survey, host, answer).on(host));
         let Some(found) = &answer.content else {
+            let remedy = match &answer.fault {
+                Some(fault) if fault.remedy == ENROL => ENROL,
+                _ => "fix the agent, or run `etcd-manager doctor --local` on that host",
+            };
             let skipped = ON_HOST.map(|check| {
-                let remedy = "fix the agent, or run `etcd-manager doctor --local` on that host";
                 Finding::not_checked(check, "its agent ran no checks", remedy).on(host)
             });
             findings.extend(skipped);

@@ -5,14 +5,18 @@ use std::{fs::File, io, path::Path};
 use backup::Keyring;
 use base::ErrorChain;
 use bucket::Credentials;
-use spec::ClusterSpec;
+use spec::{ClusterSpec, tls::MANAGER_SHOWS};
 
-use super::{Check, Finding, Subject};
+use super::{Check, ENROL, Finding, Subject};
 use crate::maintenance::upkeep::check_agent_file;
 
 const RENEW: &str = "renew or replace it as docs/operations/certificates.md describes";
 
 pub(super) fn certificates(subject: &Subject) -> Vec<Finding> {
+    if subject.awaits_enrolment() {
+        let text = "this host receives its certificates when it is enrolled";
+        return vec![Finding::not_checked(Check::Certificates, text, ENROL)];
+    }
     let now = subject.clock.wall();
     let mut findings = Vec::new();
     let expiry = |file: &Path, trusted: Option<&Path>| {
@@ -43,7 +47,9 @@ pub(super) fn certificates(subject: &Subject) -> Vec<Finding> {
     let spec = ClusterSpec { user: None, ..spec.clone() };
     for node in subject.nodes() {
         let file = |flag: &str| node.flags.get(flag).filter(|it| !it.is_empty()).map(Path::new);
-        let mut keys = ["key-file", "peer-key-file"].into_iter().filter_map(file);
+        // The nodes' user may be able to read the first two keys, but not the manager's.
+        let managers = node.environment.get(MANAGER_SHOWS[1]).map(Path::new);
+        let mut keys = ["key-file", "peer-key-file"].into_iter().filter_map(file).chain(managers);
         if let Some(finding) = keys.find_map(|key| unreadable(subject, Check::Certificates, key)) {
             findings.push(finding);
         } else if let Err(error) = host::check_certificates(&spec, node, now) {

@@ -127,7 +127,8 @@ pub(super) fn check(subject: &Subject) -> Vec<Finding> {
 fn agent_paths(subject: &Subject) -> Vec<(PathBuf, Use)> {
     let written = subject.state_dir.iter().chain(subject.backup_dirs());
     let mut paths: Vec<_> = written.map(|dir| (dir.clone(), Use::Write)).collect();
-    if let Some(tls) = subject.agent_file.as_ref().and_then(|file| file.tls.as_ref()) {
+    let tls = subject.agent_file.as_ref().and_then(|file| file.tls.as_ref());
+    if let Some(tls) = tls.filter(|_| !subject.awaits_enrolment()) {
         paths.extend([&tls.certificate, &tls.trusted].map(|file| (file.clone(), Use::Read)));
         paths.push((tls.key.clone(), Use::Secret));
     }
@@ -147,6 +148,9 @@ fn node_paths(subject: &Subject, is_handed_over: bool) -> Vec<(PathBuf, Use)> {
         paths.push((node.binary.resolve(&subject.manager), Use::Run));
         let how = if is_handed_over { Use::Own } else { Use::Write };
         paths.extend([&node.data_dir].into_iter().chain(&node.wal_dir).map(|it| (it.clone(), how)));
+        if subject.awaits_enrolment() {
+            continue;
+        }
         for flag in READ {
             let Some(file) = node.flags.get(flag).filter(|it| !it.is_empty()) else { continue };
             let file = PathBuf::from(file);

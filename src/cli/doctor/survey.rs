@@ -16,8 +16,10 @@ use serde::de::DeserializeOwned;
 use spec::{
     ClusterSpec, Loaded, SpecErrors,
     agent_file::{self, AgentFile},
+    tls::bare,
 };
-use tokio::time::timeout;
+use tls::{Certificate, ClientSettings, ClientTls, Roots};
+use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{DiagnoseRequest, HelloRequest, agent_client::AgentClient};
 
@@ -29,6 +31,8 @@ use crate::{
 
 /// The time limit of one call. It exceeds the agent's limit for its checks.
 const CALL_MAX: Duration = Duration::from_secs(25);
+/// The time limit for recognising a host in enrolment mode. It is short, because the host may be down.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 const PACKAGED: &str = "/etc/etcd-manager/agent.toml";
 const START: &str = "start the agent on that host, and check the firewall and the agent's log. A new host answers only after `apply` has set it up";
 
@@ -203,12 +207,27 @@ impl<'a> Survey<'a> {
     /// Runs the checks of one host.
     pub(crate) async fn examine(&self, host: &str) -> Answer<HostDiagnosis> {
         let mut answer = Box::pin(self.ask(host, false)).await;
+        if answer.fault.is_some() && Box::pin(self.is_waiting(host)).await {
+            let text = "the host is waiting to be enrolled".to_owned();
+            answer.fault = Some(Fault { text, remedy: doctor::ENROL });
+        }
         if answer.content.is_none() && self.is_here(host) {
             answer.asked_ms = self.now_ms();
             answer.content = Some(Box::pin(doctor::examine(self.subject(host))).await);
             answer.ended_ms = self.now_ms();
         }
         answer
+    }
+
+    /// Whether the host's agent runs in enrolment mode.
+    async fn is_waiting(&self, host: &str) -> bool {
+        if self.entry.as_ref().is_ok_and(|(_, entry)| entry == host) {
+            return self.is_here(host) && self.subject(host).awaits_enrolment();
+        }
+        let Some(spec) = self.spec().filter(|spec| spec.pki.is_some() && !host.is_empty()) else {
+            return false;
+        };
+        timeout(HANDSHAKE_MAX, is_self_signed(host, spec.agent.port)).await == Ok(Some(true))
     }
 
     /// Fetches the logs and the configuration of one host.
@@ -301,6 +320,16 @@ async fn first_agent(scope: &Scope) -> Result<(AgentClient<Channel>, String), St
     let mut agent = connect::agent_for(&scope.spec.file, &reach).await.map_err(|it| it.text)?;
     let hello = agent.hello(HelloRequest {}).await.map_err(|status| connection::reason(&status))?;
     Ok((agent, hello.into_inner().host))
+}
+
+/// Whether the port presents a self-signed certificate, which an agent does only in enrolment mode.
+/// Sends no client certificate, so that no enrolment starts.
+async fn is_self_signed(host: &str, port: u16) -> Option<bool> {
+    let dialer = ClientTls::new(ClientSettings::new(None, Roots::Anyone)).ok()?;
+    let io = TcpStream::connect((bare(host), port)).await.ok()?;
+    let io = dialer.connect(host, io).await.ok()?;
+    let leaf = Certificate::parse(io.peer_certificates().first()?).ok()?;
+    Some(leaf.subject == leaf.issuer)
 }
 
 fn unreachable(host: &str, reason: &str) -> Fault {
