@@ -24,6 +24,11 @@ use crate::{
 /// The refresh interval of the spinner.
 const SPIN: Duration = Duration::from_millis(100);
 
+/// How long the line of a failed step is held back, in case the final line repeats its reason.
+const HOLD: Duration = Duration::from_secs(1);
+/// Separates a failed step from its reason.
+const FAILED: &str = ": failed: ";
+
 /// A command's standard output and standard error.
 #[derive(Debug)]
 pub(crate) struct Screen {
@@ -175,25 +180,58 @@ pub(crate) async fn follow_with_message(
     let mut view = View::new(output, screen);
     // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
     let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut held: Option<Progress> = None;
     loop {
         let next = tokio::select! {
             next = lines.message() => next,
+            () = tokio::time::sleep(HOLD), if held.is_some() => {
+                if let Some(step) = held.take() {
+                    view.show(&step);
+                }
+                continue;
+            }
             _ = interrupts.recv() => {
+                if let Some(step) = &held {
+                    view.show(step);
+                }
                 // Dropping the stream tells the agent that the client has gone.
                 drop(lines);
                 view.end(Verdict::Held, interrupted, 0);
                 return Ok(Outcome::Verdict(Verdict::Held));
             }
         };
+        if let Some(mut step) = held.take() {
+            if let Ok(Some(last)) = &next
+                && last.kind() == Kind::End
+            {
+                step.text = without_repeated_reason(&step.text, &last.text);
+            }
+            view.show(&step);
+        }
         match next {
             Ok(Some(progress)) if progress.kind() == Kind::End => {
                 view.end(progress.outcome(), &progress.text, progress.elapsed_ms);
                 return Ok(Outcome::Verdict(progress.outcome()));
             }
+            Ok(Some(progress))
+                if output != Output::Json
+                    && progress.kind() == Kind::StepDone
+                    && progress.text.contains(FAILED) =>
+            {
+                held = Some(progress);
+            }
             Ok(Some(progress)) => view.show(&progress),
             Ok(None) => return Err(lost("connection closed")),
             Err(status) => return Err(lost(status.message())),
         }
+    }
+}
+
+/// The line of a failed step, without its reason if the final line contains it.
+fn without_repeated_reason(step: &str, last: &str) -> String {
+    match step.split_once(FAILED) {
+        Some((description, reason)) if last.contains(reason) => format!("{description}: failed"),
+        _ => step.to_owned(),
     }
 }
 

@@ -46,7 +46,7 @@ fn hooks_surround_each_step_and_a_before_hook_can_veto_it() -> Result<()> {
     managed.write_spec(&spec(6000, "20s"))?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains("exited with status 7") && said.contains("still sends traffic"),
+        said.contains("exited with status 7") && said.matches("still sends traffic").count() == 1,
         "{said}"
     );
     assert_eq!(pids(&managed.status()?)?, before);
