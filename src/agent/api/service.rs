@@ -369,7 +369,14 @@ impl Agent for Service {
         request: Request<CreateBackupRequest>,
     ) -> Result<Response<Self::CreateBackupStream>, Status> {
         let may_delegate = Origin::of(&request) == Origin::Operator;
-        backups::create(self.router.cluster.clone(), may_delegate).await.map(Response::new)
+        let cluster = &self.router.cluster;
+        let requester = requester::of(cluster, &request);
+        let progress = backups::create(cluster.clone(), may_delegate).await?;
+        // A delegated backup was recorded by the agent that received the request.
+        if may_delegate {
+            requester::record_later(cluster, requester, "create a backup".to_owned());
+        }
+        Ok(Response::new(progress))
     }
 
     async fn verify_backup(
