@@ -16,7 +16,7 @@ use spec::{
     agent_file::AgentFile,
     tls::{HOSTS_DIR, bare},
 };
-use tls::{Certificate, Refusals, Role, ServerSettings, ServerTls, issuer};
+use tls::{Certificate, Clients, Refusals, Role, ServerSettings, ServerTls, issuer};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
@@ -60,12 +60,16 @@ pub(crate) async fn wait(
 ) -> Result<(), AgentError> {
     let pending = Pending::of(state_dir);
     let own = tls::self_signed::ensure(&*disk, &pending.dir, &[], 1, clock.wall())?;
+    let mut settings = ServerSettings::mutual(own, pending.ca_file());
+    if let Clients::Certified { revoked, .. } = &mut settings.clients {
+        *revoked = revocation_list(file);
+    }
     let applicant = Applicant {
         host: &file.host,
         pending: &pending,
         disk: &*disk,
         clock: &**clock,
-        tls: ServerTls::new(ServerSettings::mutual(own, pending.ca_file()))?,
+        tls: ServerTls::new(settings)?,
         refusals: Refusals::default(),
     };
     let address = file.listen;
@@ -87,6 +91,16 @@ pub(crate) async fn wait(
             AgentError::Socket { path: state_dir.join(SOCKET), source: io::Error::other(error) }
         }),
     }
+}
+
+/// The list that `agent.toml` names, or else the one from an earlier enrolment. The latter is
+/// skipped if it is damaged, because enrolling is what recreates it.
+fn revocation_list(file: &AgentFile) -> Option<PathBuf> {
+    let tls = file.tls.as_ref()?;
+    tls.revoked.clone().or_else(|| {
+        let dir = tls.certificate.parent()?;
+        (!issuer::revoked_serials(dir).is_empty()).then(|| dir.join(issuer::CRL_FILE))
+    })
 }
 
 /// Notifies systemd's watchdog, and reports each change of state. Never returns.

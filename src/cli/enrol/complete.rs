@@ -248,7 +248,7 @@ impl<'a> Enroller<'a> {
             in_time(protocol::receive(&mut io)).await.map_err(|error| {
                 refused(format!(
                     "it rejected your certificate ({error}). Either it joined with the token of \
-                     another cluster, or its clock is wrong"
+                     another cluster, or its clock is wrong, or your certificate was revoked"
                 ))
             })?;
         let verified = record.verify(host, &application, self.environment.clock.wall());

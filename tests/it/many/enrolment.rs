@@ -4,7 +4,8 @@ mod site;
 
 use std::{fs, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::harness::{hosts::OPERATOR, wait};
 use site::Site;
@@ -102,6 +103,57 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
     let reused = site.expect(5, OPERATOR, APPLY)?;
     ensure!(reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
     Ok(())
+}
+
+/// The findings of `doctor` on a machine that did not pass, for the checks of files and agents.
+fn diagnose(site: &Site, machine: u8) -> Result<Vec<Value>> {
+    let said = site.run(machine, "etcd-manager doctor --output json")?;
+    let report: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+    let mut findings = report["findings"].as_array().context("no findings")?.clone();
+    let checks = ["agents", "certificates", "permissions"];
+    findings
+        .retain(|it| it["result"] != "passed" && checks.iter().any(|name| it["check"] == *name));
+    Ok(findings)
+}
+
+#[test]
+fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
+    let site = Site::new(1)?;
+    site.init("10.0.34.15")?;
+    site.join(0, 15)?;
+    for machine in [15, OPERATOR] {
+        let findings = diagnose(&site, machine)?;
+        let advises_apply =
+            |it: &Value| it["remedy"].to_string().contains("`etcd-manager apply` on the");
+        ensure!(!findings.is_empty() && findings.iter().all(advises_apply), "{findings:#?}");
+    }
+    site.expect(0, OPERATOR, APPLY)?;
+    let findings = diagnose(&site, OPERATOR)?;
+    ensure!(findings.is_empty(), "{findings:#?}");
+
+    site.expect(0, OPERATOR, "etcd-manager backup create")?;
+    let list = site.file(15, "/etc/etcd-manager/pki/hosts/10.0.34.15/crl.pem");
+    let before = fs::read(&list)?;
+    site.expect(
+        0,
+        OPERATOR,
+        "etcd-manager pki issue ann --for operator && cp -r pki/people/ann .",
+    )?;
+    site.expect(0, OPERATOR, "etcd-manager pki revoke ann")?;
+    wait::until_blocking(Duration::from_secs(20), "the host has the revocation", || {
+        ensure!(fs::read(&list)? != before, "the list is unchanged");
+        anyhow::Ok(())
+    })?;
+    let events = site.expect(0, OPERATOR, "etcd-manager events")?.out;
+    let names_admin = |line: &str| line.contains("create a backup") && line.contains("admin");
+    ensure!(events.lines().any(names_admin), "{events}");
+
+    site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
+    site.expect(0, 15, "etcd-manager join --again <pki/tokens/10.0.34.15.token")?;
+    let as_ann = "--cert ann/client.pem --key ann/client-key.pem --cacert pki/ca/ca.pem";
+    let said = site.expect(5, OPERATOR, &format!("{APPLY} {as_ann}"))?;
+    ensure!(said.err.contains("rejected your certificate"), "{said:?}");
+    site.expect(0, OPERATOR, APPLY).map(drop)
 }
 
 #[test]
