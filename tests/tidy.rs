@@ -1,5 +1,5 @@
 //! Checks the repository conventions. Each failure message states the fix. See docs/testing.md.
-#![expect(clippy::tests_outside_test_module, reason = "a test program holds nothing else")]
+#![expect(clippy::tests_outside_test_module, reason = "this program contains only tests")]
 
 #[path = "tidy/manual.rs"]
 mod manual;
@@ -167,7 +167,7 @@ fn root() -> PathBuf {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(path).expect("a file of the repository can be read")
+    fs::read_to_string(path).expect("read a file of the repository")
 }
 
 fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
@@ -176,7 +176,7 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
     while let Some(folder) = open.pop() {
         let Ok(items) = fs::read_dir(&folder) else { continue };
         for item in items {
-            let path = item.expect("folder entry").path();
+            let path = item.expect("read a directory entry").path();
             if path.is_dir() {
                 open.push(path);
             } else if path.to_string_lossy().ends_with(ending) {
@@ -210,7 +210,9 @@ fn every_file_starts_with_a_module_comment() {
     let faults: Vec<String> = rust_files()
         .iter()
         .filter(|path| !read(path).starts_with("//! "))
-        .map(|path| format!("{}: begin with `//! what this file does`", short(path)))
+        .map(|path| {
+            format!("{}: start the file with a `//!` comment that describes it", short(path))
+        })
         .collect();
     none(&faults);
 }
@@ -230,7 +232,7 @@ fn no_crate_imports_upwards() {
         }
         let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         if lints.and_then(toml::Value::as_bool) != Some(true) {
-            faults.push(format!("src/{name}/Cargo.toml: say `[lints] workspace = true`"));
+            faults.push(format!("src/{name}/Cargo.toml: add `[lints] workspace = true`"));
         }
     }
     none(&faults);
@@ -275,7 +277,7 @@ fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {
                     }
                 }
                 letter if letter.is_alphanumeric() || letter == '_' => {
-                    path.last_mut().expect("a path has a part").push(letter);
+                    path.last_mut().expect("a path has at least one segment").push(letter);
                 }
                 letter if letter.is_whitespace() && !outer.is_empty() => {}
                 _ => break,
@@ -290,7 +292,8 @@ fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {
 fn imports_of(name: &str) -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
     let root = root().join("src").join(name);
     let module = |path: &Path| -> Vec<String> {
-        let inside = path.strip_prefix(&root).expect("a file of the crate").with_extension("");
+        let inside =
+            path.strip_prefix(&root).expect("the file is inside the crate").with_extension("");
         inside.iter().map(|part| part.to_string_lossy().into_owned()).collect()
     };
     let is_code = |path: &&PathBuf| {
@@ -326,7 +329,10 @@ fn files_have_no_import_cycles() {
     let mut faults = Vec::new();
     for name in WITHOUT_CIRCLES {
         let mut imports = imports_of(name);
-        assert!(imports.values().any(|imported| !imported.is_empty()), "{name}: nothing was read");
+        assert!(
+            imports.values().any(|imported| !imported.is_empty()),
+            "{name}: no imports were found"
+        );
         // A module that imports no remaining module is not part of a cycle.
         while let Some(free) = imports.iter().find(|(_, others)| others.is_empty()) {
             let free = free.0.clone();
@@ -338,7 +344,7 @@ fn files_have_no_import_cycles() {
         if !imports.is_empty() {
             let files: Vec<String> = imports.keys().map(|path| path.join("/")).collect();
             faults.push(format!(
-                "src/{name}: {} import each other: move what several need into a file below them",
+                "src/{name}: {} import each other: move the shared items into a separate file",
                 files.join(", ")
             ));
         }
@@ -358,7 +364,11 @@ fn decision_logic_uses_no_io_clock_or_randomness() {
             for (at, line) in code(&text).lines().enumerate() {
                 let line = line.split("//").next().unwrap_or_default();
                 for word in banned.iter().filter(|word| line.contains(*word)) {
-                    faults.push(format!("{}:{}: `{word}` in a pure folder", short(&path), at + 1));
+                    faults.push(format!(
+                        "{}:{}: `{word}` is not allowed in a pure module",
+                        short(&path),
+                        at + 1
+                    ));
                 }
             }
         }
@@ -382,7 +392,7 @@ fn banned_jargon_is_not_used() {
             for (private, word) in PRIVATE_WORDS {
                 if words.iter().any(|found| found.starts_with(private)) {
                     let place = format!("{}:{}", short(&path), at + 1);
-                    faults.push(format!("{place}: `{private}` is a private word: say {word}"));
+                    faults.push(format!("{place}: `{private}` is not a standard term: use {word}"));
                 }
             }
         }
@@ -410,7 +420,10 @@ fn no_unfinished_marks_and_no_mod_files() {
     let mut faults = Vec::new();
     for path in rust_files() {
         if path.ends_with("mod.rs") {
-            faults.push(format!("{}: name it after its folder, beside it", short(&path)));
+            faults.push(format!(
+                "{}: name the file after its directory, and move it next to that directory",
+                short(&path)
+            ));
         }
         let text = read(&path);
         for mark in marks.iter().filter(|mark| text.contains(*mark)) {
@@ -418,7 +431,7 @@ fn no_unfinished_marks_and_no_mod_files() {
         }
         let ignored = concat!("#[ig", "nore");
         if text.contains(ignored) {
-            faults.push(format!("{}: no test is ignored", short(&path)));
+            faults.push(format!("{}: tests must not be ignored", short(&path)));
         }
     }
     none(&faults);
@@ -433,7 +446,9 @@ fn wait_for_closures_use_their_argument() {
         for (line, number) in read(&path).lines().zip(1..) {
             if line.contains(concat!("wait_", "for(|_")) {
                 let place = short(&path);
-                faults.push(format!("{place}:{number}: look outside of the lock, after `changed`"));
+                faults.push(format!(
+                    "{place}:{number}: check the condition outside the lock, after `changed`"
+                ));
             }
         }
     }
@@ -457,7 +472,7 @@ fn no_script_with_pipefail_pipes_into_head_or_grep_q() {
         for (line, number) in text.lines().zip(1..) {
             if line.contains("| grep -q") || line.contains("| head") {
                 let place = short(&path);
-                faults.push(format!("{place}:{number}: read all: [[ $(…) == *word* ]], sed -n 1p"));
+                faults.push(format!("{place}:{number}: read the whole output, with [[ $(…) == *word* ]] or sed -n 1p"));
             }
         }
     }
@@ -488,7 +503,7 @@ fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
             let named = row.is_some_and(|row| row.contains("src/"));
             if !named {
                 faults.push(format!(
-                    "{} keeps R{rule}: docs/invariants.md must say where (`src/…`) in its row",
+                    "{} enforces R{rule}: name the file (`src/…`) in that rule's row of docs/invariants.md",
                     short(&path)
                 ));
             }
@@ -521,7 +536,7 @@ fn paths_in_the_documents_exist() {
             let checked = ours.iter().any(|folder| word.starts_with(folder))
                 && !word.contains(['*', '<', '…', '{', 'N']);
             if checked && !root().join(word).exists() {
-                faults.push(format!("{document}: there is no {word}"));
+                faults.push(format!("{document}: {word} does not exist"));
             }
         }
     }
@@ -553,7 +568,7 @@ fn error_codes_and_pages_match() {
     for page in files("docs/errors", ".md") {
         let name = page.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if name.starts_with("E-") && !codes.contains_key(&name) {
-            faults.push(format!("{}: no code gives {name}", short(&page)));
+            faults.push(format!("{}: no source file uses the error code {name}", short(&page)));
         }
     }
     none(&faults);
@@ -561,7 +576,7 @@ fn error_codes_and_pages_match() {
 
 #[test]
 fn the_top_level_holds_only_what_belongs_there() {
-    let items = fs::read_dir(root()).expect("the root folder");
+    let items = fs::read_dir(root()).expect("read the repository's root directory");
     let faults: Vec<String> = items
         .filter_map(|item| item.ok()?.file_name().into_string().ok())
         .filter(|name| !TOP_LEVEL.contains(&name.as_str()))

@@ -110,7 +110,7 @@ impl Caller {
                 let kept = self.kept.as_mut().context("a lease")?;
                 kept.asks.send(LeaseKeepAliveRequest { id: kept.id }).await?;
                 let answer = kept.answers.message().await?.context("the stream ended")?;
-                ensure!(answer.ttl == LEASE_SECONDS, "the lease is gone");
+                ensure!(answer.ttl == LEASE_SECONDS, "the lease has expired");
             }
         }
         Ok(())
@@ -132,7 +132,7 @@ impl Caller {
             failure: Vec::new(),
         };
         let answer = self.kv.txn(request).await?.into_inner();
-        ensure!(answer.succeeded, "the key was there");
+        ensure!(answer.succeeded, "the transaction failed because the key already exists");
         Ok(())
     }
 }

@@ -60,7 +60,8 @@ impl Load {
             Some(base) => (base, true),
             None => (name, false),
         };
-        let (what, clients) = base.rsplit_once('-').context("a load is WHAT-N, such as put-100")?;
+        let (what, clients) =
+            base.rsplit_once('-').context("a load has the form KIND-N, such as put-100")?;
         let what = match what {
             "put" => What::Calls(Call::Put),
             "txn" => What::Calls(Call::Txn),
@@ -72,7 +73,7 @@ impl Load {
             "watch" => What::Watchers,
             "bystanders" => What::Bystanders,
             other => bail!(
-                "no load {other:?}: put, txn, get, sget, range, grant, keepalive, watch or bystanders"
+                "unknown load {other:?}: use put, txn, get, sget, range, grant, keepalive, watch or bystanders"
             ),
         };
         let clients = clients.parse().context("number of clients")?;

@@ -26,7 +26,7 @@ use servers::Servers;
 
 /// Compares etcd-node with stock etcd under the same load.
 #[derive(Debug, Parser)]
-#[expect(clippy::struct_excessive_bools, reason = "they are command line switches")]
+#[expect(clippy::struct_excessive_bools, reason = "the fields are command-line switches")]
 struct Options {
     /// Loads to run, comma-separated.
     #[arg(

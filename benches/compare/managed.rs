@@ -116,7 +116,7 @@ impl Managed {
     async fn idle_agent(&self) -> Result<(u64, f64)> {
         let status: serde_json::Value =
             serde_json::from_str(&self.run(&["status", "--output", "json"])?)?;
-        let pid = status["agent"]["pid"].as_u64().context("agent pid in status")?;
+        let pid = status["agent"]["pid"].as_u64().context("the status has no agent pid")?;
         let pid = u32::try_from(pid)?;
         let before = servers::cpu_seconds(pid)?;
         tokio::time::sleep(IDLE).await;

@@ -124,7 +124,7 @@ async fn ask(url: &str, keys: u64, request: RangeRequest) -> Result<Duration> {
     let start = Instant::now();
     for _ in 0..ASKED {
         let counted = kv.range(request.clone()).await?.into_inner().count;
-        ensure!(counted == i64::try_from(keys)?, "{counted} of {keys} keys are there");
+        ensure!(counted == i64::try_from(keys)?, "only {counted} of {keys} keys exist");
     }
     Ok(start.elapsed() / ASKED)
 }

@@ -137,7 +137,7 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     // Wait for the agent to notice the loss.
     let shown = || cluster.run(&["recover", "--dry-run"]);
     let is_seen = || shown().is_ok_and(|shown| shown.matches("  lost  ").count() == 2);
-    ensure!((0..1000).any(|_| is_seen()), "the agent sees no loss");
+    ensure!((0..1000).any(|_| is_seen()), "the agent did not detect the loss");
     let start = Instant::now();
     let word = ["recover", "--yes", "--accept-loss", "any"];
     tokio::task::block_in_place(|| cluster.run(&word))?;
@@ -166,13 +166,13 @@ async fn save(url: &str, file: &Path) -> Result<()> {
 }
 
 /// Deletes a data directory. Retries, because the node may be restarting.
-#[expect(clippy::disallowed_methods, reason = "the benchmark loses disks")]
+#[expect(clippy::disallowed_methods, reason = "the benchmark simulates lost disks")]
 fn lose(dir: &Path) -> Result<()> {
     for _ in 0..100 {
         if fs::remove_dir_all(dir).is_ok() {
             return Ok(());
         }
     }
-    ensure!(!dir.exists(), "{} does not go", dir.display());
+    ensure!(!dir.exists(), "cannot remove {}", dir.display());
     Ok(())
 }

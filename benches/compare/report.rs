@@ -1,5 +1,5 @@
 //! Collects the rounds and prints medians and ratios as a Markdown table.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is the report")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this module prints the report")]
 
 use std::collections::BTreeMap;
 

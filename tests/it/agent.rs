@@ -159,7 +159,7 @@ fn auto_apply_applies_valid_spec_edits() -> Result<()> {
 /// An agent that has not joined a group supervises no nodes, so it can exit immediately on a
 /// configuration error.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn agent_without_certificates_exits_and_check_validates_its_config() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let text = "[agent]\nhost = \"127.0.0.1\"\nstate-dir = \"own\"\n[tls]\ndir = \"pki\"\n";

@@ -71,7 +71,10 @@ fn a_changed_flag_rolls_through_one_node_at_a_time_leader_last() -> Result<()> {
         .to_owned();
     managed.write_spec("[defaults.flags]\nsnapshot-count = 5000\n")?;
     let plan = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(plan.out.contains("snapshot-count"), "the plan names what changed: {plan:?}");
+    ensure!(
+        plan.out.contains("snapshot-count"),
+        "the plan must name the changed setting: {plan:?}"
+    );
     let output = applied(&managed)?;
     let after = managed.status()?;
     let (old, new) = (pids(&before)?, pids(&after)?);
@@ -201,7 +204,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
     )?;
     let gone = crate::harness::wait::until_blocking(
         std::time::Duration::from_secs(30),
-        "the removed node has ended and is known as removed",
+        "the removed node has exited and is reported as removed",
         || {
             let status = managed.status()?;
             let member = members(&status)?[2].clone();
@@ -215,7 +218,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
 
 /// As behind NAT, where peers dial an address that the machine does not have.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let good = std::fs::read_to_string(managed.spec())?;

@@ -171,7 +171,7 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     ctl::ok(Version::V35, &managed.urls()[0], &["put", "since", "then"])?;
     let pids = || anyhow::Ok(pids_or_null(&managed.status()?));
     let before = pids()?;
-    wait::until_blocking(SOON, "it says what would be lost", || {
+    wait::until_blocking(SOON, "the possible data loss is reported", || {
         let said = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
         ensure!(said.contains("revision 22, 1 leases"), "{said}");
         ensure!(said.contains("the restore is possible"), "{said}");
@@ -213,7 +213,7 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
         if round == 0 {
             let archives = managed.ended(&["archives", "list"], 0)?;
             ensure!(archives.contains("node n1") && archives.contains("node n3"), "R4: {archives}");
-            wait::until_blocking(SOON, "a backup of the new lineage", || {
+            wait::until_blocking(SOON, "the new cluster generation has a backup", || {
                 let status = managed.status()?;
                 let verified = status["backup"]["verified"].as_str().context("none")?;
                 ensure!(verified.contains("-e2-"), "{verified}");
@@ -322,7 +322,7 @@ fn prune_works_without_an_agent() -> Result<()> {
     managed.write_spec(&format!("{times}{none}"))?;
     let said = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
     ensure!(said.contains("delete: no retention rule matches"), "{said}");
-    assert_eq!(list(&managed)?.len(), before, "it only says so");
+    assert_eq!(list(&managed)?.len(), before, "the command must not change the backups");
     let said = managed.ended(&["backup", "prune"], 0)?;
     ensure!(said.contains("keep: manual backup less than a week old"), "{said}");
     assert_eq!(list(&managed)?.len(), 2, "the last one, and that which was asked for");
@@ -405,7 +405,7 @@ fn backups_survive_a_killed_sender_or_receiver() -> Result<()> {
     kill_all(&agents);
     let before = list(&managed)?;
     managed.ended(&["apply"], 0)?;
-    wait::until_blocking(SOON, "the next agent goes on", || {
+    wait::until_blocking(SOON, "the next agent resumes the work", || {
         let newest = list(&managed)?.into_iter().next().context("a backup")?;
         ensure!(newest["id"] != before[0]["id"] && newest["verified_ms"].is_u64(), "{newest:#}");
         Ok::<_, anyhow::Error>(())
@@ -438,7 +438,7 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     let version =
         |managed: &Managed| anyhow::Ok(managed.status()?["members"][0]["version"].clone());
     assert_eq!(version(&managed)?, "3.4.23");
-    #[expect(clippy::disallowed_methods, reason = "it is mounted again")]
+    #[expect(clippy::disallowed_methods, reason = "the directory is mounted again")]
     fs::rename(&away, &there)?;
     let said = managed.ended(&["apply"], 0)?;
     ensure!(said.contains("created: revision 6"), "{said}");
@@ -475,7 +475,8 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
         })?;
     }
     managed.ended(&["backup", "verify"], 0)?;
-    let files = fs::read_dir(backup["folder"].as_str().context("a folder")?)?.flatten();
+    let files =
+        fs::read_dir(backup["folder"].as_str().context("the backup has no directory")?)?.flatten();
     let last =
         files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(".delta.zst")).max();
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;

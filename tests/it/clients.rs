@@ -63,7 +63,7 @@ async fn sees_no_difference(program: Program, further: &[&str], count: usize) ->
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let real = Cluster::start(Kind::Real35, 1, &[]).await?;
     let expected = program.says(&real.nodes[0].url(), further)?;
-    ensure!(expected.len() >= count, "the program says too little: {expected:#?}");
+    ensure!(expected.len() >= count, "the program printed too few lines: {expected:#?}");
     let seen = program.says(&ours.nodes[0].url(), further)?;
     for (ours, real) in seen.iter().zip(&expected) {
         assert_eq!(ours, real);

@@ -75,7 +75,7 @@ fn first_follower(status: &Value) -> usize {
 fn flip_in_running_etcd(managed: &Managed, node: usize, user: &[&str]) -> Result<()> {
     let store = flip::store(Kind::Real35, &data_dir(&managed.status()?, node)?);
     flip::value(&store)?;
-    wait::until_blocking(READY, "it serves the flipped value", || {
+    wait::until_blocking(READY, "the member serves the flipped value", || {
         let value = etcdctl(managed, node, &[user, &["get", "k"]].concat())?;
         ensure!(value.contains(FLIPPED), "{value}");
         Ok(())

@@ -87,7 +87,7 @@ fn now_ms() -> u64 {
 /// Waits until all earlier writes are in the backup directories.
 pub(crate) fn await_recorded(managed: &Managed) -> Result<()> {
     let now = now_ms();
-    wait::until_blocking(SOON, "it is recorded", || {
+    wait::until_blocking(SOON, "the write is recorded", || {
         let status = managed.status()?;
         let until = status["backup"]["recorded_ms"].as_u64().context("nothing is recorded")?;
         ensure!(until > now, "{until}: {}", status["notes"]);
@@ -219,12 +219,12 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
     fs::rename(&there, &away)?;
     write(&mut api, &mut random, 50).await?;
     await_recorded(&managed)?;
-    #[expect(clippy::disallowed_methods, reason = "it is mounted again")]
+    #[expect(clippy::disallowed_methods, reason = "the directory is mounted again")]
     fs::rename(&away, &there)?;
     let last = *write(&mut api, &mut random, 50).await?.last().context("a revision")?;
     await_recorded(&managed)?;
     let keys = had(&mut api, 0).await?;
-    wait::until_blocking(SOON, "both folders have all", || {
+    wait::until_blocking(SOON, "both directories have all files", || {
         for folder in ["one", "two"] {
             let arguments = ["backup", "list", "--from", folder, "--output", "json"];
             let listed: Value = serde_json::from_str(&managed.ended(&arguments, 0)?)?;

@@ -51,7 +51,10 @@ fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
         ensure!(after[identity].is_string() && after[identity] != before[identity], "{identity}");
     }
     let revision = after["spec_revision"].as_u64().context("revision")?;
-    ensure!(Some(revision) > before["spec_revision"].as_u64(), "revisions go on: {revision}");
+    ensure!(
+        Some(revision) > before["spec_revision"].as_u64(),
+        "spec revisions must keep increasing: {revision}"
+    );
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?;
     ensure!(found.trim().is_empty(), "{found}");
     Ok(())

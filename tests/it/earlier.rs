@@ -50,13 +50,13 @@ async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<(
     let cluster = cluster_with(Release::Oldest).await?;
     let api = cluster.nodes[1].api()?;
     grant(&api, 1, 300).await?;
-    wait::until(READY, "the earlier build leads", || cluster.lead(0)).await?;
+    wait::until(READY, "the earlier build is the leader", || cluster.lead(0)).await?;
     let told = renew(&api, 1).await;
     ensure!(
         told.as_ref().is_err_and(|error| format!("{error:#}").contains("timed out")),
         "{told:?}"
     );
-    wait::until(READY, "this build leads", || cluster.lead(1)).await?;
+    wait::until(READY, "this build is the leader", || cluster.lead(1)).await?;
     ensure!(renew(&api, 1).await? == 300);
     Ok(())
 }
@@ -65,7 +65,7 @@ async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<(
 async fn users_and_leases_work_with_the_latest_release_whichever_member_leads() -> Result<()> {
     let cluster = cluster_with(Release::Latest).await?;
     for (leader, follower, lease) in [(0, 1, 1), (1, 0, 2)] {
-        wait::until(READY, "the member leads", || cluster.lead(leader)).await?;
+        wait::until(READY, "the member is the leader", || cluster.lead(leader)).await?;
         let (api, name) = (cluster.nodes[follower].api()?, format!("name{lease}"));
         grant(&api, lease, 300).await?;
         put(&api, &name, lease).await?;

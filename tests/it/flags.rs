@@ -164,7 +164,7 @@ async fn memory_is_locked_or_the_member_does_not_start() -> Result<()> {
     cluster.nodes[0].start()?;
     let process = cluster.nodes[0].process.as_mut().context("it was started")?;
     let pid = process.pid();
-    wait::until_blocking(READY, "it runs or has ended", || {
+    wait::until_blocking(READY, "the node runs or has exited", || {
         if process.log().contains("ready to serve client requests") || !process.is_alive() {
             return Ok(());
         }
@@ -207,7 +207,7 @@ async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
         Ok(())
     })
     .await?;
-    let log = wait::until(READY, "the member goes on in a new file", async || {
+    let log = wait::until(READY, "the member continues in a new file", async || {
         let log = fs::read_to_string(&path)?;
         ensure!(log.contains("ready to serve client requests"), "{log}");
         Ok(log)
@@ -242,7 +242,7 @@ async fn unix_socket_works_as_in_stock_etcd() -> Result<()> {
         drop(std::os::unix::net::UnixListener::bind(&socket)?);
         node.start()?;
         let tcp = node.url();
-        wait::until_blocking(READY, "it serves", || {
+        wait::until_blocking(READY, "the node serves", || {
             ctl::ok(Version::V35, &tcp, &["put", "k", "v"]).map(drop)
         })?;
         for version in Version::ALL {

@@ -12,7 +12,7 @@ use crate::harness::{
     ports::Port,
 };
 
-#[expect(clippy::disallowed_methods, reason = "an operator's editor writes hooks so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
 fn write_hook(managed: &Managed, name: &str, script: &str) -> Result<()> {
     let path = managed.root().join(name);
     let root = managed.root().display();

@@ -99,7 +99,7 @@ async fn entries_only_on_the_last_leader_survive_a_restore_from_its_image() -> R
         old.nodes[node].kill();
     }
     let lost = alone.put("uncommitted", "kept").await;
-    ensure!(lost.is_err(), "nobody is left to acknowledge it");
+    ensure!(lost.is_err(), "the write cannot be acknowledged without a quorum");
     old.nodes[leader].kill();
 
     let dir = old.nodes[leader].data_dir();

@@ -22,7 +22,8 @@ const SOON: Duration = Duration::from_secs(40);
 fn walk(shell: &str, style: &str) -> Result<()> {
     skip::unless_root()?;
     let repo = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let programs = oracle::manager().parent().context("folder of the programs")?.to_owned();
+    let programs =
+        oracle::manager().parent().context("the programs have no parent directory")?.to_owned();
     let output = Command::new("unshare")
         .args(["--mount", "--pid", "--fork", "--net", "--kill-child", "sh"])
         .arg(repo.join("tests/it/init/verbs.sh"))
@@ -181,7 +182,7 @@ fn running(managed: &Managed, program: &str) -> Result<Vec<i32>> {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "what a failing disk does")]
+#[expect(clippy::disallowed_methods, reason = "simulates a failing disk")]
 fn the_nodes_of_a_host_are_stopped_with_an_agent_and_without() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let stop = ["agent", "--file", "cluster.toml", "--stop"];

@@ -63,7 +63,10 @@ async fn directories_of_stopped_nodes_are_read_without_changes() -> Result<()> {
             let before = content(&dir)?;
             let said = inspect(&dir, true)?;
             ensure!(said.code == 0, "{kind:?} {end}: {said:?}");
-            ensure!(content(&dir)? == before, "{kind:?} {end}: the look changed the dir");
+            ensure!(
+                content(&dir)? == before,
+                "{kind:?} {end}: the inspection changed the directory"
+            );
             let report: Value = serde_json::from_str(&said.out)?;
             assert_eq!(report["kind"], word, "{said:?}");
             assert_eq!(report["wal"]["integrity"]["state"], "intact", "{said:?}");

@@ -63,7 +63,7 @@ fn lines_go_there() -> Result<()> {
         fs::remove_file("/run/systemd/journal/socket")?;
         node.process.as_ref().context("it runs")?.signal(nix::sys::signal::Signal::SIGTERM)?;
         let process = node.process.as_ref().context("it runs")?;
-        wait::until_blocking(Duration::from_secs(20), "its last lines are on stderr", || {
+        wait::until_blocking(Duration::from_secs(20), "the last lines are on stderr", || {
             ensure!(process.log().contains("received signal"), "{kind:?} {}", process.log());
             anyhow::Ok(())
         })?;

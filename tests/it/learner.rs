@@ -44,7 +44,7 @@ fn listed(managed: &Managed) -> Result<usize> {
 
 /// Sends SIGSTOP to a learner as soon as it is healthy.
 fn freeze(managed: &Managed, name: &str) -> Result<Pid> {
-    let pid = wait::until_blocking(SOON, "it follows as a learner", || {
+    let pid = wait::until_blocking(SOON, "the node follows as a learner", || {
         let seen = member(managed, name)?;
         ensure!(seen["role"] == "learner" && seen["health"] == "healthy", "{seen}");
         seen["pid"].as_i64().context("its pid")
@@ -73,7 +73,7 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     })?;
     // `apply` timed out before the learner's limit, so the learner remains and is reported.
     ensure!(said.code == 1 && said.err.contains("not promoted"), "{said:?}");
-    wait::until_blocking(SOON, "it is seen to stand still", || {
+    wait::until_blocking(SOON, "the learner is reported as stalled", || {
         let seen = member(&managed, "n3")?;
         ensure!(seen["health"] == "unhealthy", "{seen:#}");
         Ok::<_, anyhow::Error>(())
@@ -84,7 +84,7 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     let begun = Instant::now();
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 1 && said.err.contains("It was removed"), "{said:?}");
-    ensure!(begun.elapsed() < LIMIT, "it was given its time anew: {:?}", begun.elapsed());
+    ensure!(begun.elapsed() < LIMIT, "the timeout was restarted: {:?}", begun.elapsed());
     ensure!(listed(&managed)? == 2, "it is no member any more");
     ensure!(kill(frozen, None).is_err(), "its process is gone");
     let archives = managed.run(&["archives", "list"])?;

@@ -86,7 +86,7 @@ async fn grows_and_shrinks(kind: Kind) -> Result<()> {
     let archived: Vec<PathBuf> =
         fs::read_dir(archive)?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
     let (dirs, notes): (Vec<_>, Vec<_>) = archived.iter().partition(|path| is_dir(path));
-    assert_eq!(dirs.len(), 4, "what left is in the archive");
+    assert_eq!(dirs.len(), 4, "the data of removed members must be archived");
     for dir in dirs {
         assert!(notes.contains(&&dir.with_extension("json")), "{} has no note", dir.display());
     }
@@ -116,7 +116,7 @@ fn pid_of(managed: &Managed, node: &str) -> Result<Pid> {
 }
 
 /// R4, R17: the member is removed, its remaining data is archived, and it rejoins with a new ID.
-#[expect(clippy::disallowed_methods, reason = "somebody took the disk away")]
+#[expect(clippy::disallowed_methods, reason = "simulates a removed disk")]
 async fn replaces_a_lost_disk(kind: Kind) -> Result<()> {
     let extra = binary(kind)?;
     let managed = Managed::new(3, &extra)?;
@@ -148,7 +148,7 @@ async fn a_lost_disk_of_etcd_node_is_replaced() -> Result<()> {
 
 /// Only a restart detects damage in the middle of a WAL. The node then stays down, and the next
 /// `apply` replaces it.
-#[expect(clippy::disallowed_methods, reason = "a failing disk damages files so")]
+#[expect(clippy::disallowed_methods, reason = "simulates a failing disk")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_damaged_in_its_middle_is_replaced() -> Result<()> {
     let extra = binary(Kind::Ours)?;
@@ -219,7 +219,7 @@ async fn a_change_cut_short_is_finished_by_the_next_agent() -> Result<()> {
         let agent = managed.status()?["agent"]["pid"].as_i64().context("the agent's pid")?;
         let agent = Pid::from_raw(i32::try_from(agent)?);
         let killer = std::thread::spawn(move || {
-            #[expect(clippy::disallowed_methods, reason = "the moment is what the test varies")]
+            #[expect(clippy::disallowed_methods, reason = "the test varies the timing")]
             std::thread::sleep(std::time::Duration::from_millis(wait));
             kill(agent, Signal::SIGKILL)
         });

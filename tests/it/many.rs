@@ -78,7 +78,7 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
     hosts.kill_agent(17);
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "3s"])?;
     ensure!(said.code == 1, "{said:?}");
-    ensure!(said.err.contains("10.0.34.17"), "it says who is missing: {said:?}");
+    ensure!(said.err.contains("10.0.34.17"), "the error must name the missing host: {said:?}");
     hosts.start_agent(17)?;
     hosts.apply()?;
     let load = hosts.load();
@@ -102,7 +102,7 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
     for node in ["n15", "n16", "n17"] {
         assert_eq!(hosts.variable(&after, node, "ETCD_SNAPSHOT_COUNT")?, "6000", "{node}");
     }
-    ensure!(load.check()? > 40, "writes went on");
+    ensure!(load.check()? > 40, "writes must continue");
     Ok(())
 }
 
@@ -151,7 +151,10 @@ fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
     hosts.write_spec(&flags(6000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "4s"])?;
     ensure!(said.code == 1, "{said:?}");
-    ensure!(said.err.contains(&format!("10.0.34.{down}")), "it says who is missing: {said:?}");
+    ensure!(
+        said.err.contains(&format!("10.0.34.{down}")),
+        "the error must name the missing host: {said:?}"
+    );
     let status = hosts.status_of(leader)?;
     let silent: Vec<&Value> = status["hosts"]
         .as_array()
@@ -211,7 +214,7 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
         assert_eq!(pids(&status)[1..], pids(&before)[1..], "the others ran on");
     }
     if !may_come {
-        assert_eq!(status["spec_revision"], 1, "what was refused is not done later");
+        assert_eq!(status["spec_revision"], 1, "a refused change must not be applied later");
     }
     load.check()?;
     Ok(())
@@ -226,7 +229,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
     hosts.network.cut(leader)?;
     // The other two elect a new leader, and report the partitioned node's state as unknown.
     let agent = format!("10.0.34.{}:2378", others[0]);
-    let said = wait::until_blocking(SOON, "another agent leads", || {
+    let said = wait::until_blocking(SOON, "another agent is the leader", || {
         let said = hosts.run(&["plan", "cluster.toml", "--agent", &agent])?;
         let status = hosts.status_of(others[0])?;
         let leads =
@@ -238,7 +241,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
     })?;
     ensure!(
         said.out.contains(&format!("10.0.34.{leader}")),
-        "the plan says who is silent: {said:?}"
+        "the plan must name the unreachable host: {said:?}"
     );
     hosts.network.heal(leader)?;
     hosts.await_converged(leader)?;
@@ -252,7 +255,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
         .map(|(agent, count)| {
             let spec = format!("spec-{count}.toml");
             let text = std::fs::read_to_string(hosts.spec())?.replace("7001", count);
-            #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+            #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
             std::fs::write(hosts.spec().with_file_name(&spec), text)?;
             Ok(hosts.run_beside(&["apply", &spec, "--expect", &revision, "--agent", agent]))
         })

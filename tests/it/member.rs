@@ -208,7 +208,7 @@ fn both_members_of_two_are_replaced_in_one_apply() -> Result<()> {
     let before = managed.status()?;
     let spec = fs::read_to_string(managed.spec())?;
     let edited = spec.replace("host = \"127.0.0.1\"\n", "host = \"127.0.0.1\"\nincarnation = 2\n");
-    #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     fs::write(managed.spec(), edited)?;
     let said = done(&managed, &["apply"])?;
     let after = managed.status()?;

@@ -46,16 +46,18 @@ fn split_sample(line: &str) -> Result<Sample> {
             let closed = loop {
                 match chars.next().context("a closing quote")? {
                     (at, '"') => break at,
-                    (_, '\\') => match chars.next().context("what is escaped")?.1 {
-                        'n' => text.push('\n'),
-                        escaped @ ('\\' | '"') => text.push(escaped),
-                        other => bail!("\\{other} is no escape: {line}"),
-                    },
+                    (_, '\\') => {
+                        match chars.next().context("no character follows the backslash")?.1 {
+                            'n' => text.push('\n'),
+                            escaped @ ('\\' | '"') => text.push(escaped),
+                            other => bail!("\\{other} is no escape: {line}"),
+                        }
+                    }
                     (_, plain) => text.push(plain),
                 }
             };
             labels.push((label.to_owned(), text));
-            let after = after.get(closed + 1..).context("what follows a label")?;
+            let after = after.get(closed + 1..).context("no text follows the label")?;
             let Some(more) = after.strip_prefix(',') else {
                 rest = after.strip_prefix('}').context("a closing brace")?;
                 break;

@@ -26,10 +26,14 @@ async fn agree(kinds: &[Kind]) -> Result<()> {
         cluster.nodes[leader].kill();
         let other = (leader + 1) % cluster.nodes.len();
         let mut api = cluster.nodes[other].api()?;
-        crate::harness::wait::until(crate::harness::cluster::READY, "the rest goes on", || {
-            let mut api = api.clone();
-            async move { api.put("meanwhile", "1").await }
-        })
+        crate::harness::wait::until(
+            crate::harness::cluster::READY,
+            "the other members continue",
+            || {
+                let mut api = api.clone();
+                async move { api.put("meanwhile", "1").await }
+            },
+        )
         .await?;
         api.put("meanwhile", &round.to_string()).await?;
         cluster.nodes[leader].start()?;

@@ -29,7 +29,7 @@ async fn stock_etcd_refuses_an_etcd_node_directory_without_harming_it() -> Resul
         cluster.nodes[0].start()?;
         let mut process = cluster.nodes[0].process.take().context("started")?;
         let ended = process.wait(Duration::from_secs(30))?;
-        ensure!(!ended.success(), "etcd {version:?} ended with {ended} on our dir");
+        ensure!(!ended.success(), "etcd {version:?} exited with {ended} on our data directory");
         ensure!(!cluster.nodes[0].data_dir().join("member/snap/db.tmp").exists(), "it made a db");
     }
     cluster.nodes[0].kind = Kind::Ours;
@@ -213,7 +213,7 @@ async fn a_full_quota_raises_nospace_and_disarming_ends_it() -> Result<()> {
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
     let listed = ctl::ok(Version::V35, &url, &["alarm", "list"])?;
     ensure!(listed.contains("alarm:NOSPACE"), "{listed}");
-    ensure!(api.get("big").await?.kvs.len() == 1, "reads go on");
+    ensure!(api.get("big").await?.kvs.len() == 1, "reads must continue");
     ctl::ok(Version::V35, &url, &["del", "big"])?;
     let health = crate::harness::http::request("GET", &url, "/health")?;
     assert_eq!((health.code, health.body.contains("ALARM NOSPACE")), (503, true));

@@ -72,6 +72,6 @@ async fn last_member_to_stop_does_not_wait_for_a_quorum() -> Result<()> {
     let refused = read.await?.err();
     note(&format!("stopped after {took:?}, the read: {refused:?}"));
     ensure!(took < UNANSWERED, "{took:?}");
-    ensure!(refused.is_some(), "nobody can have confirmed the read");
+    ensure!(refused.is_some(), "the read cannot have been confirmed by a quorum");
     Ok(())
 }

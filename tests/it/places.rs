@@ -24,7 +24,7 @@ fn spec(kind: Kind) -> Result<String> {
 }
 
 /// Writes the spec with extra lines for some of its nodes.
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn edit(managed: &Managed, kind: Kind, lines: &[(&str, String)]) -> Result<()> {
     managed.write_spec(&spec(kind)?)?;
     let mut text = fs::read_to_string(managed.spec())?;
@@ -140,7 +140,7 @@ fn manually_moved_data_is_found() -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "an operator does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's action")]
 fn by_hand(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).context("move it")
 }

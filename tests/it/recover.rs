@@ -152,7 +152,7 @@ fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
     kill_all(&agents);
     let said_last = command.wait_with_output()?.stderr;
     let said_last = String::from_utf8_lossy(&said_last);
-    ensure!(has_come, "it never said {said:?}: {heard:#?} {said_last}");
+    ensure!(has_come, "the command never printed {said:?}: {heard:#?} {said_last}");
     Ok(())
 }
 
@@ -203,7 +203,7 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     let found =
         ctl::ok(Version::V35, &managed.endpoints(), &["get", "", "--prefix", "-w", "json"])?;
     let found: Value = serde_json::from_str(&found)?;
-    assert_eq!(found["count"], 1, "what came after the backup is lost, as was said: {found}");
+    assert_eq!(found["count"], 1, "writes after the backup are lost, as reported: {found}");
     let revision = found["header"]["revision"].as_i64();
     ensure!(revision > Some(1_000_000_000), "no client sees it go back: {found}");
     Ok(())

@@ -105,14 +105,14 @@ async fn begun_like_the_kept_one() -> Result<Cluster> {
         cluster.nodes[0].start()?;
         cluster.ready().await?;
         let data_dir = cluster.nodes[0].data_dir();
-        let begun = wait::until(SOON, "it has said who it is", async || {
+        let begun = wait::until(SOON, "the member has published its attributes", async || {
             first_proposals(&data_dir)?.context("not yet")
         });
         if Some(begun.await?) == kept {
             return Ok(cluster);
         }
     }
-    bail!("it never begins as the kept one")
+    bail!("the first proposals never matched the recorded ones")
 }
 
 fn without_id(payload: &[u8]) -> Result<Vec<u8>> {

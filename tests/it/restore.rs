@@ -179,7 +179,7 @@ async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
             old.nodes[node].kill();
         }
         let lost = alone.put("uncommitted", "kept").await;
-        ensure!(lost.is_err(), "nobody is left to acknowledge it");
+        ensure!(lost.is_err(), "the write cannot be acknowledged without a quorum");
         old.nodes[leader].kill();
         for node in &mut new.nodes {
             let said = make(node)?;

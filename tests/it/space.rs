@@ -68,7 +68,7 @@ async fn cured_by_itself(kind: Kind) -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    wait::until_blocking(SOON, "it is told", || {
+    wait::until_blocking(SOON, "the problem is reported", || {
         let texts = texts(&managed)?;
         for part in ["defragmented in ", "cleared the NOSPACE alarm"] {
             ensure!(texts.iter().any(|text| text.contains(part)), "{part}: {texts:#?}");
@@ -97,7 +97,7 @@ async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()
     let managed = Managed::new(3, &spec(Kind::Ours, "")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
-    wait::until_blocking(SOON, "it is a warning", || {
+    wait::until_blocking(SOON, "a warning is reported", || {
         let warnings = managed.status()?["warnings"].to_string();
         ensure!(warnings.contains("etcd-manager defrag --compact"), "{warnings}");
         Ok::<_, anyhow::Error>(())
@@ -133,9 +133,9 @@ async fn defragmented_in_order(kind: Kind) -> Result<()> {
     })?;
     assert_eq!(order[2], first, "the leader is the last: {order:?}");
     // Stock etcd blocks during defragmentation, so leadership is moved first.
-    wait::until_blocking(SOON, "who leads is seen", || {
+    wait::until_blocking(SOON, "the leader is known", || {
         let now = leader(&managed)?;
-        ensure!((now == first) == (kind == Kind::Ours), "{now} leads, and before {first}");
+        ensure!((now == first) == (kind == Kind::Ours), "the leader is {now}; it was {first}");
         Ok::<_, anyhow::Error>(())
     })
 }
@@ -170,7 +170,7 @@ async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> 
         file.write_all(&vec![1; 1 << 20])?;
     }
     is_there(false)?;
-    wait::until_blocking(SOON, "the node takes writes, and somebody is told", || {
+    wait::until_blocking(SOON, "the node accepts writes, and the problem is reported", || {
         ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
         let notes = managed.status()?["notes"].to_string();
         ensure!(notes.contains("too little for a ballast file of 64.0 MiB"), "{notes}");
@@ -197,7 +197,7 @@ async fn live_keys_filling_the_quota_are_reported_and_maintenance_resumes_after_
         ensure!(notes.contains("Live keys fill the quota"), "{notes}");
         Ok::<_, anyhow::Error>(())
     };
-    wait::until_blocking(SOON, "somebody is told", told)?;
+    wait::until_blocking(SOON, "the problem is reported", told)?;
     let tried = texts(&managed)?.iter().filter(|it| it.contains("compacted to revision")).count();
     assert_eq!(tried, 1);
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k9".into(), prev_kv: false };

@@ -82,11 +82,15 @@ fn postponed_steps_run_when_the_window_opens() -> Result<()> {
         let status = brief.status()?;
         assert_eq!(status["last"]["outcome"], "postponed", "{status}");
         ensure!(SystemTime::now() >= opens || pids(&status)? == before[1], "it was restarted");
-        wait::until_blocking(Duration::from_secs(100), "it goes on by itself", || {
-            let status = brief.status().map_err(|error| error.to_string())?;
-            let is_done = status["converged"] == true && status["last"]["outcome"] == "reached";
-            if is_done { Ok(()) } else { Err(status["last"].to_string()) }
-        })?;
+        wait::until_blocking(
+            Duration::from_secs(100),
+            "the cluster continues automatically",
+            || {
+                let status = brief.status().map_err(|error| error.to_string())?;
+                let is_done = status["converged"] == true && status["last"]["outcome"] == "reached";
+                if is_done { Ok(()) } else { Err(status["last"].to_string()) }
+            },
+        )?;
         ensure!(SystemTime::now() >= opens, "before the window");
         let said = waits.join().ok().context("the thread of the apply that waits")??;
         ensure!(SystemTime::now() >= opens && said.contains("waits"), "{said}");

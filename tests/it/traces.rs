@@ -118,7 +118,7 @@ async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
     ensure!(api.kv.compact(traced(compaction, "01")).await.is_err());
     // The caller does not sample this call.
     api.kv.range(traced(range, "00")).await?;
-    wait::until(READY, "the spans come", async || {
+    wait::until(READY, "the spans arrive", async || {
         let spans = collector.spans().await;
         let found = spans.iter().any(|(_, span)| span.name.ends_with("/Compact"));
         found.then_some(()).context("not yet")

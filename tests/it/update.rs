@@ -24,7 +24,7 @@ fn spec(binary: &std::path::Path, update: &str) -> String {
 }
 
 /// Writes a shell script to use as the node's program.
-#[expect(clippy::disallowed_methods, reason = "an operator puts it there")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator installing the file")]
 fn program(managed: &Managed, name: &str, text: &str) -> Result<PathBuf> {
     use std::os::unix::fs::PermissionsExt;
     let path = managed.root().join(name);
@@ -274,7 +274,7 @@ async fn unresponsive_learner_is_removed() -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn put(managed: &Managed, text: &str) -> Result<()> {
     fs::write(managed.spec(), text).context("write cluster.toml")
 }

@@ -24,7 +24,7 @@ fn spec(kind: Kind, extra: &str) -> Result<String> {
 
 /// Writes a secret file with the given mode. It is replaced atomically, because agents may read it
 /// at any time.
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn write_secret(path: &Path, text: &str, mode: u32) -> Result<()> {
     let beside = path.with_extension("new");
     fs::write(&beside, text)?;
@@ -40,14 +40,19 @@ fn done(managed: &Managed, arguments: &[&str]) -> Result<String> {
 
 /// Waits until a status note contains `words` and every member is healthy.
 fn status_says(managed: &Managed, words: &str) -> Result<()> {
-    wait::until_blocking(SOON, "all members are healthy, and it says what is missing", || {
-        let status = managed.status()?;
-        all_healthy(&status)?;
-        let notes = status["notes"].as_array().context("notes")?;
-        let says = |note: &serde_json::Value| note.as_str().is_some_and(|it| it.contains(words));
-        ensure!(notes.iter().any(says), "{words}: {status:#}");
-        Ok::<_, anyhow::Error>(())
-    })
+    wait::until_blocking(
+        SOON,
+        "all members are healthy, and the missing setting is reported",
+        || {
+            let status = managed.status()?;
+            all_healthy(&status)?;
+            let notes = status["notes"].as_array().context("notes")?;
+            let says =
+                |note: &serde_json::Value| note.as_str().is_some_and(|it| it.contains(words));
+            ensure!(notes.iter().any(says), "{words}: {status:#}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
 }
 
 fn all_healthy(status: &serde_json::Value) -> Result<()> {
@@ -90,7 +95,7 @@ fn is_nowhere(root: &Path, besides: &Path, kind: Kind) -> Result<()> {
     let said = Command::new("grep").args(["-rlaF", PASSWORD]).arg(root).output()?;
     let said = String::from_utf8(said.stdout)?;
     let found: Vec<&Path> = said.lines().map(Path::new).collect();
-    ensure!(found.contains(&besides), "what is there is found: {found:?}");
+    ensure!(found.contains(&besides), "grep must find the password file itself: {found:?}");
     let is_its_log = |file: &Path| file.components().any(|part| part.as_os_str() == "member");
     for file in found {
         let is_known = file == besides || kind == Kind::Real34 && is_its_log(file);

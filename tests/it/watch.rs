@@ -45,7 +45,7 @@ async fn only_streams_that_require_a_leader_close_without_one() -> Result<()> {
         cluster.nodes[1].kill();
         cluster.nodes[2].kill();
         let end = wanting.ended().await?;
-        ensure!(patient.end().is_none(), "nobody asked it to end");
+        ensure!(patient.end().is_none(), "the watch must stay open");
         // A new stream is rejected immediately, before its first request.
         let refused = Watching::open(&api, true).ended().await?;
         ends.push([

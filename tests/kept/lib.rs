@@ -9,8 +9,8 @@ use std::path::Path;
 #[expect(clippy::disallowed_methods, reason = "a kept file of the source tree needs no sync")]
 pub fn same_as_kept(file: &str, found: &str) {
     if std::env::var_os("UPDATE_EXPECT").is_some() {
-        let folder = Path::new(file).parent().expect("a folder");
-        std::fs::create_dir_all(folder).expect("create the folder");
+        let folder = Path::new(file).parent().expect("the path has no parent directory");
+        std::fs::create_dir_all(folder).expect("create the directory");
         std::fs::write(file, found).expect("write the kept file");
         return;
     }

@@ -65,7 +65,7 @@ impl World {
         file
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a rename without a sync is what is tested")]
+    #[expect(clippy::disallowed_methods, reason = "the test covers a rename without a sync")]
     fn rename(&self, from: &str, to: &str) {
         let (from, to) = (self.path(from), self.path(to));
         self.log.rename(&from, &to, || fs::rename(&from, &to)).unwrap();
@@ -136,7 +136,10 @@ fn a_write_is_torn_at_sectors_and_in_any_order() {
         },
         |world| {
             let found = world.read("a").unwrap();
-            assert!(found[..512].iter().all(|byte| *byte == found[0]), "a sector is whole");
+            assert!(
+                found[..512].iter().all(|byte| *byte == found[0]),
+                "a sector is written atomically"
+            );
             (found[0], found[512])
         },
     );

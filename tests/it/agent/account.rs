@@ -37,7 +37,10 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
         ensure!(said.err.contains("could not be started"), "only root may: {said:?}");
         return Ok(());
     }
-    let nobody = nix::unistd::User::from_name("nobody")?.context("the user nobody")?.uid.as_raw();
+    let nobody = nix::unistd::User::from_name("nobody")?
+        .context("user `nobody` does not exist")?
+        .uid
+        .as_raw();
     // Temporary directories are private, but this user needs access.
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(managed.root(), open)?;
@@ -80,7 +83,10 @@ fn changing_the_user_changes_file_ownership() -> Result<()> {
     std::fs::copy(oracle::manager(), &manager)?;
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(managed.root(), open)?;
-    let nobody = nix::unistd::User::from_name("nobody")?.context("the user nobody")?.uid.as_raw();
+    let nobody = nix::unistd::User::from_name("nobody")?
+        .context("user `nobody` does not exist")?
+        .uid
+        .as_raw();
     for (at, (user, uid)) in [("root", 0), ("nobody", nobody), ("root", 0)].iter().enumerate() {
         managed.write_spec(&format!("[defaults]\nuser = \"{user}\"\n"))?;
         let mut apply = Command::new(&manager);
@@ -153,6 +159,6 @@ fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     for name in ["n1", "n2"] {
         assert_eq!(epochs(name)?, (2, 2), "{name}");
     }
-    assert_eq!(managed.status()?["uuid"], uuid, "the cluster stays what it is");
+    assert_eq!(managed.status()?["uuid"], uuid, "the cluster's identity must not change");
     Ok(())
 }

@@ -18,7 +18,7 @@ fn invalid_arguments_exit_with_2_and_change_nothing() -> Result<()> {
     for verb in ["restart", "stop", "start"] {
         let said = managed.run(&[verb, "nobody"])?;
         assert_eq!(said.code, 2, "{verb}: {said:?}");
-        ensure!(said.err.contains("nobody"), "it names what is not there: {said:?}");
+        ensure!(said.err.contains("nobody"), "the error must name the missing user: {said:?}");
     }
     assert_eq!(member_pids(&managed.status()?), before);
     Ok(())

@@ -40,7 +40,7 @@ fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
     for words in ["exit code 3", "out of cheese"] {
         ensure!(said.err.contains(words), "{words} in {said:?}");
     }
-    let looping = wait::until_blocking(SOON, "it is a crash loop", || {
+    let looping = wait::until_blocking(SOON, "a crash loop is reported", || {
         let member = managed.status()?["members"][0].clone();
         ensure!(member["state"] == "crash-loop", "{member}");
         Ok::<_, anyhow::Error>(member)

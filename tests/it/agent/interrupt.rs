@@ -14,7 +14,7 @@ fn interrupted(managed: &Managed, signal: Signal, when: &str) -> Result<(Option<
     let spec = managed.spec().display().to_string();
     let arguments = ["apply".to_owned(), spec];
     let mut process = Process::start(&oracle::manager(), &arguments, &[], &log)?;
-    wait::until_blocking(SOON, "it came so far", || {
+    wait::until_blocking(SOON, "the change has reached this step", || {
         let log = process.log();
         ensure!(log.contains(when), "{when:?} is not in {log:?}");
         Ok::<_, anyhow::Error>(())
@@ -62,7 +62,10 @@ fn a_first_apply_that_was_interrupted_is_completed_by_the_next() -> Result<()> {
         let (code, log) = interrupted(&managed, signal, when)?;
         let wanted = if signal == Signal::SIGINT { Some(6) } else { None };
         assert_eq!(code, wanted, "{signal} {when}: {log}");
-        ensure!(code.is_none() || log.contains("interrupted"), "it says so: {log}");
+        ensure!(
+            code.is_none() || log.contains("interrupted"),
+            "the log must report the interrupt: {log}"
+        );
         completes(&managed)?;
         assert_eq!(managed.status()?["spec_revision"], 1);
     }
@@ -84,9 +87,16 @@ fn an_interrupted_rolling_restart_finishes_its_step_and_then_holds() -> Result<(
             Ok::<_, anyhow::Error>(status)
         })?;
         let changed = before.iter().zip(member_pids(&held)).filter(|(old, new)| **old != *new);
-        assert_eq!(changed.count(), 1, "the running step was finished, no other begun: {held}");
+        assert_eq!(
+            changed.count(),
+            1,
+            "the running step must finish, and no other may start: {held}"
+        );
         for member in held["members"].as_array().context("members")? {
-            assert_eq!(member["health"], "healthy", "its step ended with a healthy node: {member}");
+            assert_eq!(
+                member["health"], "healthy",
+                "the step must leave the node healthy: {member}"
+            );
         }
         assert_eq!(held["converged"], false);
         completes(&managed)?;

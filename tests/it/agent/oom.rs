@@ -20,7 +20,7 @@ struct Cage(PathBuf);
 
 impl Cage {
     /// Returns `None` without root or without a memory controller.
-    #[expect(clippy::disallowed_methods, reason = "a control group is a folder")]
+    #[expect(clippy::disallowed_methods, reason = "a cgroup is created as a directory")]
     fn new() -> Option<Self> {
         let name = format!("em-it-{}", std::process::id());
         for (root, limit) in [("memory/", "memory.limit_in_bytes"), ("", "memory.max")] {
@@ -35,7 +35,10 @@ impl Cage {
         None
     }
 
-    #[expect(clippy::disallowed_methods, reason = "so a process is moved")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "writing this file moves a process into the cgroup"
+    )]
     fn take(&self, process: Pid) -> Result<()> {
         let members = self.0.join("cgroup.procs");
         fs::write(&members, process.to_string()).with_context(|| members.display().to_string())
@@ -48,7 +51,10 @@ impl Drop for Cage {
         let inside = fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default();
         let outside = self.0.with_file_name("cgroup.procs");
         for process in inside.lines() {
-            #[expect(clippy::disallowed_methods, reason = "so a process is moved")]
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "writing this file moves a process into the cgroup"
+            )]
             fs::write(&outside, process).unwrap_or_default();
         }
         fs::remove_dir(&self.0).unwrap_or_default();
@@ -78,7 +84,7 @@ fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
     fs::write(&hungry, "")?;
     let node = super::pid_of(&status["members"][0])?;
     nix::sys::signal::kill(node, nix::sys::signal::Signal::SIGKILL)?;
-    let member = wait::until_blocking(SOON, "it was killed for memory, again and again", || {
+    let member = wait::until_blocking(SOON, "the node has been OOM-killed repeatedly", || {
         let member = managed.status()?["members"][0].clone();
         ensure!(member["restarts"].as_u64() > Some(5), "{member}");
         ensure!(member["last_exit"]["cause"] == "out-of-memory", "{member}");
@@ -86,7 +92,10 @@ fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
     })?;
     ensure!(member["state"] != "crash-loop", "no strike: {member}");
     ensure!(member["last_exit"]["remedy"].to_string().contains("memory"), "{member}");
-    ensure!(managed.run(&["status"])?.out.contains("OOM"), "the table says so");
+    ensure!(
+        managed.run(&["status"])?.out.contains("OOM"),
+        "the status table must show the OOM kill"
+    );
     fs::remove_file(&hungry)?;
     Ok(())
 }

@@ -28,7 +28,7 @@ fn files(root: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     Ok(found)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a failing disk damages files so")]
+#[expect(clippy::disallowed_methods, reason = "simulates a failing disk")]
 fn damage(control: &Path) -> Result<()> {
     for (path, mut content) in files(control)? {
         if path.extension().is_none_or(|extension| extension != "wal") {

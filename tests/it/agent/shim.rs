@@ -45,7 +45,7 @@ fn a_killed_shim_is_replaced_under_its_running_node() -> Result<()> {
     kill(shim, Signal::SIGKILL)?;
     let said =
         |status: &serde_json::Value| status["journal"].to_string().contains("starting a new one");
-    wait::until_blocking(super::SOON, "the agent puts a new shim under it", || {
+    wait::until_blocking(super::SOON, "the agent attaches a new shim to the node", || {
         let status = managed.status()?;
         ensure!(said(&status), "{}", status["journal"]);
         Ok::<_, anyhow::Error>(())
@@ -76,7 +76,10 @@ fn a_node_killed_with_its_shim_comes_back_once() -> Result<()> {
     kill(shim, Signal::SIGKILL)?;
     let back = healthy_when(&managed, 0, |member| pid_of(member).is_ok_and(|pid| pid != node))?;
     assert_eq!(back["restarts"], 1, "{back}");
-    assert_eq!(back["last_exit"]["cause"], "unknown", "nobody saw it: {back}");
+    assert_eq!(
+        back["last_exit"]["cause"], "unknown",
+        "the exit was not observed, so its cause is unknown: {back}"
+    );
     assert_eq!(running_on(&managed, "n1")?, [pid_of(&back)?]);
     Ok(())
 }

@@ -30,7 +30,7 @@ async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
     let refused = session.api.kv.put(refused).await.expect_err("it is not the user's");
     ensure!(refused.code() == Code::PermissionDenied, "{refused}");
     let nobody = session.call("", put("k"));
-    let refused = session.api.kv.put(nobody).await.expect_err("nobody may write");
+    let refused = session.api.kv.put(nobody).await.expect_err("the write must be refused");
     ensure!(refused.message() == "etcdserver: user name is empty", "{refused}");
     Ok(session)
 }
@@ -76,7 +76,7 @@ async fn mixed(kinds: &[Kind]) -> Result<()> {
     let survivor = (leader + 1) % cluster.nodes.len();
     let session = knows(&cluster.nodes[survivor], "ann", "ann").await?;
     cluster.nodes[leader].kill();
-    wait::until(READY, "the rest goes on with the same token", || {
+    wait::until(READY, "the other members accept the same token", || {
         let (mut kv, request) = (session.api.kv.clone(), session.call("ann", put("k")));
         async move { kv.put(request).await }
     })
@@ -114,7 +114,7 @@ async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> 
     cluster.ready().await?;
     cluster.nodes[2].stop()?;
     cluster.ready().await?;
-    wait::until(READY, "the second member leads", || cluster.lead(1)).await?;
+    wait::until(READY, "the second member is the leader", || cluster.lead(1)).await?;
     prepare(&mut Session::open(&cluster.nodes[0])?).await?;
     let session = knows(&cluster.nodes[0], "ann", "ann").await?;
     let mut writers = Vec::new();
@@ -133,7 +133,7 @@ async fn snapshot_carries_users(kinds: [Kind; 3], entries: usize) -> Result<()> 
         writer.await??;
     }
     cluster.nodes[2].start()?;
-    wait::until_blocking(READY, "it is sent a snapshot", || {
+    wait::until_blocking(READY, "the member receives a snapshot", || {
         ensure!(cluster.nodes[2].snapshots_received()? > 0, "not yet");
         Ok(())
     })?;

@@ -46,7 +46,10 @@ async fn a_snapshot_larger_than_the_agents_memory_is_taken() -> Result<()> {
     ensure!(limited.success());
     managed.ended(&["backup", "create"], 0)?;
     let newest = list(&managed)?.into_iter().next().context("a backup")?;
-    ensure!(newest["snapshot_bytes"].as_u64() > Some(limit), "{newest:#} beside {limit}");
+    ensure!(
+        newest["snapshot_bytes"].as_u64() > Some(limit),
+        "the snapshot must be larger than {limit}: {newest:#}"
+    );
     assert_eq!(managed.status()?["agent"]["pid"].to_string(), agent, "it lives");
     Ok(())
 }
@@ -64,7 +67,7 @@ async fn a_node_is_replaced_while_it_is_backed_up() -> Result<()> {
             let source = log.lines().rev().find_map(|line| {
                 line.split("receiving a snapshot from ").nth(1)?.split(':').next()
             });
-            Ok::<_, anyhow::Error>(source.context("nobody yet")?.to_owned())
+            Ok::<_, anyhow::Error>(source.context("no source yet")?.to_owned())
         })?;
         managed.ended(&["member", "replace", &source], 0)?;
         let taken = taking.join().map_err(|_panicked| anyhow::anyhow!("it panicked"))??;

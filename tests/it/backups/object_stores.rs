@@ -28,7 +28,7 @@ fn table(s3: &S3, to: &str) -> String {
 
 /// Waits until the store alone can restore `revision` from a verified backup.
 pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
-    wait::until_blocking(2 * SOON, "the store has it", || {
+    wait::until_blocking(2 * SOON, "the object store has the backup", || {
         let said = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
         let all: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
         ensure!(

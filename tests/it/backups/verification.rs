@@ -109,7 +109,7 @@ fn backups_marked_as_damaged_without_evidence_are_verified_again() -> Result<()>
     let marked = with_keys(2)?;
     ensure!(marked["damage"].is_null() && marked["verified_ms"].is_null(), "{marked:#}");
     managed.ended(&["apply"], 0)?;
-    wait::until_blocking(SOON, "it is verified again", || {
+    wait::until_blocking(SOON, "the backup is verified again", || {
         with_keys(2)?["verified_ms"].as_u64().context("not verified")
     })?;
     assert_eq!(with_keys(1)?["damage"], faults[0].1);

@@ -57,7 +57,7 @@ impl Machine {
     }
 
     fn cut_power(&self, seed: u64) -> Result<Loss> {
-        wait::until_blocking(Duration::from_secs(20), "all its processes ended", || {
+        wait::until_blocking(Duration::from_secs(20), "all processes have exited", || {
             let left = self.managed.processes()?;
             for (pid, _) in &left {
                 // The process may have exited already.

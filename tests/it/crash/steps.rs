@@ -78,7 +78,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
         ensure!(lost.sectors_at_stake > 0, "it does not sync, but nothing is at stake");
         cluster.nodes[0].start()?;
         let node = &cluster.nodes[0];
-        let kept = wait::until(READY, "it refuses, or serves", || kept(node))
+        let kept = wait::until(READY, "the node refuses to start, or serves", || kept(node))
             .await
             .with_context(|| node.process.as_ref().map(Process::log_tail).unwrap_or_default())?;
         if kept < 20 {

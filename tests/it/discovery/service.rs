@@ -112,7 +112,7 @@ async fn a_member_that_lost_its_data_does_not_register_twice() -> Result<()> {
         let mut cluster = nodes(&[kind], &folder)?;
         let node = &mut cluster.nodes[0];
         node.start()?;
-        wait::until_blocking(READY, "it waits for another", || {
+        wait::until_blocking(READY, "the node waits for another member", || {
             let log = node.process.as_ref().map(Process::log).unwrap_or_default();
             ensure!(log.contains("waiting for more"), "{log}");
             anyhow::Ok(())

@@ -65,7 +65,7 @@ impl Process {
     /// # Errors
     /// If it still runs after `limit`. The error includes the tail of its log.
     pub(crate) fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
-        let waited = wait::until_blocking(limit, "the process ended", || {
+        let waited = wait::until_blocking(limit, "the process has exited", || {
             self.child.try_wait()?.ok_or_else(|| anyhow!("still running"))
         });
         waited.with_context(|| self.log_tail())
@@ -98,7 +98,10 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            #[expect(clippy::print_stderr, reason = "a failing test shows what its servers said")]
+            #[expect(
+                clippy::print_stderr,
+                reason = "a failing test prints the logs of its servers"
+            )]
             {
                 eprintln!("{}", self.log_tail());
             }

@@ -182,7 +182,7 @@ impl Node {
         let lines = metrics.body.lines();
         let counts = lines.filter(|line| line.starts_with("etcd_network_snapshot_receive_success"));
         let counts = counts.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
-        counts.sum::<Option<u64>>().context("a count is no number")
+        counts.sum::<Option<u64>>().context("a count is not a number")
     }
 
     /// gRPC stubs for this node.
@@ -307,7 +307,7 @@ impl Cluster {
                 ensure_kept!(!is_sure, "{other:?} and {at} both lead in term {term}");
             }
             // Pick the first in member order. A deposed leader that has not noticed yet counts too.
-            leaders.into_values().min().context("no member says that it leads")
+            leaders.into_values().min().context("no member reports itself as the leader")
         })
         .await
     }

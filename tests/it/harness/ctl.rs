@@ -75,10 +75,10 @@ pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
 }
 
 /// Runs shell commands with etcdctl in the PATH. Stops at the first failure.
-#[expect(clippy::disallowed_methods, reason = "the tests type what the documentation says")]
+#[expect(clippy::disallowed_methods, reason = "the tests run the documented commands")]
 pub(crate) fn shell(version: Version, endpoints: &str, lines: &str) -> Result<String> {
     let tool = oracle::tool(version, "etcdctl")?;
-    let folder = tool.parent().context("a folder")?;
+    let folder = tool.parent().context("the path has no parent directory")?;
     let output = Command::new("/bin/bash")
         .args(["-euo", "pipefail", "-c", lines])
         .env_clear()
@@ -164,7 +164,7 @@ impl Running {
     /// Sends SIGINT, which makes etcdctl clean up, and waits for the exit.
     pub(crate) fn interrupt(&mut self) -> Result<()> {
         kill(Pid::from_raw(i32::try_from(self.child.id())?), Signal::SIGINT)?;
-        wait::until_blocking(SOON, "etcdctl ends", || match self.child.try_wait() {
+        wait::until_blocking(SOON, "etcdctl exits", || match self.child.try_wait() {
             Ok(Some(_)) => Ok(()),
             other => Err(format!("{other:?}")),
         })

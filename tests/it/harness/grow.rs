@@ -99,7 +99,7 @@ impl Cluster {
             let mut api = self.nodes[leader].api()?;
             api.maintenance.move_leader(MoveLeaderRequest { target_id }).await?;
         }
-        ensure!(self.leader().await? == place, "it does not lead");
+        ensure!(self.leader().await? == place, "the member is not the leader");
         Ok(())
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
         let members = self.nodes[asked].api()?.members().await?;
         let url = self.nodes[place].peer_url();
         let found = members.iter().find(|member| member.peer_ur_ls.contains(&url));
-        Ok(found.context("it is no member")?.id)
+        Ok(found.context("the node is not a member")?.id)
     }
 
     /// Promotes a learner through node `asked` once it is in sync, and waits until it serves.

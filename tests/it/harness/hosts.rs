@@ -155,7 +155,7 @@ impl Hosts {
     }
 
     /// Writes a host's own copy of the spec, with `extra` before the nodes.
-    #[expect(clippy::disallowed_methods, reason = "a config tool does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates a configuration management tool")]
     pub(crate) fn write_own_spec(&self, number: u8, extra: &str) -> Result<()> {
         fs::write(self.own_spec(number), self.spec_text(extra)?).context("write the host's spec")
     }
@@ -165,7 +165,7 @@ impl Hosts {
     }
 
     /// Rewrites the operator's spec.
-    #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn write_spec(&self, extra: &str) -> Result<()> {
         fs::write(self.spec(), self.spec_text(extra)?).context("write cluster.toml")
     }
@@ -205,7 +205,7 @@ impl Hosts {
     }
 
     fn place(&self, number: u8) -> usize {
-        self.all.iter().position(|known| *known == number).expect("a host of the test")
+        self.all.iter().position(|known| *known == number).expect("the host belongs to this test")
     }
 
     /// A host's name in the spec.
@@ -225,12 +225,12 @@ impl Hosts {
             }
             if self.is_dead(number) { Ok(false) } else { Err(log) }
         })?;
-        ensure!(up, "the agent of {number} ended: {}", self.log_of(number));
+        ensure!(up, "the agent of host {number} exited: {}", self.log_of(number));
         Ok(())
     }
 
     /// Starts a host's agent without waiting for it.
-    #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn begin_agent(&mut self, number: u8) -> Result<()> {
         let config = self.root.path().join(format!("agent{number}.toml"));
         let how = if self.agents_have == AgentsHave::Tls { "" } else { "insecure = true\n" };
@@ -284,10 +284,10 @@ impl Hosts {
     }
 
     /// Simulates the loss of an agent's state disk. The agent must not be running.
-    #[expect(clippy::disallowed_methods, reason = "the test loses a disk")]
+    #[expect(clippy::disallowed_methods, reason = "simulates a lost disk")]
     pub(crate) fn lose_state(&self, number: u8) -> Result<()> {
         let state = self.state_dir(number);
-        fs::rename(&state, state.with_extension("lost")).context("lose the agent's state")
+        fs::rename(&state, state.with_extension("lost")).context("move the agent's state away")
     }
 
     /// Copies a host's control state. Its agent must not be running.
@@ -298,11 +298,11 @@ impl Hosts {
     }
 
     /// Replaces a host's control state with an earlier copy.
-    #[expect(clippy::disallowed_methods, reason = "the test exchanges a disk")]
+    #[expect(clippy::disallowed_methods, reason = "simulates a replaced disk")]
     pub(crate) fn put_control_state_back(&self, number: u8, keep: &Path) -> Result<()> {
         let live = self.state_dir(number).join("control");
         fs::rename(&live, live.with_extension("newer"))?;
-        fs::rename(keep, &live).context("put the control state back")
+        fs::rename(keep, &live).context("restore the control state")
     }
 
     /// The high-water mark of a host's control member, which is stored outside its state directory.
@@ -358,11 +358,12 @@ impl Drop for Hosts {
         }
         self.agents.clear();
         let markers = [self.root.path().display().to_string()];
-        let gone = wait::until_blocking(Duration::from_secs(20), "all its processes ended", || {
-            let left = manager::processes_of(&markers).unwrap_or_default();
-            manager::kill_all(&left);
-            if left.is_empty() { Ok(()) } else { Err(left) }
-        });
+        let gone =
+            wait::until_blocking(Duration::from_secs(20), "all processes have exited", || {
+                let left = manager::processes_of(&markers).unwrap_or_default();
+                manager::kill_all(&left);
+                if left.is_empty() { Ok(()) } else { Err(left) }
+            });
         drop(gone);
     }
 }

@@ -35,7 +35,7 @@ impl LossyDisk {
     /// If the preload library was not built.
     pub(crate) fn environment(&self) -> Result<Vec<(String, String)>> {
         let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
-        ensure!(library.exists(), "{} is built with the tests", library.display());
+        ensure!(library.exists(), "{} is missing; it is built with the tests", library.display());
         let text = |path: &Path| path.display().to_string();
         Ok(vec![
             ("LD_PRELOAD".to_owned(), text(&library)),

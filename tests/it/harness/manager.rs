@@ -41,7 +41,7 @@ impl Managed {
     }
 
     /// Rewrites the spec with only the nodes at these indexes.
-    #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn write_spec_of(&self, nodes: &[usize], extra: &str) -> Result<()> {
         let mut spec = format!("[cluster]\nname = \"it\"\ndir = \"data\"\n\n{extra}\n");
         for at in nodes {
@@ -175,7 +175,7 @@ pub(crate) fn processes_of(markers: &[String]) -> Result<Vec<(i32, String)>> {
 pub(crate) fn pids(status: &Value) -> Result<Vec<i64>> {
     let running = pids_or_null(status).into_iter();
     running
-        .map(|pid| pid.as_i64().with_context(|| format!("a pid of each in {status:#}")))
+        .map(|pid| pid.as_i64().with_context(|| format!("a member has no pid in {status:#}")))
         .collect()
 }
 
@@ -203,11 +203,12 @@ impl Drop for Managed {
             }
         }
         drop(self.run(&["stop", "--agent"]));
-        let gone = wait::until_blocking(Duration::from_secs(20), "all its processes ended", || {
-            let left = self.processes().unwrap_or_default();
-            kill_all(&left);
-            if left.is_empty() { Ok(()) } else { Err(left) }
-        });
+        let gone =
+            wait::until_blocking(Duration::from_secs(20), "all processes have exited", || {
+                let left = self.processes().unwrap_or_default();
+                kill_all(&left);
+                if left.is_empty() { Ok(()) } else { Err(left) }
+            });
         drop(gone);
     }
 }

@@ -36,7 +36,7 @@ impl Port {
                 return Ok(Self { number, _lock: lock });
             }
         }
-        bail!("no free port from {FIRST} on")
+        bail!("no free port at or above {FIRST}")
     }
 
     /// Reserves `count` free ports.

@@ -23,11 +23,14 @@ pub(crate) fn broken(what: &str) -> anyhow::Error {
     let error = anyhow!("broken promise: {what}");
     match write_down(what) {
         Ok(()) => error,
-        Err(failed) => error.context(format!("it could not be written down: {failed:#}")),
+        Err(failed) => error.context(format!("cannot record the violation: {failed:#}")),
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test runner says there which test this is")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test runner passes the test's name in the environment"
+)]
 fn write_down(what: &str) -> Result<()> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
     // Under `cargo test`, only the test's initial thread has its name.

@@ -40,7 +40,7 @@ pub(crate) fn random() -> (u64, StdRng) {
     (seed, StdRng::seed_from_u64(seed))
 }
 
-#[expect(clippy::disallowed_methods, reason = "the walk is chosen on the command line")]
+#[expect(clippy::disallowed_methods, reason = "environment variables select the random walk")]
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }

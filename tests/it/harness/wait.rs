@@ -20,7 +20,7 @@ fn pause(took: Duration) -> Duration {
 ///
 /// # Errors
 /// After `limit`, with `what` and the last error.
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 pub(crate) async fn until<T, E, F, Fut>(limit: Duration, what: &str, mut ask: F) -> Result<T>
 where
     F: FnMut() -> Fut,
@@ -42,7 +42,7 @@ where
 }
 
 /// The blocking version of [`until`].
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 pub(crate) fn until_blocking<T, E: Debug>(
     limit: Duration,
     what: &str,

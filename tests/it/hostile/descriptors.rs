@@ -101,7 +101,7 @@ async fn one_address_cannot_keep_all_connections() -> Result<()> {
 /// A follower forwards lease requests to the leader's peer port.
 async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()> {
     let cluster = with_few_files(&[leader, Kind::Ours]).await?;
-    wait::until(READY, "it leads", || cluster.lead(0)).await?;
+    wait::until(READY, "the member is the leader", || cluster.lead(0)).await?;
     let api = Api::with_timeout(&cluster.nodes[1].url(), READY)?;
     lease::grant(&api, 1, 300).await?;
     let mut calls = JoinSet::new();

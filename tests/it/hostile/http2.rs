@@ -129,7 +129,10 @@ async fn continuation_flood_closes_the_connection() -> Result<()> {
             }
         }
         let told = raw::goaway(&raw::read_to_end(&mut stream).await?);
-        ensure!(ended || told.is_some(), "neither ended nor told");
+        ensure!(
+            ended || told.is_some(),
+            "the server neither closed the connection nor reported an error"
+        );
         Ok(())
     })
     .await
@@ -148,7 +151,10 @@ async fn a_header_that_is_huge_is_refused() -> Result<()> {
         }
         let open = raw::flood(&mut stream, &frames).await?;
         let told = raw::goaway(&raw::read_to_end(&mut stream).await?);
-        ensure!(!open || told.is_some(), "neither ended nor told");
+        ensure!(
+            !open || told.is_some(),
+            "the server neither closed the connection nor reported an error"
+        );
         Ok(())
     })
     .await

@@ -183,7 +183,13 @@ async fn lease_access_requires_write_permission_on_its_keys() -> Result<()> {
         assert_eq!(revoked.err().map(|status| status.code()), expected, "{who} revokes");
     }
     let grant = session.call("", LeaseGrantRequest { ttl: 100, id: 3 });
-    let refused = session.api.lease.clone().lease_grant(grant).await.expect_err("nobody grants");
+    let refused = session
+        .api
+        .lease
+        .clone()
+        .lease_grant(grant)
+        .await
+        .expect_err("the lease grant must be refused");
     ensure!(refused.message() == "etcdserver: user name is empty", "{refused}");
     Ok(())
 }

@@ -32,7 +32,7 @@ async fn all_members_answer(cluster: &Cluster, id: i64) -> Result<()> {
 async fn is_gone(cluster: &Cluster, key: &str, id: i64) -> Result<()> {
     for node in &cluster.nodes {
         let api = node.api()?;
-        wait::until(READY, "the lease has ended", async || {
+        wait::until(READY, "the lease has expired", async || {
             let known = time_to_live(&api, id).await?;
             ensure!(known.ttl == -1, "{known:?}");
             Ok(())
@@ -50,7 +50,7 @@ async fn every_member_leads_once(kinds: &[Kind]) -> Result<()> {
     grant(&api, 1, 300).await?;
     put(&api, "kept", 1).await?;
     for place in 0..kinds.len() {
-        wait::until(READY, "it leads", || cluster.lead(place)).await?;
+        wait::until(READY, "the member is the leader", || cluster.lead(place)).await?;
         all_members_answer(&cluster, 1).await?;
         let (id, key) = (100 + i64::try_from(place)?, format!("short{place}"));
         grant(&cluster.nodes[(place + 1) % kinds.len()].api()?, id, 2).await?;
@@ -92,7 +92,7 @@ async fn leases_survive_a_killed_leader_and_still_expire() -> Result<()> {
     }
     cluster.nodes[leader].kill();
     let killed = Instant::now();
-    wait::until(READY, "the other lease has ended", async || {
+    wait::until(READY, "the other lease has expired", async || {
         let ttl = renew(&api, 1).await?;
         ensure!(ttl == 5, "the renewed lease is lost");
         let left = api.clone().get("left").await?.count;
@@ -135,7 +135,7 @@ async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
     wait::until(READY, "the thawed member follows", async || {
         ensure!(renew(&api, 1).await? == 3, "it is gone");
         ensure!(renew(&thawed, 1).await? == 3, "it is gone there");
-        ensure!(cluster.leader().await? != leader, "it still believes that it leads");
+        ensure!(cluster.leader().await? != leader, "the old leader has not stepped down");
         Ok(())
     })
     .await?;
@@ -163,7 +163,7 @@ async fn leases_come_with_a_leaders_snapshot_and_after_a_restart() -> Result<()>
     cluster.ready().await?;
     let received = cluster.nodes[lagging].snapshots_received()?;
     ensure!(received > 0, "the follower caught up without a snapshot");
-    wait::until(READY, "it leads", || cluster.lead(lagging)).await?;
+    wait::until(READY, "the member is the leader", || cluster.lead(lagging)).await?;
     all_members_answer(&cluster, 1).await?;
     for node in &mut cluster.nodes {
         node.stop()?;

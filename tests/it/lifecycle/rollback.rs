@@ -70,7 +70,7 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
 /// start. The spec names the binary explicitly, so the agent must detect from the program's own
 /// output that it keeps a record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::disallowed_methods, reason = "a failing disk damages and loses files so")]
+#[expect(clippy::disallowed_methods, reason = "simulates a disk that damages and loses files")]
 async fn a_damaged_record_blocks_its_node_and_a_lost_one_is_rebuilt() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let elsewhere = managed.root().join("elsewhere");

@@ -144,7 +144,7 @@ async fn a_lost_quorum_raises_the_alerts_though_clients_give_up_first() -> Resul
             &["grpc_server_handled_total", "method=\"Put\"", "code=\"Unknown\""],
         ];
         raised(node, &before, failures).await?;
-        wait::until(READY, "it tells that it has no leader", async || {
+        wait::until(READY, "the member reports that it has no leader", async || {
             ensure!(Page::of(node)?.0.contains("\netcd_server_has_leader 0\n"), "{kind:?}");
             Ok(())
         })

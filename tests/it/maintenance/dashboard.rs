@@ -55,7 +55,7 @@ async fn upstreams_dashboard_and_alert_rules_find_all_they_ask_for() -> Result<(
     let mut pages = Vec::new();
     for node in &cluster.nodes[..2] {
         // Some series appear only after the first failure.
-        let page = wait::until(READY, "every metric is there", async || {
+        let page = wait::until(READY, "every metric is present", async || {
             let text = http::request("GET", &node.url(), "/metrics")?.body;
             let metrics = parse(&text);
             let missing = NAMES.iter().find(|name| !metrics.contains_key(**name));

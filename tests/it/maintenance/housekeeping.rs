@@ -162,7 +162,7 @@ async fn members_of_both_kinds_find_nothing_wrong_with_each_other() -> Result<()
         })
         .await?;
         let alarms = ctl::ok(Version::V35, &cluster.nodes[leader].url(), &["alarm", "list"])?;
-        ensure!(alarms.trim().is_empty(), "node {leader} leads: {alarms}");
+        ensure!(alarms.trim().is_empty(), "node {leader} is the leader: {alarms}");
     }
     // The initial check also works across implementations.
     for at in [0, 1] {
@@ -170,7 +170,10 @@ async fn members_of_both_kinds_find_nothing_wrong_with_each_other() -> Result<()
         cluster.nodes[at].stop()?;
         cluster.nodes[at].start()?;
         cluster.ready().await?;
-        ensure!(logged(&cluster, at, CHECKED_FIRST) > before, "node {at} did not look first");
+        ensure!(
+            logged(&cluster, at, CHECKED_FIRST) > before,
+            "node {at} did not run the check first"
+        );
     }
     Ok(())
 }

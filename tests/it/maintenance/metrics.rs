@@ -138,7 +138,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
         ensure!(value(&texts[0]).is_some(), "{name}");
         assert_eq!(value(&texts[0]), value(&texts[1]), "{name}");
     }
-    assert_eq!(calls[0], calls[1], "calls are counted by the codes they ended with");
+    assert_eq!(calls[0], calls[1], "calls must be counted by their status codes");
     Ok(())
 }
 

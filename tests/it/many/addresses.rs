@@ -90,7 +90,7 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
 /// With keepalived, the kernel may bind any address. That must not make other hosts look local, so
 /// none of their nodes start here.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an administrator sets it")]
+#[expect(clippy::disallowed_methods, reason = "simulates an administrator's setting")]
 fn a_host_that_may_bind_any_address_is_still_one_host() -> Result<()> {
     let hosts = Hosts::apart(3, 0)?;
     hosts.write_spec(&flags(5000))?;
@@ -100,7 +100,7 @@ fn a_host_that_may_bind_any_address_is_still_one_host() -> Result<()> {
     let said = joined(hosts.run_on(16, oracle::manager(), &apply))?;
     ensure!(said.code == 4 && said.err.contains("10.0.34.17:2378"), "{said:?}");
     let disk = hosts.spec().with_file_name("disk16");
-    ensure!(std::fs::read_dir(disk)?.next().is_none(), "nothing was begun");
+    ensure!(std::fs::read_dir(disk)?.next().is_none(), "nothing may have been started");
     Ok(())
 }
 
@@ -214,7 +214,7 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     }
     let archives = hosts.spec().with_file_name("disk16").join("archive");
     let left = std::fs::read_dir(&archives)?.flatten().filter(|entry| entry.path().is_dir());
-    ensure!(left.count() == 1, "R4: what it left behind is kept");
+    ensure!(left.count() == 1, "R4: the old data must be kept");
     load.check_on(["15", "18", "19"].map(|host| format!("http://10.0.34.{host}:2379")).into())?;
     Ok(())
 }
@@ -237,7 +237,7 @@ fn agents_may_listen_on_all_addresses() -> Result<()> {
     hosts.listens.insert(16, "192.0.2.7:2378".to_owned());
     hosts.power_off(16)?;
     hosts.begin_agent(16)?;
-    wait::until_blocking(SOON, "it says what to write", || {
+    wait::until_blocking(SOON, "the required setting is reported", || {
         let said = hosts.log_of(16);
         ensure!(said.contains("no interface of this host has 192.0.2.7"), "{said}");
         ensure!(said.contains("set `listen = \"0.0.0.0:2378\"`"), "{said}");
@@ -270,7 +270,7 @@ fn a_machine_with_tls_gets_another_name() -> Result<()> {
 
 /// The machine is set up like a new host, after the old state of its agent and node is moved aside.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's action")]
 fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
     let mut hosts = Hosts::apart(3, 1)?;
     hosts.write_spec(&flags(5000))?;
@@ -283,14 +283,14 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
         let said = hosts.run(&["member", "move", "n17", "--host", host, "--timeout", "90s"])?;
         ensure!(said.code == 0, "{said:?}");
         if host == "10.0.34.18" {
-            wait::until_blocking(SOON, "its agent is let go", || {
+            wait::until_blocking(SOON, "the host's agent is removed from the group", || {
                 let notes = hosts.status_of(15)?["notes"].to_string();
                 ensure!(!notes.contains("has not left the control group"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;
             // The node's old record does not match its new member.
             hosts.start_agent(17)?;
-            wait::until_blocking(SOON, "its agent hears that it is out", || {
+            wait::until_blocking(SOON, "the host's agent learns that it was removed", || {
                 let notes = hosts.status_of(17)?["notes"].to_string();
                 ensure!(notes.contains("was removed from the control group"), "{notes}");
                 ensure!(!notes.contains("member remove"), "{notes}");

@@ -41,7 +41,7 @@ impl ByHand {
         Ok(by_hand)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "somebody writes it with an editor")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     fn write_script(&self, number: u8) -> Result<()> {
         let host = address(number);
         let place = self.hosts.data_dir(number).with_file_name("etcd");
@@ -134,12 +134,15 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     ensure!(said.err.contains("its 3 members keep running"), "{said:?}");
     ensure!(said.out.contains("snapshot-count = \"7000\""), "{said:?}");
     ensure!(said.out.contains("auto-compaction-retention = \"0\""), "{said:?}");
-    ensure!(!by_hand.hosts.spec().exists() && by_hand.script_of(16)? == scripts, "it only looks");
+    ensure!(
+        !by_hand.hosts.spec().exists() && by_hand.script_of(16)? == scripts,
+        "the command must not change any file"
+    );
 
     let said = by_hand.adopt(&[])?;
     ensure!(said.code == 0, "{said:?}");
     let status = by_hand.hosts.await_converged(15)?;
-    assert_eq!(pids(&status), before, "every process goes on");
+    assert_eq!(pids(&status), before, "every process must keep running");
     assert_eq!(by_hand.adopted()?, [true; 3]);
     ensure!(status["warnings"].to_string().contains("etcd.log"), "{status:#}");
     let plan = by_hand.hosts.run(&["plan", "cluster.toml"])?;
@@ -197,7 +200,7 @@ fn end_and_start(by_hand: &ByHand, number: u8, pid: i64) -> Result<()> {
     let note = by_hand.hosts.disk_of(number).join("etcd.log.pid");
     fs::write(&note, pid.to_string())?;
     by_hand.script(number, "stop")?;
-    wait::until_blocking(SOON, "it has ended", || {
+    wait::until_blocking(SOON, "the process has exited", || {
         ensure!(!PathBuf::from(format!("/proc/{pid}/exe")).exists(), "pid {pid} runs");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -210,14 +213,14 @@ fn end_and_start(by_hand: &ByHand, number: u8, pid: i64) -> Result<()> {
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(())
     };
-    wait::until_blocking(Duration::from_secs(30), "it serves again", health)
+    wait::until_blocking(Duration::from_secs(30), "the node serves again", health)
 }
 
 #[test]
 fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() -> Result<()> {
     let by_hand = ByHand::new(1, Version::V35, true)?;
     let run = |arguments: &[&str]| joined(by_hand.hosts.run_on(15, oracle::manager(), arguments));
-    let draft = wait::until_blocking(SOON, "it serves", || {
+    let draft = wait::until_blocking(SOON, "the node serves", || {
         let said = run(&["adopt", "--dry-run"])?;
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(said.out)
@@ -256,7 +259,7 @@ fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> R
     fs::copy(oracle::tool(Version::V34, "etcd")?, &etcd)?;
     let by_hand = ByHand::of(1, etcd.clone(), false)?;
     let run = |arguments: &[&str]| joined(by_hand.hosts.run_on(15, oracle::manager(), arguments));
-    wait::until_blocking(SOON, "it is adopted", || {
+    wait::until_blocking(SOON, "the cluster is adopted", || {
         let said = run(&["adopt"])?;
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(())
@@ -277,7 +280,7 @@ fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> R
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn write_spec(by_hand: &ByHand, text: &str) -> Result<()> {
     Ok(fs::write(by_hand.hosts.spec(), text)?)
 }

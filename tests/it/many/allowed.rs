@@ -11,7 +11,7 @@ use crate::harness::{hosts::Hosts, wait};
 const APPLY: [&str; 4] = ["apply", "cluster.toml", "--timeout", "30s"];
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test swaps a folder for a link")]
+#[expect(clippy::disallowed_methods, reason = "the test replaces a directory with a link")]
 fn spec_cannot_exceed_the_allow_list() -> Result<()> {
     let mut hosts = Hosts::without_agents(1, 0)?;
     let root = hosts.spec().with_file_name("");
@@ -46,7 +46,7 @@ fn spec_cannot_exceed_the_allow_list() -> Result<()> {
     ensure!(said.code != 0, "{said:?}");
     let status = hosts.status_of(15)?;
     ensure!(pids(&status)[0].is_null(), "it does not run: {status:#}");
-    wait::until_blocking(SOON, "the agent's log says why", || {
+    wait::until_blocking(SOON, "the agent's log gives the cause", || {
         let log = hosts.log_of(15);
         ensure!(log.contains("data-roots"), "{log}");
         Ok::<_, anyhow::Error>(())
@@ -55,6 +55,9 @@ fn spec_cannot_exceed_the_allow_list() -> Result<()> {
     fs::rename(&kept, &dir)?;
     hosts.apply()?;
     let after = pids(&hosts.await_converged(15)?);
-    ensure!(after != before && !after[0].is_null(), "with the folder itself it runs: {after:?}");
+    ensure!(
+        after != before && !after[0].is_null(),
+        "the node must run with the real directory: {after:?}"
+    );
     Ok(())
 }

@@ -17,7 +17,7 @@ fn list(hosts: &Hosts) -> Result<Vec<Value>> {
 }
 
 /// Three hosts with separate data directories, as if each had its own disk.
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn apart() -> Result<Hosts> {
     let hosts = Hosts::with_tls(3, &flags(5000))?;
     let mut text = fs::read_to_string(hosts.spec())?;
@@ -53,7 +53,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     let purge = [&["archives", "purge", &name, "--yes"][..], &AGENT].concat();
 
     hosts.shows = Some(hosts.person("bob"));
-    ensure!(list(&hosts)?.len() == 3, "a reader looks");
+    ensure!(list(&hosts)?.len() == 3, "a reader can list the archives");
     let said = hosts.run(&purge)?;
     ensure!(said.code == 5 && said.err.contains("requires role operator"), "{said:?}");
     hosts.shows = Some(hosts.person("ann"));

@@ -142,7 +142,7 @@ fn next_leader_agent_continues_uploading() -> Result<()> {
     ensure!(said.code == 0 && s3.calls()?.contains("-r2.db.zst"), "{said:?}");
     hosts.kill_agent(leader);
     etcdctl(&hosts, &["put", "after", "yes"])?;
-    wait::until_blocking(SOON, "the store has it", || {
+    wait::until_blocking(SOON, "the object store has the backup", || {
         let said =
             hosts.run(&["backup", "list", "--from", "s3://one", "--credentials-file", &file])?;
         ensure!(said.out.contains("up to revision 3 "), "{said:?}");

@@ -27,11 +27,11 @@ fn most_voters_at_once_are_not_replaced() -> Result<()> {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
     let mut hosts = Hosts::with_spare(3, 1, &flags(5000))?;
     hosts.apply()?;
-    let folder = hosts.spec().parent().context("a folder")?.to_owned();
+    let folder = hosts.spec().parent().context("the path has no parent directory")?.to_owned();
     let other = format!(
         "[cluster]\nname = \"other\"\ndir = \"{}\"\n[[node]]\nname = \"o18\"\nhost = \"10.0.34.18\"\n",
         folder.join("other-data").display()
@@ -46,7 +46,7 @@ fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
     let said =
         hosts.run(&["apply", "cluster.toml", "--agent", "10.0.34.15:2378", "--timeout", "5s"])?;
     ensure!(said.code == 1 && said.err.contains("10.0.34.18"), "{said:?}");
-    ensure!(said.err.contains("group"), "it says that it is another's: {said:?}");
+    ensure!(said.err.contains("group"), "the error must name the other control group: {said:?}");
     let status = hosts.status_of(18)?;
     assert_eq!(status["cluster"], "other", "{status:#}");
     assert_eq!(pids(&status), before, "its node runs on");
@@ -128,13 +128,13 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
             "4s",
         ])?;
         let told = said.code == 0 || said.code == 9 || said.err.contains("10.0.34.17");
-        ensure!(told, "it says who is missing: {said:?}");
+        ensure!(told, "the error must name the missing host: {said:?}");
         disk.fill();
-        ensure!(hosts.is_dead(17), "it goes on: {said:?}");
+        ensure!(hosts.is_dead(17), "the agent is still running: {said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let log = hosts.log_of(17).to_lowercase();
-    ensure!(log.contains("no space left"), "it says why: {log}");
+    ensure!(log.contains("no space left"), "the log must give the cause: {log}");
     let status = hosts.status_of(15)?;
     let members = status["members"].as_array().context("members")?;
     ensure!(members[2]["state"] == "unknown", "silence is not death: {status:#}");

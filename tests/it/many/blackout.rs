@@ -28,7 +28,7 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
         hosts.power_off(number)?;
     }
     hosts.start_agent(15)?;
-    let status = wait::until_blocking(SOON, "its node runs, and alone", || {
+    let status = wait::until_blocking(SOON, "the host's node runs alone", || {
         let status = hosts.status_of(15)?;
         let own = member(&status, "n15")?;
         ensure!(own["pid"].is_i64(), "{own}");

@@ -21,7 +21,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
     for number in [15, 16] {
         hosts.start_agent(number)?;
     }
-    wait::until_blocking(SOON, "both wait for the third, and say so", || {
+    wait::until_blocking(SOON, "both report that they wait for the third", || {
         let status = hosts.status_of(15)?;
         for at in [0, 1] {
             let reason = status["members"][at]["reason"].to_string();
@@ -58,7 +58,7 @@ fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
     hosts.network.cut(16)?;
     hosts.start_agent(15)?;
     hosts.signal_agent(15, Signal::SIGUSR1)?;
-    wait::until_blocking(SOON, "the agent has ended", || {
+    wait::until_blocking(SOON, "the agent has exited", || {
         ensure!(hosts.is_dead(15), "{}", hosts.log_of(15));
         Ok::<_, anyhow::Error>(())
     })?;

@@ -56,7 +56,7 @@ fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
             return Ok(());
         }
         hosts.kill_agent(leader);
-        wait::until_blocking(SOON, "another agent leads", || {
+        wait::until_blocking(SOON, "another agent is the leader", || {
             let asked = if wanted == leader { 15 } else { wanted };
             let status = hosts.status_of(asked)?;
             let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
@@ -66,7 +66,7 @@ fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
         })?;
         hosts.start_agent(leader)?;
     }
-    anyhow::bail!("{wanted} never leads")
+    anyhow::bail!("{wanted} never became the leader")
 }
 
 fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
@@ -232,7 +232,7 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let after = hosts.status_of(this)?;
     assert_eq!(after["spec_revision"], before["spec_revision"]);
     assert_eq!(pids(&after), pids(&before));
-    #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     std::fs::write(hosts.spec(), kept)?;
     Ok(())
 }

@@ -81,7 +81,7 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     hosts.await_converged(15)?;
     let own = || (hosts.certificates_of(17), "agent");
     let greeting = hosts.call(own(), 15, greet)?;
-    ensure!(greeting.agents.len() == 3, "a member is told who the others are: {greeting:?}");
+    ensure!(greeting.agents.len() == 3, "a member must receive the list of agents: {greeting:?}");
     let of = |host: &str| greeting.agents.iter().find(|it| it.host == host).map(|it| it.member);
     let (Some(sixteen), Some(seventeen)) = (of("10.0.34.16"), of("10.0.34.17")) else {
         anyhow::bail!("{greeting:?}");
@@ -128,11 +128,15 @@ fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
     hosts.numbers = vec![15, 16, 17];
     hosts.write_managed_spec(&flags(5000))?;
     hosts.apply()?;
-    wait::until_blocking(SOON, "the agent of 18 is out, and not told of the others", || {
-        let after = hosts.call(gone.clone(), 15, greet)?;
-        ensure!(after.group == before.group && after.agents.is_empty(), "{after:?}");
-        Ok::<_, anyhow::Error>(())
-    })?;
+    wait::until_blocking(
+        SOON,
+        "the agent of 18 is removed, and receives no list of agents",
+        || {
+            let after = hosts.call(gone.clone(), 15, greet)?;
+            ensure!(after.group == before.group && after.agents.is_empty(), "{after:?}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )?;
     let group = before.group;
     let among = hosts.call(gone.clone(), 15, move |to| async move {
         Ok([

@@ -20,15 +20,16 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     ensure!(said.code == 0, "{said:?}");
     let load = hosts.load();
     for asked in [15, 16, 17] {
-        let status = wait::until_blocking(SOON, "it is seen from everywhere", || {
-            let status = hosts.status_of(asked)?;
-            let notes = status["notes"].to_string();
-            ensure!(
-                notes.contains("the clock of 10.0.34.16 is 2h behind the other hosts"),
-                "{notes}"
-            );
-            Ok::<_, anyhow::Error>(status)
-        })?;
+        let status =
+            wait::until_blocking(SOON, "every agent reports the clock difference", || {
+                let status = hosts.status_of(asked)?;
+                let notes = status["notes"].to_string();
+                ensure!(
+                    notes.contains("the clock of 10.0.34.16 is 2h behind the other hosts"),
+                    "{notes}"
+                );
+                Ok::<_, anyhow::Error>(status)
+            })?;
         assert_eq!(status["notes"].to_string().matches("the clock of").count(), 1, "{status:#}");
         let ahead = |at: usize| status["hosts"][at]["clock_ahead_ms"].as_i64();
         let own = usize::from(asked - 15);
@@ -45,7 +46,7 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     hosts.kill_agent(16);
     hosts.wrong_clock = None;
     hosts.start_agent(16)?;
-    wait::until_blocking(SOON, "set right, it is forgotten", || {
+    wait::until_blocking(SOON, "the warning clears once the clock is correct", || {
         let notes = hosts.status_of(15)?["notes"].to_string();
         ensure!(!notes.contains("clock"), "{notes}");
         Ok::<_, anyhow::Error>(())
@@ -64,7 +65,7 @@ fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -
     hosts.kill_agent(17);
     hosts.wrong_clock = Some((17, -10 * 365 * 86_400));
     hosts.start_agent(17)?;
-    wait::until_blocking(SOON, "it says why", || {
+    wait::until_blocking(SOON, "the cause is reported", || {
         let log = hosts.log_of(17);
         ensure!(
             log.contains("is not valid before") && log.contains("Check this host's clock"),

@@ -18,7 +18,7 @@ fn destroy(limit: &str) -> Vec<&str> {
 fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Result<()> {
     let mut hosts = Hosts::with_killable_agents(3, 0, &flags(5000))?;
     hosts.apply()?;
-    let before = wait::until_blocking(SOON, "all agents have said what they know", || {
+    let before = wait::until_blocking(SOON, "all agents have reported their state", || {
         let status = hosts.await_converged(15)?;
         let agents = status["hosts"].as_array().context("hosts")?;
         ensure!(agents.iter().all(|agent| agent["entry_version"] != 0), "{agents:?}");
@@ -32,10 +32,11 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
 
     let mut ending = hosts.run_beside(&destroy("120s"));
     for steps in [7, 12] {
-        let leader = wait::until_blocking(SOON, "an agent leads", || hosts.leader_by_anyone())?;
+        let leader =
+            wait::until_blocking(SOON, "an agent is the leader", || hosts.leader_by_anyone())?;
         hosts.kill_at(leader, steps)?;
         let somebody = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
-        wait::until_blocking(SOON, "it ends, or all is destroyed", || {
+        wait::until_blocking(SOON, "the agent exits, or the cluster is destroyed", || {
             if hosts.is_dead(leader) {
                 return Ok(());
             }
@@ -54,7 +55,7 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
         }
     }
     drop(joined(ending)?);
-    wait::until_blocking(SOON, "it is destroyed", || {
+    wait::until_blocking(SOON, "the cluster is destroyed", || {
         let said = hosts.run(&destroy("60s"))?;
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(())

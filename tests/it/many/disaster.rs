@@ -215,7 +215,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
         ensure!(is_new && now["quorum"]["healthy"] == 3, "{now:#}");
         Ok::<_, anyhow::Error>(now)
     })?;
-    assert_eq!(now["cluster_id"], before["cluster_id"], "the same lineage");
+    assert_eq!(now["cluster_id"], before["cluster_id"], "the cluster ID must not change");
     let told = now["notes"].to_string();
     ensure!(told.contains("the database of n17 was corrupt"), "its disk may fail: {told}");
     ensure!(!told.contains("n16"), "that of n16 was removed, not damaged: {told}");
@@ -223,7 +223,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
         assert_eq!(read(&hosts, number)?.0.len(), 50);
     }
     let said = hosts.run(&["report", "--agent", &agent(15)])?;
-    ensure!(said.code != 0, "nothing was begun: {said:?}");
+    ensure!(said.code != 0, "no recovery may have started: {said:?}");
     let archives = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
     ensure!(!archives.out.contains("n1"), "no member was replaced: {archives:?}");
     Ok(())
@@ -256,7 +256,7 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     hosts.power_off(16)?;
     hosts.power_off(17)?;
     let dry = ["recover", "--dry-run", "--agent", &agent(15)];
-    let said = wait::until_blocking(SOON, "it says what would help", || {
+    let said = wait::until_blocking(SOON, "the remedy is reported", || {
         let said = hosts.run(&dry)?;
         ensure!(said.code == 9, "{said:?}");
         ensure!(said.out.contains("  intact  ") && said.out.contains("  unknown  "), "{said:?}");
@@ -284,10 +284,10 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
 /// R1, R8: the third log could still form a quorum with the first, so its host must be confirmed
 /// off.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator's editor writes programs so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a program")]
 fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
-    let root = hosts.spec().parent().context("its folder")?.to_path_buf();
+    let root = hosts.spec().parent().context("the path has no parent directory")?.to_path_buf();
     let (fence, switch, asked) = (root.join("fence"), root.join("switch"), root.join("asked"));
     let script = format!(
         "#!/bin/sh\necho \"$ETCD_MANAGER_HOST of $ETCD_MANAGER_CLUSTER\" >> {}\n\
@@ -308,7 +308,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     hosts.power_off(17)?;
     hosts.network.cut(17)?;
     strike(&hosts, &[16], wipe)?;
-    wait::until_blocking(SOON, "the program has failed, and that is told", || {
+    wait::until_blocking(SOON, "the program's failure is reported", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
         ensure!(said.out.contains("a quorum is impossible without the hosts of n17"), "{said:?}");
         ensure!(said.out.contains("cannot confirm that 10.0.34.17 is powered off"), "{said:?}");
@@ -316,7 +316,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&["report", "--agent", &agent(15)])?;
-    ensure!(said.code != 0, "nothing was begun: {said:?}");
+    ensure!(said.code != 0, "no recovery may have started: {said:?}");
     fs::write(&switch, "")?;
     // The next leader agent runs the fence hook immediately.
     for number in [15, 16] {
@@ -341,7 +341,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     strike(&hosts, &[16, 17], wipe)?;
-    wait::until_blocking(SOON, "somebody is told", || {
+    wait::until_blocking(SOON, "the problem is reported", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
         ensure!(said.out.contains("a quorum is impossible"), "{said:?}");
         ensure!(said.out.contains("`etcd-manager recover` to recover manually"), "{said:?}");
@@ -386,7 +386,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     ensure!(said.code == 0 && said.out.contains("10.0.34.17       host lost"), "{said:?}");
     hosts.network.heal(17)?;
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &agent(15)];
-    let said = wait::until_blocking(SOON, "the agents of 15 and 16 recover it", || {
+    let said = wait::until_blocking(SOON, "the agents of 15 and 16 recover the cluster", || {
         let said = hosts.run(&recover)?;
         ensure!(said.code == 6 && said.err.contains("waits for 10.0.34.17"), "{said:?}");
         Ok::<_, anyhow::Error>(said)
@@ -418,18 +418,21 @@ fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()
     let before = hosts.await_converged(15)?;
     let id_of = |status: &Value| status["members"][1]["id"].clone();
     strike(&hosts, &[16], wipe)?;
-    let status = wait::until_blocking(SOON, "another member is in its place", || {
+    let status = wait::until_blocking(SOON, "the member has been replaced", || {
         let status = hosts.status_of(15)?;
         ensure!(status["quorum"]["healthy"] == 3, "{status:#}");
         ensure!(id_of(&status) != id_of(&before), "{status:#}");
         Ok::<_, anyhow::Error>(status)
     })?;
-    ensure!(status["cluster_id"] == before["cluster_id"], "no new lineage: {status:#}");
+    ensure!(
+        status["cluster_id"] == before["cluster_id"],
+        "the cluster ID must not change: {status:#}"
+    );
     let said = hosts.run(&["events", "--agent", &agent(15)])?;
     ensure!(said.out.contains("automatic replacement"), "{said:?}");
     hosts.await_converged(15)?;
     strike(&hosts, &[16], wipe)?;
-    wait::until_blocking(SOON, "a person is asked for", || {
+    wait::until_blocking(SOON, "an operator is asked to act", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
         ensure!(said.out.contains("`etcd-manager apply` to replace it again"), "{said:?}");
         Ok::<_, anyhow::Error>(())

@@ -26,13 +26,13 @@ fn only_equal_spec_files_on_all_hosts_bootstrap_automatically() -> Result<()> {
     for number in [15, 16, 17] {
         hosts.start_agent(number)?;
     }
-    wait::until_blocking(SOON, "the difference is told", || {
+    wait::until_blocking(SOON, "the difference is reported", || {
         let log = hosts.log_of(15);
         if log.contains("the spec file on 10.0.34.17 differs") { Ok(()) } else { Err(log) }
     })?;
-    assert_eq!(hosts.status_of(15)?["spec_revision"], 0, "nothing was begun");
+    assert_eq!(hosts.status_of(15)?["spec_revision"], 0, "nothing may have been started");
     hosts.write_own_spec(17, &flags(5000))?;
-    let status = wait::until_blocking(SOON, "the cluster forms by itself", || {
+    let status = wait::until_blocking(SOON, "the cluster forms automatically", || {
         let status = hosts.status_of(17)?;
         ensure!(status["converged"] == true, "{status:#}");
         Ok::<_, anyhow::Error>(status)
@@ -81,7 +81,7 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.write_own_spec(15, &flags(5500))?;
-    wait::until_blocking(SOON, "its edit is on record", || {
+    wait::until_blocking(SOON, "the edit is recorded", || {
         let revision = hosts.status_of(16)?["spec_revision"].as_u64();
         ensure!(revision == Some(3), "{revision:?}");
         Ok::<_, anyhow::Error>(())
@@ -117,7 +117,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
     let text = std::fs::read_to_string(hosts.own_spec(99))?;
     let half = text.rfind("[[node]]").context("a node")?;
     File::create(hosts.own_spec(15))?.write_all(&text.as_bytes()[..half])?;
-    wait::until_blocking(SOON, "it is told that a member would leave", || {
+    wait::until_blocking(SOON, "the removal of a member is reported", || {
         let status = hosts.status_of(16)?;
         let told = "removes n17 from the cluster; it is applied once";
         ensure!(status["notes"].to_string().contains(told), "{status:#}");

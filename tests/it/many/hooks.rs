@@ -10,7 +10,7 @@ use crate::harness::hosts::Hosts;
 /// The hook logs its network namespace, which identifies the host.
 const TELL: &str = "#!/bin/sh\necho \"$ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_NODE $(readlink /proc/self/ns/net)\" >> ";
 
-#[expect(clippy::disallowed_methods, reason = "an operator's editor writes hooks so")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
 fn write_hook(root: &Path) -> Result<()> {
     let hook = root.join("hook");
     fs::write(&hook, format!("{TELL}{}\n", root.join("told").display()))?;
@@ -27,7 +27,7 @@ fn network_of(hosts: &Hosts, number: u8) -> Result<String> {
 #[test]
 fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Result<()> {
     let mut hosts = Hosts::without_agents(2, 1)?;
-    let root = hosts.spec().parent().context("its folder")?.to_path_buf();
+    let root = hosts.spec().parent().context("the path has no parent directory")?.to_path_buf();
     let hook = root.join("hook");
     let spec = format!("[hooks]\nbefore = \"{0}\"\nafter = \"{0}\"\n", hook.display());
     write_hook(&root)?;
@@ -45,7 +45,7 @@ fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Resul
     hosts.numbers.pop();
     hosts.write_spec(&spec)?;
     hosts.apply()?;
-    ensure!(hosts.leader()? == leader, "another agent leads by now, which nothing here asked for");
+    ensure!(hosts.leader()? == leader, "the leader agent changed unexpectedly");
     let leads = network_of(&hosts, leader)?;
     let told = fs::read_to_string(root.join("told"))?;
     let lines: Vec<&str> = told.lines().collect();

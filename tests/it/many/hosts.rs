@@ -77,7 +77,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     hosts.kill_agent(lost);
     hosts.lose_state(lost)?;
     hosts.start_agent(lost)?;
-    wait::until_blocking(SOON, "it is in the group again, as another", || {
+    wait::until_blocking(SOON, "the agent rejoins the group with a new identity", || {
         let status = hosts.status_of(leader)?;
         ensure!(agent_of(&status) != agent_of(&before), "{status:#}");
         ensure!(status["hosts"][place]["role"] == "follower", "{status:#}");
@@ -86,7 +86,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     let status = hosts.await_converged(leader)?;
     assert_eq!(pids(&status), pids(&before), "no node was touched, and its own is kept again");
     let said = hosts.run(&["restart", &format!("n{lost}")])?;
-    ensure!(said.code == 0, "what was adopted can be stopped and started: {said:?}");
+    ensure!(said.code == 0, "adopted nodes can be stopped and started: {said:?}");
     let after = pids(&hosts.await_converged(leader)?);
     ensure!(after[place] != pids(&before)[place], "a new process: {after:?}");
     load.check()?;
@@ -130,7 +130,7 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     let mark = hosts.control_mark(old)?;
     hosts.write_spec(&flags(6000))?;
     hosts.apply()?;
-    wait::until_blocking(SOON, "its mark has followed", || {
+    wait::until_blocking(SOON, "the high-water mark has advanced", || {
         ensure!(hosts.control_mark(old)? != mark, "the same mark");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -138,19 +138,19 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     hosts.kill_agent(old);
     hosts.put_control_state_back(old, &keep)?;
     hosts.start_agent(old)?;
-    wait::until_blocking(SOON, "its log says what it found", || {
+    wait::until_blocking(SOON, "the log reports the finding", || {
         let log = hosts.log_of(old);
         ensure!(log.contains("restored from an old copy"), "{log}");
         Ok::<_, anyhow::Error>(())
     })?;
-    wait::until_blocking(SOON, "it is in the group again, as another", || {
+    wait::until_blocking(SOON, "the agent rejoins the group with a new identity", || {
         let status = hosts.status_of(leader)?;
         ensure!(agent_of(&status) != agent_of(&before), "{status:#}");
         ensure!(status["hosts"][place]["role"] == "follower", "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.await_converged(old)?;
-    assert_eq!(status["spec_revision"], 2, "it has what it had forgotten");
+    assert_eq!(status["spec_revision"], 2, "the agent must regain its lost state");
     assert_eq!(pids(&status), pids_before, "no node was touched");
     load.check()?;
     Ok(())

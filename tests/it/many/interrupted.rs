@@ -52,9 +52,10 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
         strike(&hosts, &[16, 17], wipe)?;
         let mut ended = 0;
         for _ in 0..2 {
-            let leader = wait::until_blocking(SOON, "an agent leads", || hosts.leader_by_anyone())?;
+            let leader =
+                wait::until_blocking(SOON, "an agent is the leader", || hosts.leader_by_anyone())?;
             hosts.kill_at(leader, before + random.random_range(1..=part))?;
-            wait::until_blocking(SOON * 2, "it ends, or the cluster is whole", || {
+            wait::until_blocking(SOON * 2, "the agent exits, or the cluster is healthy", || {
                 let status = hosts.status_of(hosts.numbers[0]).unwrap_or_default();
                 let is_over = hosts.is_dead(leader) || status["quorum"]["healthy"] == 3;
                 ensure!(is_over, "{leader} lives");
@@ -141,7 +142,7 @@ fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
         let word = ["recover", "--yes", "--accept-loss", "any", "--timeout", "60s"];
         hosts.run_beside(&[&word[..], &["--confirm-lost", lost, "--agent", &from]].concat())
     };
-    let said = wait::until_blocking(SOON * 2, "one of them recovers it", || {
+    let said = wait::until_blocking(SOON * 2, "one of the agents recovers the cluster", || {
         let both = [recover(15, "10.0.34.18"), recover(16, "10.0.34.19")];
         let both = both.into_iter().map(joined).collect::<Result<Vec<_>>>()?;
         ensure!(both.iter().any(|said| matches!(said.code, 0 | 6)), "{both:?}");

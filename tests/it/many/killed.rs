@@ -45,7 +45,7 @@ const CHANGES: [Change; 5] = [
 
 /// The current leader agent's host, according to any live agent.
 fn leader_now(hosts: &Hosts) -> Result<u8> {
-    wait::until_blocking(SOON, "an agent leads", || hosts.leader_by_anyone())
+    wait::until_blocking(SOON, "an agent is the leader", || hosts.leader_by_anyone())
 }
 
 /// Applies a change, killing up to `ends` leader agents after the step counts that `steps` returns.
@@ -65,11 +65,12 @@ pub(super) fn change(
         let leader = leader_now(hosts)?;
         let step = steps();
         hosts.kill_at(leader, step)?;
-        let over = wait::until_blocking(SOON * 2, "it ends, or the change is through", || {
-            let is_over = hosts.is_dead(leader) || hosts.is_through(revision)?;
-            ensure!(is_over, "{name}: {leader} lives");
-            Ok::<_, anyhow::Error>(())
-        });
+        let over =
+            wait::until_blocking(SOON * 2, "the agent exits, or the change is complete", || {
+                let is_over = hosts.is_dead(leader) || hosts.is_through(revision)?;
+                ensure!(is_over, "{name}: {leader} lives");
+                Ok::<_, anyhow::Error>(())
+            });
         let has_ended = hosts.spare(leader)?;
         if let Err(error) = over {
             let said = hosts.run(&["plan", "cluster.toml"])?;

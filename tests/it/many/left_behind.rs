@@ -61,7 +61,7 @@ fn two_lost_hosts_powered_on_together_serve_no_clients_and_rejoin() -> Result<()
     decide_alone(&hosts, 15, &[16, 17])?;
     switch_on(&mut hosts)?;
     let after = pids(&hosts.await_converged(15)?);
-    ensure!(after[0] == before[0], "the agents decide together, and the nodes are what they were");
+    ensure!(after[0] == before[0], "the agents must regain a quorum without changing the nodes");
     switch_off(&mut hosts)?;
     decide_alone(&hosts, 15, &[16, 17])?;
     serve_alone(&hosts, 15, &[16, 17])?;

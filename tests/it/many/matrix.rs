@@ -77,7 +77,7 @@ pub(super) fn declared(hosts: &Hosts) -> Result<Vec<Declared>> {
 
 pub(super) fn await_whole(hosts: &Hosts) -> Result<Value> {
     let count = hosts.numbers.len();
-    wait::until_blocking(WHOLE, "the cluster is whole again", || {
+    wait::until_blocking(WHOLE, "the cluster is healthy again", || {
         let status = hosts.status_of(hosts.numbers[0])?;
         let quorum = &status["quorum"];
         let is_whole = quorum["voters"] == count && quorum["healthy"] == count;
@@ -140,7 +140,7 @@ pub(super) fn let_pass(random: &mut StdRng, most_ms: u64) -> Result<()> {
 /// With no data left, checks that no new cluster starts and that `recover` asks for a backup.
 fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     let from = agent(hosts.numbers[0]);
-    wait::until_blocking(SOON, "it says what would help", || {
+    wait::until_blocking(SOON, "the remedy is reported", || {
         let said = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
         ensure!(said.out.contains("- restore a backup"), "{said:?}");
         Ok::<_, anyhow::Error>(())

@@ -20,7 +20,7 @@ fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
     ensure!(said.code == 6 && said.err.contains("moving racks"), "{said:?}");
     hosts.start_agent(leader)?;
     for number in [15, 16, 17] {
-        let status = wait::until_blocking(SOON, "each agent knows of it", || {
+        let status = wait::until_blocking(SOON, "each agent has the new state", || {
             let status = hosts.status_of(number).map_err(|error| format!("{error:#}"))?;
             let is_told =
                 status["paused"]["reason"] == "moving racks" && status["spec_revision"] == 2;

@@ -45,7 +45,7 @@ fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     let said = joined(apply)?;
     ensure!(said.code == 1 && said.err.contains("lost the connection to the agent"), "{said:?}");
     hosts.start_agent(other)?;
-    wait::until_blocking(SOON, "it is carried out to its end", || {
+    wait::until_blocking(SOON, "the request completes", || {
         let status = hosts.status_of(leader)?;
         ensure!(status["last"]["outcome"] == "reached", "{status:#}");
         let is_left = pids(&status).iter().any(|pid| pids(&before).contains(pid));
@@ -65,14 +65,14 @@ fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()
     kill(Pid::from_raw(*pid), Signal::SIGINT)?;
     let said = joined(apply)?;
     ensure!(said.code == 6 && said.err.contains("interrupted"), "{said:?}");
-    let held = wait::until_blocking(SOON, "the agent that leads holds", || {
+    let held = wait::until_blocking(SOON, "the leader agent holds the change", || {
         let status = hosts.status_of(leader)?;
         ensure!(status["last"]["outcome"] == "held", "{status:#}");
         Ok::<_, anyhow::Error>(status)
     })?;
     ensure!(pids(&held).iter().any(|pid| pids(&before).contains(pid)), "some are left: {held:#}");
     let said = hosts.run(&["apply", &spec])?;
-    ensure!(said.code == 0, "the next goes on: {said:?}");
+    ensure!(said.code == 0, "the next command must succeed: {said:?}");
     hosts.await_converged(other)?;
     Ok(())
 }

@@ -176,7 +176,7 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     wait::until_blocking(SOON, "the others take a write", || {
         etcdctl(&hosts, &["put", "k3", "kept"])
     })?;
-    wait::until_blocking(SOON, "it is recorded", || {
+    wait::until_blocking(SOON, "the write is recorded", || {
         ensure!(hosts.status_of(16)?["backup"]["restorable"]["last_revision"].as_u64() >= Some(3));
         Ok(())
     })?;
@@ -224,7 +224,7 @@ fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
     }
     hosts.apply()?;
     etcdctl(&hosts, &["put", "k", "kept"])?;
-    wait::until_blocking(SOON, "it is recorded", || {
+    wait::until_blocking(SOON, "the write is recorded", || {
         let listed = ended(&hosts, &["backup", "list", "--output", "json"], 0)?;
         let listed: Vec<Value> = serde_json::from_str(&listed)?;
         ensure!(listed.first().is_some_and(|it| it["reaches_revision"] == 2), "{listed:#?}");

@@ -264,7 +264,9 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
         ensure!(plan["objections"] == json!([]) && plan["stopped_attempt"] == 1, "{plan:#}");
         Ok(())
     })?;
-    wait::until_blocking(SOON, "it recovers", || run(&hosts, &recover.map(str::to_owned)))?;
+    wait::until_blocking(SOON, "the cluster recovers", || {
+        run(&hosts, &recover.map(str::to_owned))
+    })?;
     assert_eq!(read(&hosts, 15)?.0.len(), 20);
     Ok(())
 }

@@ -23,7 +23,10 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     hosts.await_converged(16)?;
     hosts.shows = Some(hosts.person("bob"));
     let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 0 && said.out.contains("converged"), "a reader looks: {said:?}");
+    ensure!(
+        said.code == 0 && said.out.contains("converged"),
+        "a reader can read the status: {said:?}"
+    );
     let said = hosts.run(&["plan", "cluster.toml", "--agent", "10.0.34.16:2378"])?;
     ensure!(said.code == 0, "{said:?}");
     for call in [&APPLY[..], &["restart", "n15", "--agent", "10.0.34.15:2378"]] {
@@ -90,7 +93,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     expired.save(&RealDisk, &lost, &own.join("agent-key.pem"))?;
     hosts.start_agent(17)?;
     let pid = hosts.node_pid(17)?;
-    wait::until_blocking(SOON, "it is told here and there", || {
+    wait::until_blocking(SOON, "each agent reports the problem", || {
         let log = hosts.log_of(17);
         ensure!(log.contains("agent.pem") && log.contains("expired"), "{log}");
         let away = hosts.status_of(15)?["hosts"][2].clone();
@@ -150,7 +153,7 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     let said = hosts.run(&STATUS)?;
     ensure!(
         said.code == 4 && said.err.contains("certificate"),
-        "the old authority is gone: {said:?}"
+        "the old CA must be rejected: {said:?}"
     );
     hosts.shows = Some(hosts.person("ann"));
     Ok(())
@@ -175,7 +178,7 @@ fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
         let dropped = || {
             ensure!(is_connected.recv_timeout(SOON)?, "it was let in before");
             hosts.certify(&["rotate", "drop", "--carried"])?;
-            wait::until_blocking(SOON, "connections of the old authority are closed", || {
+            wait::until_blocking(SOON, "connections that use the old CA are closed", || {
                 let log = hosts.log_of(17);
                 ensure!(log.contains("is no longer trusted"), "{log}");
                 Ok::<_, anyhow::Error>(())
@@ -222,7 +225,7 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
     hosts.shows = Some(hosts.person("ann"));
     let said = hosts.run(&plan)?;
     ensure!(said.out.contains("x16"), "{said:?}");
-    ensure!(root.join("ran").exists(), "an operator is told of versions: {said:?}");
+    ensure!(root.join("ran").exists(), "the version check must run for an operator: {said:?}");
     for number in [15, 16] {
         let node = format!("x{number}");
         ensure!(

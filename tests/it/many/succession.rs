@@ -23,7 +23,7 @@ pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
 /// the new group would inherit it.
 fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     for number in numbers {
-        wait::until_blocking(SOON, "nobody leads", || {
+        wait::until_blocking(SOON, "no agent is the leader", || {
             let notes = hosts.status_of(*number)?["notes"].to_string();
             ensure!(notes.contains("the agents have no quorum"), "{notes}");
             Ok::<_, anyhow::Error>(())
@@ -139,14 +139,14 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
         hosts.network.heal(number)?;
         hosts.start_agent(number)?;
         if number == 17 {
-            wait::until_blocking(SOON, "it is a member again", || {
+            wait::until_blocking(SOON, "the agent is a member again", || {
                 let status = hosts.status_of(15)?;
                 ensure!(status["quorum"]["healthy"] == 3, "{status:#}");
                 Ok::<_, anyhow::Error>(())
             })?;
         }
     }
-    wait::until_blocking(SOON, "somebody is told of the other", || {
+    wait::until_blocking(SOON, "the other group is reported", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
         let told = "It is harmless, and the spec does not list it";

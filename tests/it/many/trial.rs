@@ -76,7 +76,7 @@ impl OnTrial {
         hosts.write_spec(&update(canary, 6000, soak))?;
         let apply = hosts.run_beside(&["apply", "cluster.toml", "--timeout", "90s"]);
         let apply = std::thread::spawn(move || joined(apply).map(drop));
-        let trial = wait::until_blocking(SOON, "it is watched", || {
+        let trial = wait::until_blocking(SOON, "the restart is being watched", || {
             ensure!(runs_with(&hosts, canary)? == "6000", "not yet");
             let status = hosts.status_of(leader)?;
             let members = status["members"].as_array().context("members")?;
@@ -92,7 +92,7 @@ impl OnTrial {
     /// Kills the leader agent, and waits until the next one resumes the trial.
     fn exchange_leader(&mut self) -> Result<()> {
         self.hosts.kill_agent(self.leader);
-        wait::until_blocking(SOON, "the next one goes on", || {
+        wait::until_blocking(SOON, "the next leader agent continues", || {
             let said = self.hosts.run(&["events"])?;
             let goes_on = format!("resume the restart of n{}", self.canary);
             ensure!(said.out.contains(&goes_on), "{said:?}");
@@ -106,9 +106,12 @@ fn next_leader_agent_rolls_back_a_failed_trial() -> Result<()> {
     let mut trial = OnTrial::watched_for("20s")?;
     trial.exchange_leader()?;
     let OnTrial { mut hosts, leader, canary, before, apply } = trial;
-    wait::until_blocking(SOON, "it goes back when it ends", || {
+    wait::until_blocking(SOON, "the node is rolled back when it exits", || {
         kill_on_trial(&hosts, canary)?;
-        ensure!(runs_with(&hosts, canary)? == "5000", "it still runs with what failed");
+        ensure!(
+            runs_with(&hosts, canary)? == "5000",
+            "the node still runs with the failed configuration"
+        );
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.start_agent(leader)?;
@@ -138,7 +141,7 @@ fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Res
 #[test]
 fn node_is_rolled_back_if_its_host_was_off_during_the_trial() -> Result<()> {
     let OnTrial { mut hosts, leader, canary, before, apply } = OnTrial::watched_for("20s")?;
-    wait::until_blocking(SOON, "the leader has seen it well for a while", || {
+    wait::until_blocking(SOON, "the leader has seen the node healthy for a while", || {
         let status = hosts.status_of(leader)?;
         let uptime = status["members"].as_array().context("members")?.iter();
         let mut uptime = uptime.filter(|it| it["name"] == format!("n{canary}"));

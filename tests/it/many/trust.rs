@@ -33,7 +33,7 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
     }
     let told = "agent on 10.0.34.17: cannot use the new certificates";
     let says = |wanted: bool| {
-        wait::until_blocking(SOON, "the status tells of the certificates as they are", || {
+        wait::until_blocking(SOON, "the status reports the current certificates", || {
             let status = hosts.status_of(15)?;
             ensure!(status["notes"].to_string().contains(told) == wanted, "{status:#}");
             Ok::<_, anyhow::Error>(())
@@ -41,13 +41,13 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
     };
     says(true)?;
     let words = "not issued for the agent on 10.0.34.17";
-    wait::until_blocking(SOON, "its log says why", || {
+    wait::until_blocking(SOON, "the log gives the cause", || {
         let log = hosts.log_of(17);
         ensure!(log.lines().any(|line| line.contains("ERROR") && line.contains(words)), "{log}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.await_converged(17)?;
-    assert_eq!(pids(&status), before, "it goes on with the old one");
+    assert_eq!(pids(&status), before, "the nodes must keep running");
     for file in pair {
         fs::copy(own.join(format!("kept-{file}")), own.join(file))?;
     }

@@ -90,7 +90,7 @@ fn exchange_during_changes(release: Release) -> Result<()> {
         }
         let asked = agent(asked);
         let command = hosts.run_beside(&[words, &["--timeout", "90s", "--agent", &asked]].concat());
-        wait::until_blocking(SOON, "it is under way", || {
+        wait::until_blocking(SOON, "the change is in progress", || {
             let known = steps(&hosts, leader)?;
             ensure!(known > before || command.is_finished(), "{known} steps");
             Ok::<_, anyhow::Error>(())

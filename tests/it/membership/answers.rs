@@ -73,7 +73,7 @@ impl<'a> Asker<'a> {
     async fn id(&mut self, url: &str) -> Result<u64> {
         let members = self.api.members().await?;
         let found = members.iter().find(|member| member.peer_ur_ls.iter().any(|u| u == url));
-        Ok(found.with_context(|| format!("nobody has {url}"))?.id)
+        Ok(found.with_context(|| format!("no member has {url}"))?.id)
     }
 
     /// An etcd leader drops a change that arrives before it has finished the previous one. A

@@ -15,7 +15,7 @@ use crate::{
 fn id_of(version: Version, endpoint: &str, url: &str) -> Result<String> {
     let listed = ctl::ok(version, endpoint, &["member", "list"])?;
     let row = listed.lines().find(|line| line.contains(url));
-    let row = row.with_context(|| format!("nobody has {url}: {listed}"))?;
+    let row = row.with_context(|| format!("no member has {url}: {listed}"))?;
     Ok(row.split(',').next().context("an id")?.to_owned())
 }
 

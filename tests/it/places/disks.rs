@@ -63,7 +63,7 @@ fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     managed.write_spec_of(&[0, 2], &spec(kind)?)?;
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 2)?;
-    ensure!(!home.join("member").exists(), "it was put away");
+    ensure!(!home.join("member").exists(), "the data must have been archived");
     ensure!(managed.ended(&["plan", "cluster.toml"], 0)?.contains("Nothing to do"));
     Ok(())
 }
@@ -154,7 +154,7 @@ fn agent_keeps_running_if_it_cannot_log() -> Result<()> {
         .stderr(full()?)
         .spawn()?;
     // Wait for this agent, because `apply` would otherwise start its own.
-    wait::until_blocking(SOON, "it answers", || {
+    wait::until_blocking(SOON, "the node answers", || {
         let status = managed.status()?;
         ensure!(status["agent"]["pid"] == agent.id(), "{status}");
         Ok::<_, anyhow::Error>(())
@@ -163,7 +163,7 @@ fn agent_keeps_running_if_it_cannot_log() -> Result<()> {
     let pid = manager::pids(&managed.status()?)?[0];
     let node = nix::unistd::Pid::from_raw(i32::try_from(pid)?);
     nix::sys::signal::kill(node, nix::sys::signal::Signal::SIGKILL)?;
-    wait::until_blocking(SOON, "it is started again", || {
+    wait::until_blocking(SOON, "the node is restarted", || {
         ensure!(manager::pids(&managed.status()?)? != [pid], "the same process");
         all_vote(&managed, 1)
     })?;
@@ -260,7 +260,7 @@ fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
     ensure!(RealDisk.free_bytes(&disk)? == 0, "it is full");
     let node = nix::unistd::Pid::from_raw(i32::try_from(pid)?);
     nix::sys::signal::kill(node, nix::sys::signal::Signal::SIGKILL)?;
-    wait::until_blocking(SOON, "it could not be started again", || {
+    wait::until_blocking(SOON, "the restart has failed", || {
         let member = managed.status()?["members"][0].clone();
         let reason = member["reason"].to_string();
         let is_told = reason.contains("disk full") && reason.contains("the restart failed");
@@ -268,7 +268,7 @@ fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     fs::remove_file(&filler)?;
-    wait::until_blocking(SOON, "it is healthy by itself", || all_vote(&managed, 1))?;
+    wait::until_blocking(SOON, "the node recovers automatically", || all_vote(&managed, 1))?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
     ensure!(found == "key\nvalue\n", "{found}");
     Ok(())
@@ -286,5 +286,5 @@ fn node_starts_automatically_once_its_data_dir_is_unlocked() -> Result<()> {
     ensure!(said.code != 0 && said.err.contains(&own), "{said:?}");
     ensure!(managed.status()?["members"][0]["state"] == "foreign");
     drop(lock);
-    wait::until_blocking(SOON, "it is healthy by itself", || all_vote(&managed, 1))
+    wait::until_blocking(SOON, "the node recovers automatically", || all_vote(&managed, 1))
 }

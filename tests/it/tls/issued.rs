@@ -114,7 +114,7 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     for file in [&old.certificate, &old.key] {
         std::fs::copy(kept.join(file.file_name().context("a name")?), file)?;
     }
-    ensure!(etcdctl(&managed, "old", &["get", "k0"])?.code != 0, "the old authority is trusted");
+    ensure!(etcdctl(&managed, "old", &["get", "k0"])?.code != 0, "the old CA is still trusted");
     let after = managed.status()?;
     assert_eq!(after["converged"], true, "{after}");
     for member in 0..3 {

@@ -122,7 +122,7 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
     let managed = Managed::new(3, &tls)?;
     managed.ended(&["apply"], 0)?;
     let before = pids(&managed.status()?)?;
-    wait::until_blocking(life + SOON, "it is ill", || {
+    wait::until_blocking(life + SOON, "the node is unhealthy", || {
         let member = managed.status()?["members"][1].clone();
         ensure!(member["health"] == "unhealthy", "{member:#}");
         ensure!(member["reason"].to_string().contains("n2.pem expired"), "{member:#}");

@@ -113,7 +113,11 @@ async fn generated_certificates_serve_clients_and_peers_of_both_programs() -> Re
     cluster.nodes[0].start()?;
     let client = connect(&cluster.nodes[0], &pinned(&cluster.nodes[0]), None)?;
     serving(&cluster.nodes[0], &client).await?;
-    assert_eq!(fs::read(pinned(&cluster.nodes[0]))?, before, "made anew at a restart");
+    assert_eq!(
+        fs::read(pinned(&cluster.nodes[0]))?,
+        before,
+        "the certificate was regenerated at a restart"
+    );
     cluster.nodes[2].stop()?;
     let ours = cluster.nodes[2].data_dir().join("fixtures/client");
     for file in ["cert.pem", "key.pem"] {

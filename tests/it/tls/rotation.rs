@@ -36,7 +36,7 @@ pub(super) async fn write_on(
 
 pub(super) async fn more(written: &AtomicU64) -> Result<()> {
     let from = written.load(Ordering::Relaxed);
-    wait::until(READY, "the writer goes on", async || {
+    wait::until(READY, "the writer continues", async || {
         let now = written.load(Ordering::Relaxed);
         if now >= from + 20 { Ok(()) } else { Err(now) }
     })
@@ -88,7 +88,7 @@ async fn ca_is_rotated_under_load_without_a_restart_or_a_failed_write() -> Resul
     for node in &cluster.nodes {
         serving(node, &connect(node, &pki.bundle(), Some(fresh.clone()))?).await?;
         let refused = connect(node, &pki.bundle(), Some(old.clone()))?.health().await;
-        assert!(refused.is_err(), "{}: the old authority is still trusted", node.name);
+        assert!(refused.is_err(), "{}: the old CA is still trusted", node.name);
     }
     // Peers reconnect, trusting only the new CA.
     cluster.nodes[1].kill();

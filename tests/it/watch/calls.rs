@@ -185,7 +185,7 @@ fn op(key: &str, puts: bool) -> RequestOp {
 
 /// Waits until both sides have delivered the same responses.
 async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
-    wait::until(Duration::from_secs(5), "both have told the same", async || {
+    wait::until(Duration::from_secs(5), "both have sent the same events", async || {
         for side in [ours, real] {
             let slow = metric(&side.url, "etcd_debugging_mvcc_slow_watcher_total")?;
             ensure!(slow == 0, "{slow} watchers lack events");

@@ -70,7 +70,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
     })
     .await?;
     let tool = watch(&["k", "--prefix", "--prev-kv"])?;
-    wait::until(Duration::from_secs(20), "it watches", async || {
+    wait::until(Duration::from_secs(20), "the watch is established", async || {
         let there = metric(&url, watchers)?;
         ensure!(there == 1, "{there}");
         Ok(())

@@ -97,7 +97,10 @@ impl Watching {
 
     /// Waits until the stream closes, and returns its status.
     pub(super) async fn ended(&self) -> Result<Status> {
-        wait::until(LIMIT, "the stream ends", async || self.end().context("it goes on")).await
+        wait::until(LIMIT, "the stream ends", async || {
+            self.end().context("the stream is still open")
+        })
+        .await
     }
 }
 

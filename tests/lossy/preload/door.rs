@@ -43,7 +43,8 @@ pub(crate) fn answer<T: TryFrom<i64>>(outcome: io::Result<i64>) -> T {
         unsafe { *errno = number };
         -1
     });
-    T::try_from(returned).unwrap_or_else(|_| unreachable!("it is what the kernel returned"))
+    T::try_from(returned)
+        .unwrap_or_else(|_| unreachable!("the value fits the type that the kernel returned"))
 }
 
 /// Seconds that the wall clock is ahead.

@@ -4,7 +4,7 @@
 //! Only the functions that Rust's standard library uses are intercepted. A change made another way
 //! would always survive a cut. That would weaken the tests, and those that require a loss would
 //! fail.
-#![expect(unsafe_code, reason = "it takes the place of C functions")]
+#![expect(unsafe_code, reason = "this library replaces C functions")]
 
 mod door;
 

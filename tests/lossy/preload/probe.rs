@@ -48,7 +48,10 @@ fn durable(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "what the product must not do is done here")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the probe makes the calls that the product must not make"
+)]
 fn careless(folder: &Path) -> io::Result<()> {
     fs::write(folder.join("whole"), "new")?;
     let mut appended = File::options().append(true).open(folder.join("appended"))?;

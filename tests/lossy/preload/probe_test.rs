@@ -16,16 +16,16 @@ const SEEDS: u64 = 24;
 
 /// Runs the probe in a new directory, cuts the power, and lists the surviving files.
 fn after_a_cut(way: &str, seed: u64, prepare: fn(&Path)) -> (BTreeSet<String>, Loss) {
-    let folder = tempfile::tempdir().expect("the test has its folder and its probe");
-    let top = folder.path().canonicalize().expect("the test has its folder and its probe");
+    let folder = tempfile::tempdir().expect("set up the test's directory and probe");
+    let top = folder.path().canonicalize().expect("set up the test's directory and probe");
     let (root, notes) = (top.join("tree"), top.join("notes"));
-    fs::create_dir_all(&root).expect("the test has its folder and its probe");
+    fs::create_dir_all(&root).expect("set up the test's directory and probe");
     prepare(&root);
     let log = UndoLog::new(root.clone(), notes.clone());
-    log.prepare().expect("the test has its folder and its probe");
+    log.prepare().expect("set up the test's directory and probe");
     let ended = probe(way, &root, &notes);
     assert_eq!(ended.signal(), Some(9), "{ended}");
-    let loss = cut(&log, seed).expect("the test has its folder and its probe");
+    let loss = cut(&log, seed).expect("set up the test's directory and probe");
     let mut found = BTreeSet::new();
     list(&root, &root, &mut found);
     (found, loss)
@@ -40,34 +40,34 @@ fn probe(way: &str, root: &Path, notes: &Path) -> std::process::ExitStatus {
         .env(lossy::ROOT, root)
         .env(lossy::NOTES, notes)
         .status()
-        .expect("the test has its folder and its probe")
+        .expect("set up the test's directory and probe")
 }
 
 fn library() -> PathBuf {
-    let program = std::env::current_exe().expect("the test has its folder and its probe");
+    let program = std::env::current_exe().expect("set up the test's directory and probe");
     let library = program.with_file_name("liblossy_preload.so");
     assert!(library.exists(), "{} is built with this test", library.display());
     library
 }
 
 fn list(root: &Path, folder: &Path, found: &mut BTreeSet<String>) {
-    for item in fs::read_dir(folder).expect("the test has its folder and its probe") {
-        let path = item.expect("the test has its folder and its probe").path();
+    for item in fs::read_dir(folder).expect("set up the test's directory and probe") {
+        let path = item.expect("set up the test's directory and probe").path();
         let name = path
             .strip_prefix(root)
-            .expect("the test has its folder and its probe")
+            .expect("set up the test's directory and probe")
             .display()
             .to_string();
         if path.is_dir() {
             found.insert(format!("{name}/"));
             list(root, &path, found);
         } else {
-            let bytes = fs::read(&path).expect("the test has its folder and its probe");
+            let bytes = fs::read(&path).expect("set up the test's directory and probe");
             found.insert(match String::from_utf8(bytes) {
                 Ok(text) if text.len() < 40 => format!("{name}={text}"),
                 _ => format!(
                     "{name} of {} bytes",
-                    fs::metadata(&path).expect("the test has its folder and its probe").len()
+                    fs::metadata(&path).expect("set up the test's directory and probe").len()
                 ),
             });
         }
@@ -99,7 +99,7 @@ fn unsynced_changes_are_lost_in_some_cuts_and_kept_in_others() {
     #[expect(clippy::disallowed_methods, reason = "nothing of it is noted")]
     let prepare = |root: &Path| {
         for name in ["appended", "in-place", "from", "removed"] {
-            fs::write(root.join(name), "old").expect("the test has its folder and its probe");
+            fs::write(root.join(name), "old").expect("set up the test's directory and probe");
         }
     };
     let mut seen = BTreeSet::new();

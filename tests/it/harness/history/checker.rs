@@ -22,14 +22,14 @@ impl History {
         let recoveries = openings.len().saturating_sub(1);
         ensure!(
             recoveries <= declared.len(),
-            "{recoveries} new cluster ids, and {declared:?} is declared"
+            "found {recoveries} new cluster IDs, but the declared recoveries are {declared:?}"
         );
         let lineage = |call: &Call| openings.iter().position(|(id, _)| *id == call.cluster);
         for call in &self.calls {
             let next = lineage(call).and_then(|at| openings.get(at + 1));
             ensure!(
                 next.is_none_or(|(_, opened)| call.begun < *opened),
-                "the old lineage answered what was begun after the new one: {call:?}, {openings:?}"
+                "the old generation answered a call that started after the new one opened: {call:?}, {openings:?}"
             );
         }
         never_back(&self.calls, |call| Some(call.revision), |call| Some(call.revision))?;
@@ -78,7 +78,7 @@ impl History {
             let first_gone = added.iter().find(|one| !is_there(one));
             ensure!(
                 first_gone.is_none_or(|(revision, _)| *revision > kept_to),
-                "member {at} lacks {first_gone:?} and has what was written later, up to {kept_to}"
+                "member {at} lacks {first_gone:?} but has later writes, up to {kept_to}"
             );
             let allowed = match declared {
                 None | Some(Declared::Nothing) => 0,
@@ -99,7 +99,10 @@ impl History {
 impl Account {
     /// Checks the reported revisions, and returns how many of these writes may be missing.
     fn allowance(self, added: &BTreeMap<i64, Key>, found: &BTreeMap<Key, i64>) -> Result<usize> {
-        ensure!(self.recovered >= self.restorable, "backups and deltas reached further: {self:?}");
+        ensure!(
+            self.recovered >= self.restorable,
+            "the recovered revision is older than the backups and deltas allow: {self:?}"
+        );
         let mut known_lost = 0_usize;
         for (revision, key) in added {
             let is_kept = found.get(key) == Some(revision);
@@ -109,7 +112,7 @@ impl Account {
             );
             ensure!(
                 !is_kept || *revision <= self.recovered,
-                "revision {revision} is kept: {self:?}"
+                "revision {revision} should have been lost: {self:?}"
             );
             known_lost += usize::from(!is_kept && *revision <= self.known_lost_until);
         }
@@ -204,7 +207,10 @@ mod tests {
         ] {
             assert!(history(found, &[]).outcome(&[declared]).is_err(), "{found:?} {declared:?}");
         }
-        assert!(history(&whole, &[]).outcome(&[]).is_err(), "nobody declared a recovery");
+        assert!(
+            history(&whole, &[]).outcome(&[]).is_err(),
+            "an undeclared recovery must be rejected"
+        );
     }
 
     #[test]

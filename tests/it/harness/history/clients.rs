@@ -216,5 +216,5 @@ async fn keys(url: &str) -> Result<BTreeMap<Key, i64>> {
         Some((writer.parse().ok()?, number.parse().ok()?))
     };
     let keys = pairs.iter().map(|pair| Some((named(&pair.key)?, pair.mod_revision)));
-    keys.collect::<Option<_>>().context("a key that no client wrote")
+    keys.collect::<Option<_>>().context("found a key that no client wrote")
 }

@@ -28,7 +28,7 @@ impl Hosts {
     /// A dead end, or a dry run that did not predict the real run.
     pub(crate) fn follow_advice(&self, number: u8) -> Result<Followed> {
         let mut commands = Vec::new();
-        let healthy = wait::until_blocking(LIMIT, "the advice leads to health", || {
+        let healthy = wait::until_blocking(LIMIT, "the advice makes the cluster healthy", || {
             let status = self.status_of(number)?;
             if status["converged"] == true && status["quorum"]["healthy"] == self.numbers.len() {
                 return Ok(Ok(Some(status)));

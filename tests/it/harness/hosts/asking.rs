@@ -29,12 +29,12 @@ impl Hosts {
                 let leader = hosts.iter().find(|host| host["role"] == "leader");
                 leaders.push(leader.map(|host| host["host"].clone()));
             }
-            let first = leaders.first().cloned().flatten().context("nobody leads")?;
+            let first = leaders.first().cloned().flatten().context("no agent is the leader")?;
             ensure!(leaders.iter().all(|leader| leader.as_ref() == Some(&first)), "{leaders:?}");
             let known = |number: &&u8| first == self.host(**number);
             self.numbers.iter().find(known).copied().context("a host")
         };
-        wait::until_blocking(Duration::from_secs(30), "one agent leads", ask)
+        wait::until_blocking(Duration::from_secs(30), "one agent is the leader", ask)
     }
 
     /// The leader agent's host, according to the first agent that knows one.
@@ -48,7 +48,7 @@ impl Hosts {
                 return Ok(*number);
             }
         }
-        Err(anyhow!("nobody leads"))
+        Err(anyhow!("no agent is the leader"))
     }
 
     /// Whether any reachable agent reports that the cluster has converged at this spec revision.

@@ -54,12 +54,12 @@ impl Hosts {
     }
 
     /// Installs a build's programs on a host. Running processes are not affected.
-    #[expect(clippy::disallowed_methods, reason = "a package replaces files so")]
+    #[expect(clippy::disallowed_methods, reason = "simulates a package upgrade")]
     pub(crate) fn install(&self, number: u8, build: Build) -> Result<()> {
         for program in build.programs()? {
             let name = program.file_name().context("a program's name")?;
             let place = self.program_of(number).with_file_name(name);
-            let folder = place.parent().context("a folder")?;
+            let folder = place.parent().context("the path has no parent directory")?;
             fs::create_dir_all(folder)?;
             // Hard-link one copy for all hosts. The programs are large, and reinstalling a build
             // must not look like a new file.
@@ -116,7 +116,7 @@ impl Hosts {
     }
 
     /// Runs a build's `etcd-manager` on a host, against the local agent's socket.
-    #[expect(clippy::disallowed_methods, reason = "a spec of the host, which names the socket")]
+    #[expect(clippy::disallowed_methods, reason = "writes a spec that names the host's socket")]
     pub(crate) fn run_at_socket(
         &self,
         number: u8,

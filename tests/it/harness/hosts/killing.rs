@@ -21,17 +21,17 @@ impl Hosts {
     }
 
     /// Kills a host's agent after `step` more writes and syncs of its journal.
-    #[expect(clippy::disallowed_methods, reason = "renamed, so that it is there as a whole")]
+    #[expect(clippy::disallowed_methods, reason = "the rename makes the file appear atomically")]
     pub(crate) fn kill_at(&self, number: u8, step: u32) -> Result<()> {
         let order = self.order(number);
         let new = order.with_extension("new");
         fs::write(&new, step.to_string())?;
-        fs::rename(&new, &order).context("order the end of an agent")
+        fs::rename(&new, &order).context("write the kill request for an agent")
     }
 
     /// Cancels a pending kill. Returns true if the agent was already killed and needs a restart.
     pub(crate) fn spare(&mut self, number: u8) -> Result<bool> {
-        fs::remove_file(self.order(number)).context("take an order back")?;
+        fs::remove_file(self.order(number)).context("remove the kill request")?;
         Ok(self.is_dead(number))
     }
 
@@ -47,7 +47,7 @@ impl Hosts {
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
             let found = crate::harness::manager::processes_of(&folder)?;
             let node = found.into_iter().find(|(_, line)| line.contains("etcd-node"));
-            node.map(|(pid, _)| pid).context("no node of it")
+            node.map(|(pid, _)| pid).context("the host runs no node")
         })
     }
 

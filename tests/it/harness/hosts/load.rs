@@ -54,7 +54,7 @@ impl Hosts {
                 *told.lock() = Some(writers.progress());
                 writers.acknowledged_more(20).await?;
                 wait::until(TEST_MAX, "the test is over", || async {
-                    if asked.load(Ordering::Relaxed) { Ok(()) } else { Err("goes on") }
+                    if asked.load(Ordering::Relaxed) { Ok(()) } else { Err("still running") }
                 })
                 .await?;
                 writers.acknowledged_more(20).await?;

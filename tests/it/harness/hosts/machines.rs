@@ -77,7 +77,7 @@ impl Hosts {
     }
 
     /// Points the hosts' names at these addresses, on all machines.
-    #[expect(clippy::disallowed_methods, reason = "somebody edits /etc/hosts")]
+    #[expect(clippy::disallowed_methods, reason = "simulates an edit of /etc/hosts")]
     pub(crate) fn call_by_names(&self, addresses: &[(u8, u8)]) -> Result<()> {
         let mut text = "127.0.0.1 localhost\n".to_owned();
         for (number, at) in addresses {
@@ -136,7 +136,7 @@ impl Hosts {
     }
 
     /// Powers off a machine of [`Hosts::apart`], and gives it a new boot ID.
-    #[expect(clippy::disallowed_methods, reason = "the test stands in for a kernel")]
+    #[expect(clippy::disallowed_methods, reason = "simulates the kernel")]
     pub(crate) fn reboot(&mut self, number: u8) -> Result<()> {
         self.power_off(number)?;
         let boot = self.boot_id(number);

@@ -109,7 +109,7 @@ impl Injected {
         for (number, fault) in &self.victims {
             match fault {
                 Fault::DiskFull => fs::remove_file(hosts.data_dir(*number).join(FILLER))
-                    .context("give room again")?,
+                    .context("restore the disk space")?,
                 Fault::Off => hosts.start_agent(*number)?,
                 Fault::Cut => hosts.network.heal(*number)?,
                 _ => {}
