@@ -132,7 +132,7 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
     ensure!(findings.is_empty(), "{findings:#?}");
 
     site.expect(0, OPERATOR, "etcd-manager backup create")?;
-    let list = site.file(15, "/etc/etcd-manager/pki/hosts/10.0.34.15/crl.pem");
+    let list = site.file(15, "/etc/etcd-manager/pki/hosts/10.0.34.15/crl.der");
     let before = fs::read(&list)?;
     site.expect(
         0,
