@@ -47,7 +47,7 @@ pub use state::{
     BootstrapPhase, ControlState, LineageRecord, NodeRecord, Replacement,
     agents::{AgentRecord, OrderRecord},
     events::Event,
-    lineage::Settled,
+    lineage::{NOT_ARCHIVED, Settled},
 };
 pub use storage::given_up::GivenUp;
 pub use trust::{TrustEntry, TrustRecord};

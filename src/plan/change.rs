@@ -373,7 +373,9 @@ fn archive_former_member(
         Some(Fact::Unknown(reason)) => reason.as_str(),
         None => "its agent does not answer",
     };
-    let text = format!("{why}; its data will be archived once its host answers ({unknown})");
+    let text = format!(
+        "{why}; its data is archived only if its host answers ({unknown}); otherwise the data stays there, and the node may keep running"
+    );
     forecast.notes.push(change_waits(Some(node), text));
 }
 

@@ -431,7 +431,7 @@ async fn holds_no_member(
     }
     for (name, record) in state.nodes.iter().filter(is_theirs) {
         let dir = record.data_dir.as_deref().unwrap_or("its data directory");
-        let place = Some(format!("{dir} on {host}, which is unreachable"));
+        let place = Some(format!("{dir} on {host}{}", control::NOT_ARCHIVED));
         let entry = Entry::Left { node: name.clone(), archived: place };
         if let Err(error) = cluster.commit_as_leader(entry).await {
             tracing::warn!("cannot record the removal of {name}: {}", base::ErrorChain(&error));

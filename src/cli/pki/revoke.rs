@@ -59,5 +59,9 @@ pub(crate) async fn run(
     }
     store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
     screen.line(&format!("revoked  {name} (serial {serial}); nodes refuse its new connections"));
+    screen.error(&format!(
+        "If {name} was renewed or reissued, its earlier certificates stay valid until they expire \
+         or `etcd-manager pki rotate` drops their CA"
+    ));
     Ok(Outcome::Done)
 }

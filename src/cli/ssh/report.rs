@@ -33,7 +33,9 @@ impl HostPlan {
             None => {}
         }
         let (actions, texts): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
-        let summary = if texts.is_empty() { "no change".to_owned() } else { texts.join(", ") };
+        let is_skipped = host.findings.warnings.iter().any(|it| it.starts_with("not checked"));
+        let idle = if is_skipped { "not checked, no change" } else { "no change" };
+        let summary = if texts.is_empty() { idle.to_owned() } else { texts.join(", ") };
         let (problems, warnings) = (host.findings.problems.clone(), host.findings.warnings.clone());
         Self { host: host.name().to_owned(), actions, problems, warnings, summary }
     }

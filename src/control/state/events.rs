@@ -8,7 +8,7 @@ use crate::{
     backup::BackupEntry,
     entry::{Entry, Envelope, GoalOutcome, TrialEnd},
     recovery::RecoveryEntry,
-    state::{ControlState, Rejected},
+    state::{ControlState, Rejected, lineage::describe_archive},
 };
 
 /// Events kept.
@@ -147,7 +147,7 @@ impl ControlState {
             } => (reason.clone(), none()),
             Entry::Left { archived, .. } | Entry::PutAway { archived, .. } => (
                 none(),
-                archived.as_ref().map_or_else(none, |place| format!("data archived in {place}")),
+                archived.as_deref().map_or_else(none, |place| describe_archive(Some(place))),
             ),
             _ => (none(), none()),
         }

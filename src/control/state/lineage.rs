@@ -65,9 +65,18 @@ impl ControlState {
     }
 }
 
-/// Describes where a departed node's data was archived, for the journal.
+/// Ends the place in an [`Entry::Left`] whose host could not be reached to archive the data.
+pub const NOT_ARCHIVED: &str = ", which is unreachable";
+
+/// Describes where a departed node's data is, for the journal and the events.
 pub(super) fn describe_archive(archived: Option<&str>) -> String {
-    archived.map_or_else(|| "no data to archive".to_owned(), |it| format!("data archived in {it}"))
+    match archived {
+        None => "no data to archive".to_owned(),
+        Some(place) if place.ends_with(NOT_ARCHIVED) => {
+            format!("data not archived: it remains in {place}. The node may still be running there")
+        }
+        Some(place) => format!("data archived in {place}"),
+    }
 }
 
 /// A cluster that was destroyed or released.

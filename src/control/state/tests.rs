@@ -200,6 +200,13 @@ fn a_removed_members_id_is_never_reused() {
     assert_eq!(serde_json::from_str::<ControlState>(&text).unwrap(), state);
 }
 
+#[test]
+fn data_on_an_unreachable_host_is_not_reported_as_archived() {
+    let text = |place| super::lineage::describe_archive(Some(place));
+    assert!(text("/archive/n1").starts_with("data archived in /archive/n1"));
+    assert!(text("/data/n1 on h1, which is unreachable").starts_with("data not archived"));
+}
+
 /// R13: loading such a state would drop the fields that this build does not know.
 #[test]
 fn a_state_that_holds_entries_of_a_newer_build_is_not_read() {
