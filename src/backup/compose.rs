@@ -471,7 +471,7 @@ mod tests {
             let kv = KeyValue { key: "k".into(), value, mod_revision, ..KeyValue::default() };
             let events = vec![Event { kv: Some(kv), ..Event::default() }];
             let parts = vec![wire::backuppb::Part { events, ..Default::default() }];
-            let delta = crate::Delta { after: position, parts };
+            let delta = Delta { after: position, parts };
             position = delta.end();
             store.add_delta(delta, 1, "h1").unwrap();
             store.merge_deltas("h1").unwrap();

@@ -1,9 +1,6 @@
 //! Tests of storing backups, with damaged files and power cuts.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::ErrorKind,
-};
+use std::{collections::BTreeMap, io::ErrorKind};
 
 use disk::{Open, sim::SimDisk};
 use sha2::{Digest, Sha256};
