@@ -200,9 +200,9 @@ fn has_certificates(dir: &Path, file: &AgentFile, token: &Token) -> Result<bool,
     let records = file.record_dir.clone();
     let records = records.unwrap_or_else(|| agent_file::default_record_dir(&file.state_dir));
     let reason = format!(
-        "this host is enrolled in another cluster, with a different CA. If it no longer serves \
-         that cluster, run `service etcd stop`, move away {}, {}, {} and the nodes' data \
-         directories, and run `join` again",
+        "this host is enrolled in another cluster, or was removed from this one before its CA \
+         was replaced. If it no longer serves a cluster, run `service etcd stop`, move away {}, \
+         {}, {} and the nodes' data directories, and run `join` again",
         dir.display(),
         file.state_dir.display(),
         records.display()

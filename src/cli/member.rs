@@ -174,6 +174,10 @@ pub(crate) async fn member(
     if how.dry_run {
         return Box::pin(dry_run(&diff, &after, setup, environment, screen)).await;
     }
+    let keeps_machine = matches!(&member.verb, MemberVerb::Move(change) if change.keep_data);
+    if setup.is_outside && !keeps_machine && !how.no_apply {
+        Box::pin(check_enrollable(&after.spec, only, reach)).await?;
+    }
     Box::pin(set_up_host(setup, how, environment, screen)).await?;
     if !how.no_apply {
         let plan = apply::plan_of(&after, reach, environment).await?;
@@ -227,6 +231,24 @@ async fn base(how: &HowToEdit, screen: &mut Screen) -> Result<Base, Failure> {
     }
     let (before, revision) = newest(file, loaded.clone(), reach, screen).await?;
     Ok(Base { own: Some(loaded), before, revision })
+}
+
+/// Refuses a new host that has no agent if this machine cannot enrol it, because the apply would
+/// record the node and then wait for that agent.
+async fn check_enrollable(
+    spec: &ClusterSpec,
+    host: Option<&str>,
+    reach: &AgentOption,
+) -> Result<(), Failure> {
+    let Some(host) = host.filter(|_| spec.renewal.is_some()) else { return Ok(()) };
+    let Err(Failure { text, .. }) = enrol::check_can_enrol(spec) else { return Ok(()) };
+    let agent = Some(format!("{host}:{}", spec.agent.port));
+    let there = AgentOption { agent, means: connect::credentials(spec, reach)? };
+    if Box::pin(connect::require_agent(spec, &there)).await.is_ok() {
+        return Ok(());
+    }
+    let text = format!("nothing was changed: no agent of this cluster answers on {host}\n{text}");
+    Err(Failure::new(REFUSED, text))
 }
 
 /// Enrols the node's host, because the plan needs its agent. Without `--ssh`, a host that is new to

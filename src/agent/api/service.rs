@@ -139,8 +139,8 @@ impl Agent for Service {
             *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() }
         };
         if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
-            text = "No node changes. The spec only changes agent settings, which take effect with \
-                 the next `etcd-manager apply`.\n"
+            text = "No node changes. The spec differs from the applied one, which `etcd-manager \
+                 spec` prints; `etcd-manager apply` replaces that with this one.\n"
                 .to_owned();
         }
         let now = cluster.host.settings.clock.wall();

@@ -35,6 +35,8 @@ pub(super) struct Situation {
     has_windows: bool,
     /// Members whose data directory is missing or empty while the others have a quorum.
     without_data: Vec<String>,
+    /// The first node that the spec still places on a host confirmed lost.
+    on_lost_host: Option<String>,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,11 @@ impl Situation {
                 .into_iter()
                 .filter(lacks_data)
                 .collect(),
+            on_lost_host: spec
+                .nodes
+                .iter()
+                .find(|node| state.lost.get(&node.name) == Some(&node.host))
+                .map(|node| node.name.clone()),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
@@ -188,6 +195,11 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
             "create the cluster".to_owned()
         };
         return Some(Advice::run(text, &apply));
+    }
+    if let Some(node) = situation.on_lost_host.as_ref().filter(|_| !is_quota_full(report)) {
+        return Some(Advice::manual(format!(
+            "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA. Run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
+        )));
     }
     is_quota_full(report).then(|| {
         let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
@@ -317,6 +329,7 @@ mod tests {
                 has_steps: false,
                 has_windows: false,
                 without_data: Vec::new(),
+                on_lost_host: None,
             };
             let report = StatusReport { paused: None, ..report() };
             next_step(&report, &situation, true).unwrap().command.unwrap()
@@ -324,6 +337,24 @@ mod tests {
         assert_eq!(advise(&[]), "etcd-manager start");
         assert_eq!(advise(&["n1"]), "etcd-manager start n2");
         assert_eq!(advise(&["n1", "n2"]), "etcd-manager apply cluster.toml");
+    }
+
+    #[test]
+    fn a_node_on_a_lost_host_is_moved_to_a_host_that_the_operator_names() {
+        let situation = Situation {
+            quorum_loss: None,
+            is_handled: false,
+            stopped: Vec::new(),
+            unstartable: Vec::new(),
+            has_stock_etcd: false,
+            has_steps: false,
+            has_windows: false,
+            without_data: Vec::new(),
+            on_lost_host: Some("n2".to_owned()),
+        };
+        let report = StatusReport { paused: None, ..report() };
+        let advice = next_step(&report, &situation, true).unwrap();
+        assert!(advice.text.contains("member move n2") && advice.command.is_none(), "{advice:?}");
     }
 
     #[test]

@@ -100,7 +100,8 @@ async fn from_agents(file: &Path, reach: &AgentOption) -> Result<CurrentSpec, Fa
 /// The error if there is no spec file, no agent on this host and no current context.
 pub(super) fn no_cluster(file: &Path) -> Failure {
     let advice = "This machine has no agent and no current context. To use a running cluster, \
-                  pass `--agent HOST` or run `etcd-manager context add --agent HOST`.";
+                  pass `--agent HOST` or run `etcd-manager context add --agent HOST`. To select \
+                  a saved context, run `etcd-manager context use NAME`.";
     without_file(file, advice)
 }
 

@@ -38,8 +38,9 @@ pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
         && spec::parse(&spec.source, &file.text).is_ok_and(|file| file.spec != *spec)
     {
         let path = file.spec.source.display();
-        let text = format!("{path} differs from the applied spec, so its edits have no effect yet");
-        let remedy = "review the difference with `etcd-manager plan`, then apply it";
+        let text = format!("{path} differs from the applied spec");
+        let remedy = "compare it with the output of `etcd-manager spec`. Apply the file if it has \
+                      new edits, or replace it with that output if it is outdated";
         findings.push(Finding::warning(Check::Settings, text, remedy));
     }
     findings.extend(without_effect(spec));
