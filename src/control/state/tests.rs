@@ -202,7 +202,7 @@ fn a_removed_members_id_is_never_reused() {
 
 #[test]
 fn data_on_an_unreachable_host_is_not_reported_as_archived() {
-    let text = |place| super::lineage::describe_archive(Some(place));
+    let text = |place| lineage::describe_archive(Some(place));
     assert!(text("/archive/n1").starts_with("data archived in /archive/n1"));
     assert!(text("/data/n1 on h1, which is unreachable").starts_with("data not archived"));
 }
