@@ -9,10 +9,11 @@ use spec::Loaded;
 use wire::agentpb::{ApplyRequest, HelloRequest, PlanRequest};
 
 use crate::{
+    confirm,
     connect::{self, CurrentSpec},
     enrol, offline,
     options::{AgentOption, Environment, Output, SpecArgument},
-    outcome::{Failure, OK, Outcome},
+    outcome::{Failure, OK, Outcome, REFUSED},
     screen::{self, Screen},
     ssh::{self, Prepared, Setup, SshOption},
 };
@@ -112,12 +113,16 @@ pub(crate) async fn apply(
     if apply.dry_run {
         return Box::pin(preview(&loaded, setup, environment, screen)).await;
     }
+    let expect = apply.expect.or(revision);
+    if apply.ssh.ssh.is_some() {
+        Box::pin(check_before_setup(&loaded, expect, &apply.reach, screen)).await?;
+    }
     let prepared = Box::pin(ssh::prepare(setup, environment, screen)).await?;
     let how = HowToApply {
         timeout: apply.timeout(),
         output: apply.output,
         reach: &apply.reach,
-        expect: apply.expect.or(revision),
+        expect,
         deadline: apply.deadline,
         now: apply.now,
     };
@@ -126,6 +131,35 @@ pub(crate) async fn apply(
     let is_done = result.as_ref().is_ok_and(|outcome| outcome.code() == OK);
     prepared.conclude(&spec, is_done, apply.output, screen);
     result
+}
+
+/// If the cluster answers, checks the expected revision and asks for confirmation before `--ssh`
+/// changes any host. [`apply_loaded`] repeats both checks, but does not ask twice.
+async fn check_before_setup(
+    loaded: &Loaded,
+    expect: Option<u64>,
+    reach: &AgentOption,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    if expect.is_none() && !confirm::asks(screen) {
+        return Ok(());
+    }
+    let Some(mut agent) = connect::find_agent(&loaded.spec, reach).await else { return Ok(()) };
+    let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await else { return Ok(()) };
+    if let Some(base) = expect.filter(|base| *base != applied.revision) {
+        let text = format!(
+            "the spec is at revision {}, not {base}; no host was changed. Compare your file with \
+             the output of `etcd-manager spec`",
+            applied.revision
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    // An older agent may be able to plan this spec only after `--ssh` has upgraded it.
+    let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
+    if confirm::asks(screen) && agent.plan(request).await.is_ok() {
+        confirm::before_apply(&mut agent, loaded, screen).await?;
+    }
+    Ok(())
 }
 
 #[derive(Debug)]
@@ -163,7 +197,7 @@ pub(crate) async fn apply_loaded(
             control::BUILD
         ));
     }
-    let reviewed = crate::confirm::before_apply(&mut agent, &loaded, screen).await?;
+    let reviewed = confirm::before_apply(&mut agent, &loaded, screen).await?;
     let request = ApplyRequest {
         source: source(&loaded),
         text: loaded.text,

@@ -99,6 +99,8 @@ impl Session<'_> {
             let hint = if screen.can_ask() { "" } else { ". Without a terminal, pass `--yes`" };
             return Err(Failure::new(REFUSED, format!("not confirmed; nothing was changed{hint}")));
         }
+        let file = self.draft.path().display();
+        screen.error(&format!("if this command is interrupted, the edit is kept in {file}"));
         let request = ApplyRequest {
             // Relative paths keep their meaning only with the same source.
             source: self.base.source.clone(),

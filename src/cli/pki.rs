@@ -249,18 +249,27 @@ async fn issued(
         if !order.hosts.is_empty() {
             return Err(Failure::new(USAGE, "--san applies only to host certificates"));
         }
+        let was_operator = store.is_operator(name);
         print(&store.issue(&order)?, screen);
+        if was_operator && holder != Holder::Operator {
+            let after = if holder == Holder::Reader { "reader" } else { "client" };
+            screen.error(&format!(
+                "warning: the role of {name} changed from operator to {after}, so the new \
+                 certificate cannot change the cluster. To undo this, run `etcd-manager pki issue \
+                 {name} --for operator --renew`, with the same --dir, --file or --context"
+            ));
+        }
         return Ok(Outcome::Done);
     }
-    if let Some(spec) = found.spec.as_ref().filter(|_| issue.place.spec.is_some()) {
+    if let Some(spec) = &found.spec {
         let known = names_of_host(spec, name);
         if known.is_none() {
             screen.error(&format!(
-                "note: {name} is not in the spec yet. If its URLs will use other names, add them \
-                 with --san"
+                "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
+                 use other names, add them with --san. For an application, pass `--for client`"
             ));
         }
-        order.hosts.extend(known.unwrap_or_default());
+        order.hosts.extend(known.filter(|_| issue.place.spec.is_some()).unwrap_or_default());
     }
     if issue.days.is_some() && found.renews() {
         let text = "--days does not apply to hosts that renew; set `lifetime` under [tls]";

@@ -1,22 +1,75 @@
 //! Checks a host's certificates, and the keys and credentials that its backups need.
 
-use std::{fs::File, io, path::Path};
+use std::{collections::BTreeSet, fs::File, io, path::Path};
 
 use backup::Keyring;
 use base::ErrorChain;
 use bucket::Credentials;
 use spec::{ClusterSpec, tls::MANAGER_SHOWS};
+use tls::{CertificateFiles, issuer};
 
 use super::{Check, ENROL, Finding, Subject};
 use crate::maintenance::upkeep::check_agent_file;
 
 const RENEW: &str = "renew or replace it as docs/operations/certificates.md describes";
+/// The advice at the end of the error for an expired certificate.
+const ISSUE_NEW: &str = ". Issue a new one";
 
 pub(super) fn certificates(subject: &Subject) -> Vec<Finding> {
     if subject.awaits_enrolment() {
         let text = "this host receives its certificates when it is enrolled";
         return vec![Finding::not_checked(Check::Certificates, text, ENROL)];
     }
+    let mut findings = leaves(subject);
+    let agents = subject.agent_file.iter().flat_map(|file| &file.tls).map(|it| &*it.certificate);
+    let nodes = subject.nodes().filter_map(|node| node.flags.get("peer-cert-file")).map(Path::new);
+    let dirs: BTreeSet<&Path> = agents.chain(nodes).filter_map(Path::parent).collect();
+    for dir in dirs {
+        let Ok(Some(own)) = issuer::installed(dir) else { continue };
+        if let Some(finding) = issuer_key(subject, dir, own.issuer_for().unwrap_or("HOST")) {
+            findings.push(finding);
+        } else if !subject.is_agent && subject.clock.wall() < own.not_after {
+            let dir = dir.display().to_string();
+            for it in &mut findings {
+                if it.text.contains(ISSUE_NEW) && it.text.contains(&dir) {
+                    it.text = it.text.replace(ISSUE_NEW, "");
+                    it.remedy = Some("start the agent; it renews this certificate".to_owned());
+                }
+            }
+        }
+    }
+    findings
+}
+
+/// Returns a finding unless the issuer in `dir` has a usable key.
+fn issuer_key(subject: &Subject, dir: &Path, host: &str) -> Option<Finding> {
+    let matches = |key: &&str| {
+        let (certificate, key) = (dir.join(issuer::ISSUER_FILE), dir.join(key));
+        tls::is_pair(&CertificateFiles { certificate, key })
+    };
+    // After an interrupted installation, the next renewal puts the requested key into use.
+    if [issuer::ISSUER_KEY_FILE, issuer::NEXT_KEY_FILE].iter().any(matches) {
+        return None;
+    }
+    let key = dir.join(issuer::ISSUER_KEY_FILE);
+    let text = format!(
+        "{} is missing or unusable, so the agent cannot renew this host's certificates",
+        key.display()
+    );
+    let remedy = if subject.host.is_empty() {
+        format!("run `etcd-manager pki issue {host} --renew`")
+    } else {
+        format!(
+            "run `etcd-manager token {host}` on the workstation, `etcd-manager join --again` with \
+             that token on the host, then `etcd-manager apply` (docs/operations/join.md)"
+        )
+    };
+    unreadable(subject, Check::Certificates, &key)
+        .or_else(|| Some(Finding::problem(Check::Certificates, text, remedy)))
+}
+
+/// Checks the certificates of the agent and the nodes.
+fn leaves(subject: &Subject) -> Vec<Finding> {
     let now = subject.clock.wall();
     let mut findings = Vec::new();
     let expiry = |file: &Path, trusted: Option<&Path>| {

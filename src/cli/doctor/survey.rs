@@ -351,6 +351,10 @@ fn refused(host: &str, status: &Status) -> Fault {
             status.message(),
             "check that `host` in its agent.toml matches the spec, and that it runs this version",
         ),
+        // A status that an agent has sent has no cause other than its message.
+        _ if std::error::Error::source(status).is_none() => {
+            return unreachable(host, status.message());
+        }
         _ => return unreachable(host, &connection::reason(status)),
     };
     Fault { text: text.to_owned(), remedy }

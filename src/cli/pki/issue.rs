@@ -71,6 +71,12 @@ impl Store {
         Ok(done)
     }
 
+    /// Whether this user's current certificate has the operator role.
+    pub(crate) fn is_operator(&self, name: &str) -> bool {
+        let file = self.dir.join(PEOPLE).join(bare(name)).join("client.pem");
+        leaf(&file).is_ok_and(|certificate| certificate.role() == Some(Role::Operator))
+    }
+
     /// Like [`Store::issue`] for a host. A host that has an issuer keeps one, and with `renewal`,
     /// the spec's lifetime, a new host gets one.
     pub(crate) fn issue_host(

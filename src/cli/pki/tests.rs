@@ -366,3 +366,12 @@ fn the_names_of_a_host_come_from_all_its_urls() {
     assert!(!names.contains(&"::".to_owned()));
     assert_eq!(names_of_host(&spec, "10.0.0.9"), None);
 }
+
+#[test]
+fn a_renewal_as_a_client_removes_the_operator_role() {
+    let folder = Folder::filled();
+    let store = folder.open();
+    assert!(store.is_operator("ann") && !store.is_operator("bob"));
+    store.issue(&IssueRequest { renew: true, ..order("ann", Holder::Client) }).unwrap();
+    assert!(!store.is_operator("ann"));
+}
