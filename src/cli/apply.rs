@@ -146,7 +146,12 @@ async fn check_before_setup(
     }
     let Some(mut agent) = connect::find_agent(&loaded.spec, reach).await else { return Ok(()) };
     let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await else { return Ok(()) };
-    if let Some(base) = expect.filter(|base| *base != applied.revision) {
+    // A repeated command finds its own spec recorded; the agent decides whether it may resume.
+    let is_recorded = applied.text == loaded.text;
+    let is_stale = |base: &u64| {
+        *base != applied.revision && !(is_recorded && base.checked_add(1) == Some(applied.revision))
+    };
+    if let Some(base) = expect.filter(is_stale) {
         let text = format!(
             "the spec is at revision {}, not {base}; no host was changed. Compare your file with \
              the output of `etcd-manager spec`",
