@@ -38,7 +38,7 @@ fn renewing(lifetime: &str) -> String {
 /// A converged cluster. `ann` is an operator and `bob` stands for an application.
 fn cluster(kind: Kind, count: u8, extra: &str) -> Result<Hosts> {
     let hosts = match kind {
-        Kind::Ours => Hosts::with_tls(count, extra)?,
+        Kind::Ours => Hosts::with_tls_and_copied_programs(count, extra)?,
         _ => Hosts::with_tls_of(oracle::server(kind)?, count, extra)?,
     };
     fs::set_permissions(hosts.spec().with_file_name(""), fs::Permissions::from_mode(0o755))?;

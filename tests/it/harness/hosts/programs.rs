@@ -1,6 +1,6 @@
 //! Hosts that run programs chosen by the test.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use anyhow::Result;
 
@@ -31,6 +31,20 @@ impl Hosts {
         hosts.binary = programs.node;
         hosts.agent_keys = agent_keys;
         hosts.certified("")
+    }
+
+    /// Like [`Hosts::with_tls`], with the programs copied into the test's directory. Nodes that run
+    /// as another user may be unable to reach the build directory.
+    ///
+    /// # Errors
+    /// As [`Hosts::new`].
+    pub(crate) fn with_tls_and_copied_programs(count: u8, extra: &str) -> Result<Self> {
+        let mut hosts = Self::without_agents(count, 0)?;
+        for name in ["etcd-manager", "etcd-node"] {
+            fs::copy(oracle::manager().with_file_name(name), hosts.root.path().join(name))?;
+        }
+        hosts.manager = Some(hosts.root.path().join("etcd-manager"));
+        hosts.certified(extra)
     }
 
     /// The operator's `etcd-manager`.
