@@ -54,14 +54,6 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
 
     let diff = json_lines(&managed, &format!("backup diff --since {}", mistake - 1), 0)?;
     assert_eq!(first(&diff, "net")?["deleted"], count);
-    // A million deletions exceed the largest watch response that the recorder accepts.
-    let is_gap = count * key(0).len() > client::WATCH_RESPONSE_BYTES_MAX;
-    if is_gap {
-        first(&diff, "gap")?;
-        first(&diff, "undo-all")?;
-    } else {
-        assert_eq!(first(&diff, "deletion")?["keys"], count);
-    }
     note(&format!("backup diff took {} ms", first(&diff, "end")?["elapsed_ms"]));
     check_peak_memory("backup diff")?;
 
@@ -82,5 +74,7 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
     let sample = api.kv.range(sample).await?.into_inner();
     assert_eq!(usize::try_from(sample.count)?, count);
     ensure!(sample.kvs.iter().all(|pair| pair.value == value(&pair.key)));
+    // Checked last, so that a gap in the deltas does not hide the result of the restore.
+    assert_eq!(first(&diff, "deletion")?["keys"], count);
     Ok(())
 }
