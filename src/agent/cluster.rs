@@ -48,6 +48,8 @@ pub(crate) struct Cluster {
     pub(crate) comparison: Comparisons,
     /// Why this host's certificates or revocation list are not kept up to date.
     pub(crate) renewal_warnings: Mutex<Vec<String>>,
+    /// Why an issuer or a revocation has not been recorded in the control log.
+    pub(crate) revocation_warning: Mutex<Option<String>>,
 }
 
 impl Cluster {
@@ -77,6 +79,7 @@ impl Cluster {
             space: Space::default(),
             comparison: Comparisons::default(),
             renewal_warnings: Mutex::default(),
+            revocation_warning: Mutex::default(),
         })
     }
 

@@ -19,6 +19,8 @@ use crate::{
 /// The limits of the interval between checks, which is a twentieth of the lifetime.
 const PACE_MIN: Duration = Duration::from_millis(500);
 const PACE_MAX: Duration = Duration::from_secs(10);
+/// A check that takes longer is a warning until it returns.
+const CHECK_MAX: Duration = Duration::from_secs(30);
 
 /// Renews certificates that became due while the agent was not running, before anything uses them.
 pub(crate) fn at_start(disk: &dyn Disk, file: &AgentFile, now: SystemTime) {
@@ -52,12 +54,21 @@ async fn keep_files(cluster: &Arc<Cluster>) {
 
 /// Brings the files up to date, and publishes the warnings for `status`.
 pub(super) async fn check_now(cluster: &Arc<Cluster>) {
-    let checked = tokio::task::spawn_blocking({
+    let mut task = tokio::task::spawn_blocking({
         let cluster = cluster.clone();
         move || check(&cluster)
     });
+    let checked = match tokio::time::timeout(CHECK_MAX, &mut task).await {
+        Ok(checked) => checked,
+        Err(_elapsed) => {
+            let text = "certificate renewal is stuck; look for a hung mount or a failing disk";
+            tracing::warn!("{text}");
+            cluster.renewal_warnings.lock().push(text.to_owned());
+            task.await
+        }
+    };
     let warnings =
-        checked.await.unwrap_or_else(|error| vec![format!("certificate renewal failed: {error}")]);
+        checked.unwrap_or_else(|error| vec![format!("certificate renewal failed: {error}")]);
     let mut known = cluster.renewal_warnings.lock();
     for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
         tracing::warn!("{warning}");

@@ -7,6 +7,7 @@ use base::ErrorChain;
 use control::{ControlState, Entry, TrustEntry};
 use spec::{ClusterSpec, tls::bare};
 use tls::{Certificate, HandshakeError, issuer};
+use tokio::time::Instant;
 
 use crate::{
     certificates::directories,
@@ -15,9 +16,12 @@ use crate::{
 };
 
 const PACE: Duration = Duration::from_secs(1);
+/// Commits that fail for this long are a warning. An election takes less.
+const FAILING_MAX: Duration = Duration::from_secs(30);
 
 /// Commits the changes that are due. Never returns.
 pub(super) async fn keep_record(cluster: &Cluster) {
+    let mut failing_since = None;
     loop {
         tokio::time::sleep(PACE).await;
         let state = cluster.control.state();
@@ -31,10 +35,19 @@ pub(super) async fn keep_record(cluster: &Cluster) {
             let entry = Entry::Trust(TrustEntry::HostRemoved { host: host.to_owned() });
             committed = cluster.commit_as_leader(entry).await.map(drop);
         }
-        if let Err(error) = committed {
-            tracing::debug!("cannot record an issuer or revocation: {}", ErrorChain(&error));
-        }
+        let failure = committed.err().map(|error| ErrorChain(&error).to_string());
+        *cluster.revocation_warning.lock() = warning(failure, &mut failing_since, Instant::now());
     }
+}
+
+/// The warning for `status`, once commits have failed for [`FAILING_MAX`] without a success.
+fn warning(failure: Option<String>, since: &mut Option<Instant>, now: Instant) -> Option<String> {
+    *since = failure.as_ref().map(|_| since.unwrap_or(now));
+    let reason = failure.filter(|_| since.is_some_and(|since| now >= since + FAILING_MAX))?;
+    Some(format!(
+        "cannot record a host's issuer or its revocation, so removed or replaced certificates may \
+         still be accepted: {reason}. The agent keeps trying"
+    ))
 }
 
 /// The entry for this host's issuer, if the log lacks it and the agent is in the group.
@@ -87,5 +100,21 @@ impl Check {
             Some(Membership::Stranger) => Ok(()),
             _ => Err(HandshakeError::Revoked(serial)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_failure_is_a_warning() {
+        let (start, mut since) = (Instant::now(), None);
+        let mut at = |seconds, failure: Option<&str>| {
+            warning(failure.map(str::to_owned), &mut since, start + Duration::from_secs(seconds))
+        };
+        assert_eq!([at(0, Some("no quorum")), at(29, Some("no quorum"))], [None, None]);
+        assert!(at(30, Some("no quorum")).unwrap().contains("no quorum"));
+        assert_eq!([at(31, None), at(32, Some("no quorum"))], [None, None]);
     }
 }
