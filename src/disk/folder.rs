@@ -19,6 +19,9 @@ use crate::{Disk, RealDisk, folder_bytes, is_one_file_system, mounts::mount_poin
 
 /// The name of the directory that holds archives.
 pub const ARCHIVE: &str = "archive";
+/// The name of the regular file that keeps etcd from starting in a data directory. Every release
+/// takes it for the directory of a v2 proxy, and exits before it opens or creates anything.
+pub const GUARD: &str = "proxy";
 /// More archives with one label than this indicate a runaway loop.
 const SAME_LABEL_MAX: u32 = 10_000;
 /// The subdirectory that collects the content of a directory while it is archived in place.
@@ -58,12 +61,12 @@ pub fn archive(
     Err(ErrorKind::AlreadyExists.into())
 }
 
-/// Whether an entry of a data directory must be left in place: `lost+found`, the archive, or a dot
-/// file such as a filer's snapshots. `.touch` is an exception, because etcd creates it to test
-/// write access.
+/// Whether an entry of a data directory must be left in place: `lost+found`, the archive, the
+/// [`GUARD`], or a dot file such as a filer's snapshots. `.touch` is an exception, because etcd
+/// creates it to test write access.
 #[must_use]
 pub fn is_of_others(name: &str) -> bool {
-    name == "lost+found" || name == ARCHIVE || (name.starts_with('.') && name != ".touch")
+    matches!(name, "lost+found" | ARCHIVE | GUARD) || (name.starts_with('.') && name != ".touch")
 }
 
 /// A data directory, which need not exist yet.

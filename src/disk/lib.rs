@@ -26,7 +26,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use folder::{ARCHIVE, Folder, archive, is_of_others, not_writable};
+pub use folder::{ARCHIVE, Folder, GUARD, archive, is_of_others, not_writable};
 pub use keep::replace_keeping;
 pub use purge::{PURGING, folder_bytes, purge};
 pub use real::RealDisk;
