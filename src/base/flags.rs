@@ -1,24 +1,35 @@
-//! etcd's flags as of 3.5.21, with their types, defaults and versions. The table drives the parsing
-//! of command lines, environment variables and configuration files, and the validation of flags in
-//! a spec.
+//! etcd's flags from 3.3 to 3.7, with their types, defaults and names. The tables drive the parsing
+//! of command lines, environment variables and configuration files, the validation of flags in a
+//! spec, and their translation for each binary.
 
 mod arguments;
 mod file;
 mod given;
+mod releases;
 mod table;
+mod translation;
 mod value;
 mod variables;
 mod yaml;
 
-pub use arguments::{Arguments, read_arguments};
-pub use file::read_file;
+pub use arguments::{Arguments, read_arguments, read_arguments_of};
+pub use file::{read_file, read_file_of};
 pub use given::Given;
-pub use table::{ALL, IGNORED};
+pub use releases::{
+    ALIASES, Alias, FEATURE_GATES, GATES, Gate, NO_EFFECT_IN_OURS, Releases, name_of_variable,
+    setting, settings, variable_of_name,
+};
+pub use table::{ALL, IGNORED, NOT_IN_3_5};
+pub use translation::{
+    Gap, Ignored, Settings, SettingsError, Translation, canonical, overlay, parse_gates,
+};
 pub use value::{
     InvalidValue, parse_bool, parse_duration, parse_integer, parse_members, parse_retention,
     parse_url,
 };
-pub use variables::read_variables;
+pub use variables::{read_variables, read_variables_of};
+
+use crate::versions::Program;
 
 /// An `etcd-node` environment variable with no etcd equivalent. It holds the ID of a cluster that
 /// was formed only to receive a restore; members of that cluster serve no keys. The restored
@@ -46,8 +57,8 @@ pub struct Flag {
     pub kind: Kind,
     /// The default in etcd 3.5, in command-line syntax.
     pub default: &'static str,
-    /// The etcd versions that have the flag.
-    pub since: Since,
+    /// The etcd versions that accept this name. Others may have an [`Alias`] or a [`Gate`].
+    pub releases: Releases,
     /// The flag's section in the help.
     pub section: Section,
     /// A one-line description.
@@ -79,15 +90,6 @@ pub enum Kind {
     Retention,
     /// One of these words.
     OneOf(&'static [&'static str]),
-}
-
-/// The etcd versions that have a flag.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Since {
-    /// Whether 3.4.23 has it.
-    pub v3_4: bool,
-    /// The first 3.5 patch release that has it.
-    pub v3_5_patch: u8,
 }
 
 /// The sections of etcd's help, in its order.
@@ -130,17 +132,13 @@ impl Flag {
     /// Returns the flag's environment variable, for example `ETCD_DATA_DIR` for `data-dir`.
     #[must_use]
     pub fn environment_name(&self) -> String {
-        format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
+        variable_of_name(self.name)
     }
 
     /// Returns the flag's default in the given etcd version.
     #[must_use]
     pub fn default_of(&self, version: &str) -> &'static str {
-        match self.name {
-            "pre-vote" if version.starts_with("3.4.") => "false",
-            "logger" if version.starts_with("3.4.") => "capnslog",
-            _ => self.default,
-        }
+        Program::parse(version, false).map_or(self.default, |program| program.default_of(self))
     }
 
     /// Whether two valid values of this flag are equivalent.
@@ -201,7 +199,8 @@ impl Refusal {
     }
 }
 
-/// Looks up a flag by its name without leading dashes.
+/// Looks up a flag of etcd 3.5 and `etcd-node` by its name without leading dashes. [`setting`]
+/// covers every version.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
     ALL.iter().find(|flag| flag.name == name)
@@ -210,9 +209,20 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 /// Suggests the flag closest to a misspelt name, if any is close.
 #[must_use]
 pub fn nearest(given: &str) -> Option<&'static str> {
+    nearest_of(ALL.iter().map(|flag| flag.name), given)
+}
+
+/// Like [`nearest`], among the names of every version.
+#[must_use]
+pub fn nearest_setting(given: &str) -> Option<&'static str> {
+    let aliases = ALIASES.iter().map(|alias| alias.name);
+    nearest_of(settings().map(|flag| flag.name).chain(aliases), given)
+}
+
+fn nearest_of(names: impl Iterator<Item = &'static str>, given: &str) -> Option<&'static str> {
     let given = given.trim_start_matches('-').to_lowercase().replace('_', "-");
-    ALL.iter()
-        .map(|flag| (strsim::damerau_levenshtein(&given, flag.name), flag.name))
+    names
+        .map(|name| (strsim::damerau_levenshtein(&given, name), name))
         .filter(|(distance, name)| *distance <= name.len().max(3) / 3)
         .min()
         .map(|(_, name)| name)

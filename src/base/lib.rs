@@ -1,6 +1,6 @@
 //! Basic types shared by every other crate: identifiers such as [`MemberId`] and [`Revision`], the
 //! [`Clock`], size [`limits`], formatting helpers such as [`ErrorChain`], and the table and parsers
-//! of etcd's [`flags`].
+//! of etcd's [`flags`], and the capabilities of its [`versions`].
 //!
 //! The crate does no file or network I/O and starts no threads or tasks.
 
@@ -13,6 +13,7 @@ pub mod limits;
 pub mod metrics;
 mod size;
 mod table;
+pub mod versions;
 
 pub use clock::{Clock, SystemClock, millis, unix_ms};
 pub use error::ErrorChain;

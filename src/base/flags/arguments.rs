@@ -1,7 +1,10 @@
 //! Reads the command line as Go's flag package does: one dash or two, `-flag=value`, `-flag value`,
 //! bare switches.
 
-use crate::flags::{Flag, Given, IGNORED, Kind, Refusal, find};
+use crate::{
+    flags::{Flag, Given, IGNORED, Kind, Refusal, find, setting},
+    versions::Program,
+};
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -18,6 +21,22 @@ pub struct Arguments {
 /// # Errors
 /// Returns Go's message, with exit status 2 for usage errors and 1 for positional arguments.
 pub fn read_arguments(arguments: &[String]) -> Result<Arguments, Refusal> {
+    read_with(find, arguments)
+}
+
+/// Parses the arguments of a running `program`. The result has canonical names. Since the program
+/// has accepted them, a name of any version counts, which covers back-ported flags.
+///
+/// # Errors
+/// As [`read_arguments`].
+pub fn read_arguments_of(program: Program, arguments: &[String]) -> Result<Arguments, Refusal> {
+    read_with(if program.is_ours { find } else { setting }, arguments)
+}
+
+fn read_with(
+    find: fn(&str) -> Option<&'static Flag>,
+    arguments: &[String],
+) -> Result<Arguments, Refusal> {
     let mut read = Arguments { given: Given::default(), help: false, ignored: Vec::new() };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {

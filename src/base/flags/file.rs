@@ -3,7 +3,10 @@
 
 use serde_yaml_ng::Value;
 
-use crate::flags::{Given, Kind, Refusal, find, yaml};
+use crate::{
+    flags::{Given, Kind, Refusal, yaml},
+    versions::Program,
+};
 
 /// Keys that differ from the flag's name.
 const RENAMED: &[(&str, &str)] =
@@ -19,6 +22,7 @@ const SECURITY: &[(&str, &str, &str)] = &[
     ("client-key-file", "client-key-file", "peer-client-key-file"),
     ("client-cert-auth", "client-cert-auth", "peer-client-cert-auth"),
     ("trusted-ca-file", "trusted-ca-file", "peer-trusted-ca-file"),
+    ("ca-file", "ca-file", "peer-ca-file"),
     ("auto-tls", "auto-tls", "peer-auto-tls"),
     ("allowed-hostname", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
     // etcd accepts this key for clients too, but has no corresponding flag.
@@ -30,9 +34,17 @@ const SECURITY: &[(&str, &str, &str)] = &[
 /// # Errors
 /// Fails on invalid YAML or an invalid value.
 pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
+    read_file_of(Program::OURS, text)
+}
+
+/// Like [`read_file`], for the keys that `program` reads. They get canonical names.
+///
+/// # Errors
+/// As [`read_file`].
+pub fn read_file_of(program: Program, text: &str) -> Result<(Given, Vec<String>), Refusal> {
     let document = yaml::parse(text)
         .map_err(|error| Refusal::invalid(format!("error converting YAML to JSON: {error}")))?;
-    let mut reader = Reader { given: Given::default(), notes: Vec::new() };
+    let mut reader = Reader { program, given: Given::default(), notes: Vec::new() };
     match document {
         Value::Null => {}
         Value::Mapping(settings) => {
@@ -50,6 +62,7 @@ pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
 }
 
 struct Reader {
+    program: Program,
     given: Given,
     notes: Vec<String>,
 }
@@ -101,7 +114,7 @@ impl Reader {
             self.given.set_client_common_names(&text_of(value).unwrap_or_default());
             return Ok(());
         }
-        let Some(flag) = find(name) else {
+        let Some(flag) = self.program.flag(name) else {
             self.unknown(shown);
             return Ok(());
         };

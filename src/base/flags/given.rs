@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::flags::{Flag, find, parse_bool, parse_duration, parse_integer};
+use crate::flags::{Flag, parse_bool, parse_duration, parse_integer, setting};
 
 /// The explicitly set flag values.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +32,7 @@ impl Given {
 
     /// Iterates over the explicitly set values.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Flag, &str)> {
-        let flag = |name| find(name).expect("only flags are given");
+        let flag = |name| setting(name).expect("only flags are given");
         self.values.iter().map(move |(name, value)| (flag(name), value.as_str()))
     }
 
@@ -45,7 +45,7 @@ impl Given {
     /// Returns the value or the default as text. Panics if `name` is not a known flag.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
-        let default = || find(name).expect("the name is a flag's").default;
+        let default = || setting(name).expect("the name is a flag's").default;
         self.values.get(name).map_or_else(default, String::as_str)
     }
 

@@ -7,13 +7,22 @@ use super::*;
 #[test]
 fn defaults_are_valid_and_names_are_unique() {
     let mut names = BTreeSet::new();
-    for flag in ALL {
+    for flag in settings() {
         assert!(names.insert(flag.name), "{} stands twice", flag.name);
         assert!(!IGNORED.contains(&flag.name), "{}", flag.name);
         assert_eq!(flag.validate(flag.default), Ok(()), "{}", flag.name);
         assert!(!flag.help.is_empty() && !flag.help.ends_with('.'), "{}", flag.name);
     }
-    assert_eq!(ALL.len(), 112, "etcd 3.5.21 has 112 flags");
+    for alias in ALIASES {
+        assert!(names.insert(alias.name), "{} stands twice", alias.name);
+        assert_eq!(setting(alias.name).map(|flag| flag.name), Some(alias.canonical));
+    }
+    assert!(GATES.iter().filter_map(|gate| gate.flag).all(|name| find(name).is_some()));
+    for (version, count) in [("3.5.21", 112), ("3.6.14", 138), ("3.7.1", 113)] {
+        let program = Program::parse(version, false).unwrap();
+        assert_eq!(names.iter().filter_map(|name| program.flag(name)).count(), count, "{version}");
+    }
+    assert!(ALL.iter().all(|flag| Program::OURS.flag(flag.name) == Some(flag)));
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Reads flags from `ETCD_*` environment variables, as etcd does.
 
-use crate::flags::{ALL, Given, Refusal};
+use crate::{
+    flags::{Given, Refusal},
+    versions::Program,
+};
 
 /// Adds the `ETCD_*` variables to `given`, and returns warnings to log.
 ///
@@ -11,10 +14,22 @@ pub fn read_variables(
     given: &mut Given,
     environment: &[(String, String)],
 ) -> Result<Vec<String>, Refusal> {
+    read_variables_of(Program::OURS, given, environment)
+}
+
+/// Like [`read_variables`], for the variables that `program` reads. They get canonical names.
+///
+/// # Errors
+/// As [`read_variables`].
+pub fn read_variables_of(
+    program: Program,
+    given: &mut Given,
+    environment: &[(String, String)],
+) -> Result<Vec<String>, Refusal> {
     let mut notes = Vec::new();
     let ours = environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
     for (name, value) in ours {
-        let Some(flag) = ALL.iter().find(|flag| flag.environment_name() == *name) else {
+        let Some(flag) = program.flag_of_variable(name) else {
             notes.push(format!("unrecognized environment variable {name}={value}"));
             continue;
         };
@@ -34,7 +49,7 @@ pub fn read_variables(
         }
     }
     for (name, value) in environment.iter().filter(|(_, value)| !value.is_empty()) {
-        let flag = ALL.iter().find(|flag| flag.environment_name() == *name);
+        let flag = program.flag_of_variable(name);
         if let Some(flag) = flag.filter(|flag| flag.name != "version") {
             given.set(flag, value.clone());
         }
