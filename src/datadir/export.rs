@@ -1,16 +1,17 @@
 //! Writes a consistent view of the store in bbolt format: to a file, or as a stream for a follower
 //! or a backup.
 
-use std::{io, ops::Bound, ops::ControlFlow};
+use std::{io, ops::Bound, ops::ControlFlow, path::Path};
 
 use backend::{Bucket, View};
 use bolt::{BoltError, Layout, Sink, Writer};
+use disk::Disk;
 
 /// Copies all buckets of `view` to `writer`.
 ///
 /// # Errors
 /// The writer's errors, or `Read` if the store cannot be read.
-pub(crate) fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
+fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
     for bucket in Bucket::ALL {
         writer.bucket(bucket.name().as_bytes())?;
         let mut failure = None;
@@ -32,6 +33,16 @@ pub(crate) fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
         }
     }
     Ok(())
+}
+
+/// Writes the bbolt file for `view` to a new file at `path`.
+///
+/// # Errors
+/// `Write` if the disk fails, or `Read` if the store cannot be read.
+pub fn to_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<(), BoltError> {
+    let mut writer = Writer::create(disk, path)?;
+    fill(&mut writer, view)?;
+    writer.finish().map(|_layout| ())
 }
 
 /// Computes the layout of the bbolt file for `view`. Scans the whole view but writes nothing.

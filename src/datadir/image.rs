@@ -7,6 +7,7 @@
 //! defines the members. See docs/decisions/0024-a-recovery-builds-one-image.md.
 
 pub mod command;
+mod replayed_auth;
 
 use std::{
     ffi::OsString,
@@ -25,13 +26,15 @@ use prost::Message;
 use state::{LeaseOptions, Machine, MachineOptions, StateError};
 use wal::{Replay, WalError, snap::SnapDir};
 use wire::{
-    raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot},
+    raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot, SnapshotMetadata},
     walpb,
 };
 
+use self::replayed_auth::ReplayedAuth;
 use crate::{
     Layout, export, import_snapshot_db,
     inspect::{self, InspectError},
+    stock,
 };
 
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -172,8 +175,15 @@ impl Source {
             );
             return Err(ImageError::Unfit(text));
         }
+        if let Some(text) = stock::too_new(&**disk, &layout.guard) {
+            return Err(ImageError::Unfit(text));
+        }
         let marks = wal::snapshot_marks(&**disk, &layout.wal)?;
-        let snapshot = newest(disk, layout, &marks)?;
+        let snapshot = if stock::ignores_snap_files(&**disk, &layout.guard) {
+            newest_marked(&marks)
+        } else {
+            newest(disk, layout, &marks)?
+        };
         let from = snapshot.as_ref().map_or_else(walpb::Snapshot::default, |snapshot| {
             let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
             walpb::Snapshot { index, term, conf_state: None }
@@ -235,9 +245,7 @@ impl Source {
         }
         let backend = self.copy_store(disk, copy, options)?;
         let log = self.catch_up(&backend, tail_max)?;
-        let mut writer = bolt::Writer::create(&**disk, draft)?;
-        export::fill(&mut writer, &backend.view()?)?;
-        writer.finish()?;
+        export::to_file(&**disk, &backend.view()?, draft)?;
         backend.close()?;
         let (sha256, bytes) = seal(&**disk, draft)?;
         Ok(Image { sha256, bytes, revision: log.end.revision, log })
@@ -305,16 +313,16 @@ impl Source {
 
     /// Applies the committed entries, and at most `tail_max` of the others.
     fn catch_up(&self, backend: &Backend, tail_max: usize) -> Result<SeedState, ImageError> {
-        let (mut machine, tail) = self.apply_committed(backend)?;
+        let (mut machine, mut auth, tail) = self.apply_committed(backend)?;
         let committed = point(&machine);
-        apply_all(&mut machine, &tail[..tail_max.min(tail.len())], 0)?;
+        apply_all(&mut machine, &mut auth, &tail[..tail_max.min(tail.len())], 0)?;
         backend.flush()?;
         Ok(SeedState { committed, end: point(&machine) })
     }
 
     /// Counts the uncommitted entries that can be applied without exceeding `revision`.
     fn tail_within(&self, backend: &Backend, revision: i64) -> Result<usize, ImageError> {
-        let (mut machine, tail) = self.apply_committed(backend)?;
+        let (mut machine, mut auth, tail) = self.apply_committed(backend)?;
         let committed = machine.kv.revision();
         if committed > revision {
             let text = format!(
@@ -323,7 +331,7 @@ impl Source {
             return Err(ImageError::Unfit(text));
         }
         for (count, entry) in tail.iter().enumerate() {
-            apply_all(&mut machine, std::slice::from_ref(entry), 0)?;
+            apply_all(&mut machine, &mut auth, std::slice::from_ref(entry), 0)?;
             if machine.kv.revision() > revision {
                 return Ok(count);
             }
@@ -333,8 +341,12 @@ impl Source {
 
     /// Applies the entries known to be committed, and returns the uncommitted tail, which the store
     /// has not applied.
-    fn apply_committed(&self, backend: &Backend) -> Result<(Machine, &[Entry]), ImageError> {
+    fn apply_committed(
+        &self,
+        backend: &Backend,
+    ) -> Result<(Machine, ReplayedAuth, &[Entry]), ImageError> {
         let mut machine = self.machine(backend)?;
+        let mut auth = ReplayedAuth::new(&machine);
         let consistent = machine.consistent_index().get();
         let end = self.end().index.get();
         if consistent > end {
@@ -343,14 +355,14 @@ impl Source {
             );
             return Err(ImageError::Unfit(text)); // R17
         }
-        if let Some(snapshot) = &self.snapshot {
-            machine.restore(snapshot.data.as_deref().unwrap_or_default())?;
+        if let Some(v2) = self.snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref()) {
+            machine.restore(v2)?;
         }
         let (entries, commit) =
             (&self.replay.entries, self.replay.hard_state.commit.max(consistent));
         let (committed, tail) = entries.split_at(entries.partition_point(|it| it.index <= commit));
-        apply_all(&mut machine, committed, consistent)?;
-        Ok((machine, tail))
+        apply_all(&mut machine, &mut auth, committed, consistent)?;
+        Ok((machine, auth, tail))
     }
 }
 
@@ -369,10 +381,15 @@ fn point(machine: &Machine) -> Point {
     Point { revision: machine.kv.revision(), access }
 }
 
-fn apply_all(machine: &mut Machine, entries: &[Entry], consistent: u64) -> Result<(), StateError> {
+fn apply_all(
+    machine: &mut Machine,
+    auth: &mut ReplayedAuth,
+    entries: &[Entry],
+    consistent: u64,
+) -> Result<(), StateError> {
     for batch in entries.chunks(BATCH_ENTRIES) {
         for entry in batch {
-            apply(machine, entry, consistent)?;
+            apply(machine, auth, entry, consistent)?;
         }
         machine.finish_batch()?;
     }
@@ -381,11 +398,16 @@ fn apply_all(machine: &mut Machine, entries: &[Entry], consistent: u64) -> Resul
 
 /// Applies one entry. An entry that the store has already applied only rebuilds the membership,
 /// which later entries need.
-fn apply(machine: &mut Machine, entry: &Entry, consistent: u64) -> Result<(), StateError> {
+fn apply(
+    machine: &mut Machine,
+    auth: &mut ReplayedAuth,
+    entry: &Entry,
+    consistent: u64,
+) -> Result<(), StateError> {
     let kind = entry.r#type();
     if kind == EntryType::EntryNormal {
-        return match machine.apply(entry, &|_| false) {
-            Ok(_) => Ok(()),
+        return match auth.apply(machine, entry) {
+            Ok(()) => Ok(()),
             // The attributes of a member whose addition was skipped.
             Err(StateError::UnknownMember { .. }) => machine.pass_over(entry),
             Err(error) => Err(error),
@@ -413,6 +435,15 @@ fn newest(
     let reports = SnapDir::new(Arc::clone(disk), &layout.snap).examine()?;
     let marked = reports.into_iter().filter(|report| is_marked(report.term, report.index));
     Ok(marked.filter_map(|report| report.content.ok()).last())
+}
+
+/// Returns the position of the newest snapshot in the log, without a v2 store. The image needs no
+/// members, so the entries that change them have no effect.
+fn newest_marked(marks: &[walpb::Snapshot]) -> Option<Snapshot> {
+    let mark = marks.iter().filter(|mark| mark.index > 0).max_by_key(|mark| mark.index)?;
+    let metadata =
+        SnapshotMetadata { index: mark.index, term: mark.term, conf_state: ConfState::default() };
+    Some(Snapshot { data: None, metadata })
 }
 
 /// Appends the SHA-256 of the content, as `etcdctl snapshot save` does, and syncs the file. Returns

@@ -30,7 +30,7 @@ pub use self::{
     },
     table::table,
 };
-use crate::Layout;
+use crate::{Layout, stock};
 
 /// Why a directory could not be inspected.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,8 @@ pub fn inspect(
     let layout = Layout::new(data_dir, wal_dir.unwrap_or(&own_wal));
     let _locks = lock(&**disk, &layout)?;
     let kind = kind(&**disk, &layout)?;
-    let found = log::examine(disk, &layout.wal, &layout.snap);
+    let needs_snap_files = !stock::ignores_snap_files(&**disk, &layout.guard);
+    let found = log::examine(disk, &layout.wal, &layout.snap, needs_snap_files);
     let (backend, facts) = match kind {
         Kind::GoEtcd => store::inspect_bolt(&**disk, &layout.guard),
         _ => store::inspect_redb(&**disk, &layout.store),
@@ -112,7 +113,9 @@ pub fn lock(disk: &dyn Disk, layout: &Layout) -> Result<Vec<Box<dyn DiskLock>>, 
 
 fn kind(disk: &dyn Disk, layout: &Layout) -> Result<Kind, InspectError> {
     let exists = |path: &Path| disk.exists(path).map_err(unreadable("look for", path));
-    let (member, proxy) = (exists(&layout.member)?, exists(&layout.data.join("proxy"))?);
+    // A regular file of that name is the manager's guard, which keeps stock etcd from starting.
+    let proxy = disk.list(&layout.data.join("proxy")).is_ok();
+    let member = exists(&layout.member)?;
     let formed = wal::exists(disk, &layout.wal).map_err(unreadable("list", &layout.wal))?;
     if proxy {
         return Ok(if member { Kind::Tombstone } else { Kind::Proxy });
@@ -130,7 +133,11 @@ fn kind(disk: &dyn Disk, layout: &Layout) -> Result<Kind, InspectError> {
         None if member => Kind::Empty,
         None => {
             let items = disk.list(&layout.data).map_err(unreadable("list", &layout.data))?;
-            if items.is_empty() { Kind::Empty } else { Kind::Unknown }
+            if items.iter().all(|item| disk::is_of_others(&item.name)) {
+                Kind::Empty
+            } else {
+                Kind::Unknown
+            }
         }
     })
 }
@@ -145,7 +152,7 @@ fn assemble(
     let Found { examined, log, snapshots, start } = found;
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);
     let applied = facts.as_ref().and_then(Facts::consistent_index);
-    let history = history::follow(&examined, start.as_ref(), Reach { applied, commit });
+    let history = history::follow(&examined, start.as_ref(), Reach { applied, commit }, kind);
     let mut report = Report {
         schema: INSPECT_SCHEMA,
         data_dir: layout.data.display().to_string(),

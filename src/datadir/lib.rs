@@ -10,6 +10,7 @@ pub mod image;
 mod import;
 pub mod inspect;
 mod layout;
+pub mod stock;
 
 pub use self::{
     import::{import_snapshot_db, received_index, replace_failed},

@@ -1,7 +1,7 @@
 //! `etcd-node restore`: builds the data directory for one member of a new cluster. The source is a
 //! backup (`etcdctl snapshot save`) or a stopped member's data directory, ours or a Go etcd's.
 //! Keys, leases, users and alarms are kept; the members, cluster ID and log are new. See
-//! docs/etcd-behaviour.md, "Hashes and snapshots".
+//! docs/etcd-behaviour.md, "Hashes and snapshots". The directory is for `etcd-node` or stock etcd.
 //!
 //! Everything is built under temporary names, synced, and then renamed: first the log if it is in a
 //! separate directory, then `member`. If the restore is interrupted before the last rename, a node
@@ -12,6 +12,7 @@ mod file;
 mod owner;
 mod source;
 mod staging;
+mod stock;
 #[cfg(test)]
 mod tests;
 mod unpacked;
@@ -34,8 +35,8 @@ use wire::{
     walpb,
 };
 
-pub use self::source::Source;
 use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
+pub use self::{source::Source, stock::StockVersion};
 use crate::{
     config::Config,
     startup::{NewCluster, StartupError},
@@ -59,6 +60,8 @@ pub enum RestoreError {
     /// The state cannot be read, or the store cannot be written.
     #[error("restore the state")]
     State(#[from] StateError),
+    #[error("write the database")]
+    Database(#[from] bolt::BoltError),
     #[error("create the log")]
     Log(#[from] WalError),
     /// A file operation failed. `what` is its verb.
@@ -82,6 +85,8 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// `--bump-revision` with `--mark-compacted`.
     pub bump: Option<u64>,
+    /// `--for-etcd`: the stock etcd that will run on the directory, instead of `etcd-node`.
+    pub stock: Option<StockVersion>,
 }
 
 /// The result of a restore.
@@ -121,10 +126,12 @@ pub fn restore(
     for directory in [&unfinished.snap, &unfinished.kv] {
         disk.create_dir_all(directory).map_err(disk_error("create the directory", directory))?;
     }
-    disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
-        .map_err(disk_error("write", &unfinished.guard))?;
+    if options.stock.is_none() {
+        disk::replace(&**disk, &unfinished.guard, GUARD.as_bytes())
+            .map_err(disk_error("write", &unfinished.guard))?;
+    }
     let work = Work { disk, new: &new, at: unfinished, config };
-    let (snapshot, revision) = work.fill_store(&source, options.bump)?;
+    let (snapshot, revision) = work.fill_store(&source, options)?;
     work.make_log(&snapshot)?;
     drop(source);
     drop(unpacked);
@@ -155,9 +162,11 @@ impl Work<'_> {
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        bump: Option<u64>,
+        RestoreOptions { bump, stock, .. }: RestoreOptions,
     ) -> Result<(Snapshot, i64), RestoreError> {
-        let options = self.config.settings.backend.clone();
+        let mut options = self.config.settings.backend.clone();
+        // For stock etcd the store is temporary.
+        options.sync &= stock.is_none();
         let store = &self.at.store;
         source.import(self.disk, store, options.clone())?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
@@ -186,7 +195,10 @@ impl Work<'_> {
         let v2 = machine.v2_snapshot()?;
         let revision = machine.kv.revision();
         drop(machine);
-        backend.close().map_err(StateError::from)?;
+        match stock {
+            Some(stock) => stock.convert(&**self.disk, &backend, self.at)?,
+            None => backend.close().map_err(StateError::from)?,
+        }
         Ok((Snapshot { data: Some(v2.into()), metadata }, revision))
     }
 

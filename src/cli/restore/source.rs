@@ -7,8 +7,8 @@ use std::{
 };
 
 use backup::{
-    History, Packing, SavedFolder, SnapshotFacts, copy_as_snapshot, has_room, look_into,
-    read_saved_file, room, seal_database,
+    History, Packing, SavedFolder, SnapshotFacts, check_storage_version, copy_as_snapshot,
+    has_room, look_into, read_saved_file, room, seal_database,
 };
 use disk::{Disk, Open};
 use spec::{Binary, ClusterSpec};
@@ -48,10 +48,12 @@ impl Source<'_> {
         let path = fs::canonicalize(path).map_err(to_failure)?;
         if path.is_dir() {
             let saved = look_into(disk, &path).map_err(to_failure)?;
+            check_storage_version(disk, &saved.database).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             return Ok(Self::Folder { folder: path, saved, bytes });
         }
         let read = |file: &Path| -> io::Result<_> {
+            check_storage_version(disk, file)?;
             Ok((read_saved_file(disk, file, skip_hash_check)?, disk.open(file, Open::Read)?.len()?))
         };
         let packing = Packing::of(disk, &path).map_err(to_failure)?;
@@ -108,7 +110,11 @@ impl Source<'_> {
                 })
             }
         };
-        Ok(Readable { file: made?, owner: Some(environment.disk.clone()) })
+        let made = Readable { file: made?, owner: Some(environment.disk.clone()) };
+        check_storage_version(&*environment.disk, &made.file).map_err(|error| {
+            Failure::new(USAGE, format!("nothing was changed: cannot restore this state: {error}"))
+        })?;
+        Ok(made)
     }
 
     pub(super) const fn bytes(&self) -> u64 {

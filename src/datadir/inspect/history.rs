@@ -6,7 +6,7 @@ use state::membership::{Projection, describe};
 use wal::{ConfChangeRecord, Examination, snap::SnapReport};
 use wire::raftpb::{ConfChange, EntryType};
 
-use super::report::{Configuration, Member, Membership, PendingChange};
+use super::report::{Configuration, Kind, Member, Membership, PendingChange};
 
 /// How far the log is applied and committed.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,12 @@ pub(super) struct History {
 }
 
 /// Replays the log from the snapshot `start`, or from its beginning.
-pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: Reach) -> History {
+pub(super) fn follow(
+    examined: &Examination,
+    start: Option<&SnapReport>,
+    reach: Reach,
+    kind: Kind,
+) -> History {
     let mut history = History {
         configurations: Vec::new(),
         pending: Vec::new(),
@@ -42,6 +47,7 @@ pub(super) fn follow(examined: &Examination, start: Option<&SnapReport>, reach: 
         .map(|one| pending_change(one, reach))
         .collect();
     let mut projection = match base(examined, start) {
+        Ok(Some(projection)) if kind == Kind::GoEtcd => projection.without_learner_limit(),
         Ok(Some(projection)) => projection,
         Ok(None) => return history,
         Err(what) => {
@@ -87,7 +93,9 @@ fn base(examined: &Examination, start: Option<&SnapReport>) -> Result<Option<Pro
         }
         None => Ok(None),
         Some(SnapReport { content: Ok(snapshot), .. }) => {
-            let v2 = snapshot.data.as_deref().unwrap_or_default();
+            let Some(v2) = snapshot.data.as_deref() else {
+                return Ok(Some(Projection::from_conf_state(&snapshot.metadata.conf_state)));
+            };
             let projection = Projection::from_snapshot(v2);
             projection.map(Some).map_err(|error| {
                 format!("the membership in the newest snapshot cannot be read: {error}")

@@ -12,6 +12,8 @@ use wal::{
     snap::{SnapDir, SnapFault, SnapReport},
 };
 
+use wire::raftpb::{Snapshot, SnapshotMetadata};
+
 use super::report::{HardState, Integrity, Log, OtherFile, Position, Segment, SnapFile, Snapshots};
 
 /// The results for the WAL and the snapshots.
@@ -24,16 +26,22 @@ pub(super) struct Found {
     pub(super) start: Option<SnapReport>,
 }
 
-/// Examines every WAL segment and snapshot file.
-pub(super) fn examine(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> Found {
+/// Examines every WAL segment and snapshot file. Without `needs_snap_files`, as for etcd 3.7, the
+/// log's newest snapshot record stands in for a file that is missing or damaged.
+pub(super) fn examine(
+    disk: &Arc<dyn Disk>,
+    wal_dir: &Path,
+    snap_dir: &Path,
+    needs_snap_files: bool,
+) -> Found {
     let examined = wal::examine(&**disk, wal_dir);
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);
     let is_marked = |term: u64, index: u64| {
         let mut marks = examined.marks.iter();
         index <= commit && marks.any(|mark| (mark.term, mark.index) == (term, index))
     };
-    let mut start = None;
-    let (snapshots, reports) = match SnapDir::new(Arc::clone(disk), snap_dir).examine() {
+    let mut start: Option<SnapReport> = None;
+    let (mut snapshots, reports) = match SnapDir::new(Arc::clone(disk), snap_dir).examine() {
         Ok(reports) => {
             let files: Vec<SnapFile> =
                 reports.iter().map(|one| snap_file(one, is_marked(one.term, one.index))).collect();
@@ -56,6 +64,13 @@ pub(super) fn examine(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> 
             start = Some(report);
         }
     }
+    if !needs_snap_files {
+        let from = start.as_ref().map_or(0, |snapshot| snapshot.index);
+        start = of_mark(&examined, from, commit).or(start);
+        if snapshots.integrity != Integrity::INTACT {
+            snapshots.integrity = Integrity::ABSENT;
+        }
+    }
     let mut log = log(&examined);
     log.other_files = others(&**disk, wal_dir);
     if log.integrity == Integrity::INTACT
@@ -64,6 +79,15 @@ pub(super) fn examine(disk: &Arc<dyn Disk>, wal_dir: &Path, snap_dir: &Path) -> 
         log.integrity = Integrity::corrupt(wal_dir, what);
     }
     Found { examined, log, snapshots, start }
+}
+
+/// The newest committed snapshot record after entry `from`, as a snapshot without a v2 store.
+fn of_mark(examined: &Examination, from: u64, commit: u64) -> Option<SnapReport> {
+    let marks = examined.marks.iter().filter(|mark| mark.index > from && mark.index <= commit);
+    let mark = marks.max_by_key(|mark| mark.index)?;
+    let (term, index, conf_state) = (mark.term, mark.index, mark.conf_state.clone()?);
+    let snapshot = Snapshot { data: None, metadata: SnapshotMetadata { conf_state, index, term } };
+    Some(SnapReport { path: PathBuf::new(), term, index, bytes: 0, content: Ok(snapshot) })
 }
 
 /// Returns a finding if there is a gap between the snapshot and the start of the log.

@@ -1,10 +1,14 @@
 //! A temporary single-member cluster that verifies a snapshot by restoring and serving it. It
 //! listens on a Unix socket in the state directory, which no client uses, and is deleted
-//! afterwards. Used for recovery images and for backups.
+//! afterwards. Used for recovery images and for backups. It is an `etcd-node`, or the stock etcd that
+//! will run on the image.
+
+pub(crate) mod stock;
 
 use std::{
+    fs::File,
     io,
-    os::unix::process::ExitStatusExt,
+    os::{fd::AsRawFd, unix::process::ExitStatusExt},
     path::{Path, PathBuf},
     process::Child,
     sync::Arc,
@@ -25,6 +29,7 @@ use tokio::{
 use tonic::{Code, Status};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
+use self::stock::StockEtcd;
 use crate::{error::BoxError, host::Host, storage::scratch::clear_member};
 
 /// Startup timeout. A million keys take a few seconds.
@@ -43,6 +48,7 @@ const KEY: &[u8] = b"etcd-manager/recovery";
 #[derive(Debug)]
 pub(crate) struct ScratchMember {
     program: PathBuf,
+    stock: Option<StockEtcd>,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -74,9 +80,28 @@ impl ScratchMember {
         let state_dir = &host.settings.state_dir;
         Self {
             program: Binary::InTree.resolve(&host.settings.manager),
+            stock: None,
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
+        }
+    }
+
+    /// Makes stock etcd serve the snapshot, if there is one.
+    pub(crate) fn run_by(self, stock: Option<StockEtcd>) -> Self {
+        Self { stock, ..self }
+    }
+
+    /// The working directory of a stock member. It holds the data and the sockets.
+    fn stock_home(&self) -> PathBuf {
+        self.data_dir.join("member")
+    }
+
+    /// The directory that the snapshot is restored into.
+    fn restored_dir(&self) -> PathBuf {
+        match self.stock {
+            Some(_) => self.stock_home().join(stock::DATA_DIR),
+            None => self.data_dir.clone(),
         }
     }
 
@@ -97,7 +122,7 @@ impl ScratchMember {
             backend: StoreFacts,
         }
         self.with_data_dir(snapshot, || {
-            let known = child::inspect(&self.program, &self.data_dir, None)?;
+            let known = child::inspect(&self.program, &self.restored_dir(), None)?;
             let known: Inspected = serde_json::from_slice(&known)?;
             Ok((known.backend, self.start_and_ask(runtime, ask)?))
         })
@@ -115,16 +140,35 @@ impl ScratchMember {
         work: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         clear_member(&self.data_dir)?;
-        let restore = [
+        let mut restore = vec![
             "restore".to_owned(),
             NAME.to_owned(),
-            format!("--data-dir={}", self.data_dir.display()),
+            format!("--data-dir={}", self.restored_dir().display()),
             format!("--initial-cluster=verify={PEER_URL}"),
             format!("--initial-advertise-peer-urls={PEER_URL}"),
             snapshot.display().to_string(),
         ];
+        restore.extend(self.stock.as_ref().map(StockEtcd::restore_flag));
         let result = child::tool(&self.program, &restore).and_then(|_| work());
         clear_member(&self.data_dir).and(result)
+    }
+
+    fn spawn(&self) -> io::Result<Child> {
+        let mut serve = vec![
+            NAME.to_owned(),
+            format!("--advertise-client-urls={PEER_URL}"),
+            "--quota-backend-bytes=-1".to_owned(),
+        ];
+        if let Some(stock) = &self.stock {
+            return stock.spawn(&self.stock_home(), &serve, &self.log);
+        }
+        serve.extend([
+            format!("--data-dir={}", self.data_dir.display()),
+            format!("--listen-client-urls=unix://{}", self.socket.display()),
+            "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
+            "--unsafe-no-fsync".to_owned(),
+        ]);
+        child::spawn_tool(&self.program, &serve, &self.log)
     }
 
     fn start_and_ask<T>(
@@ -132,21 +176,19 @@ impl ScratchMember {
         runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<T> {
-        let serve = [
-            NAME.to_owned(),
-            format!("--data-dir={}", self.data_dir.display()),
-            format!("--listen-client-urls=unix://{}", self.socket.display()),
-            format!("--advertise-client-urls={PEER_URL}"),
-            "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
-            "--quota-backend-bytes=-1".to_owned(),
-            "--unsafe-no-fsync".to_owned(),
-        ];
+        // The full path of a stock member's socket may exceed the limit for socket addresses.
+        let home = self.stock.as_ref().map(|_| File::open(self.stock_home())).transpose()?;
+        let socket = home.as_ref().map_or_else(
+            || self.socket.clone(),
+            |home| format!("/proc/self/fd/{}/{}", home.as_raw_fd(), stock::SOCKET).into(),
+        );
         let log = self.log.display();
-        let mut node = child::spawn_tool(&self.program, &serve, &self.log)
+        let mut node = self
+            .spawn()
             .map_err(|error| io::Error::new(error.kind(), format!("{log}: {error}")))?;
         let answer = runtime.block_on(async {
-            self.serves(&mut node).await?;
-            Ok::<_, io::Error>(ask(&self.socket).await)
+            Self::serves(&mut node, &socket).await?;
+            Ok::<_, io::Error>(ask(&socket).await)
         });
         // `kill` fails only if the process has already exited.
         node.kill().unwrap_or_default();
@@ -158,18 +200,19 @@ impl ScratchMember {
         };
         let answer =
             answer.map_err(|error| io::Error::new(error.kind(), text(error.to_string())))?;
-        for left in [&self.socket, &self.log] {
-            RealDisk.remove_file(left)?;
+        if self.stock.is_none() {
+            RealDisk.remove_file(&self.socket)?;
         }
+        RealDisk.remove_file(&self.log)?;
         Ok(answer)
     }
 
     /// Waits until the member serves. Failures that a slow or small machine may have caused are
     /// `TimedOut` or `Interrupted`.
-    async fn serves(&self, node: &mut Child) -> io::Result<()> {
+    async fn serves(node: &mut Child, socket: &Path) -> io::Result<()> {
         let begun = Instant::now();
         loop {
-            let answer = timeout(ANSWER_MAX, write_and_read(&self.socket)).await;
+            let answer = timeout(ANSWER_MAX, write_and_read(socket)).await;
             let answer = answer.unwrap_or_else(|_elapsed| Err("no response".into()));
             let Err(reason) = answer else { return Ok(()) };
             if let Some(status) = node.try_wait()? {

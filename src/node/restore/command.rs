@@ -6,7 +6,7 @@ use base::ErrorChain;
 use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
-use super::{RestoreOptions, Restored, Source, restore};
+use super::{RestoreOptions, Restored, Source, StockVersion, restore};
 use crate::config::{self, Command};
 
 pub const USAGE: &str = "\
@@ -31,6 +31,8 @@ Usage:
     Use a new token, so that members of the old cluster cannot mistake the restored members for their peers.
   --initial-advertise-peer-urls http://localhost:2380
     The peer URLs of this member.
+  --for-etcd VERSION
+    Create the directory for stock etcd of this version, 3.3 to 3.7, instead of etcd-node. SOURCE may be of any version.
   --source-wal-dir DIR
     The WAL directory of the stopped member, if it is not inside its data directory.
   --skip-hash-check
@@ -62,6 +64,7 @@ struct Arguments {
     skip_hash_check: bool,
     bump: Option<u64>,
     mark_compacted: bool,
+    stock: Option<StockVersion>,
 }
 
 /// Runs the command with the arguments that follow `restore`.
@@ -100,7 +103,7 @@ impl Arguments {
                 "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
-                    let is_known = matches!(name, "bump-revision" | "source-wal-dir")
+                    let is_known = matches!(name, "bump-revision" | "for-etcd" | "source-wal-dir")
                         || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("unknown flag --{name}"));
@@ -131,6 +134,7 @@ impl Arguments {
                     .map_err(|_error| format!("--bump-revision {value:?} is not a number"))?;
                 self.bump = Some(number);
             }
+            "for-etcd" => self.stock = Some(value.parse()?),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -164,7 +168,11 @@ impl Arguments {
                 ));
             }
         };
-        let options = RestoreOptions { skip_hash_check: self.skip_hash_check, bump: self.bump };
+        let options = RestoreOptions {
+            skip_hash_check: self.skip_hash_check,
+            bump: self.bump,
+            stock: self.stock,
+        };
         let restored = restore(&disk, &source, &config, options);
         let Restored { member, cluster, revision } =
             restored.map_err(|error| ErrorChain(&error).to_string())?;

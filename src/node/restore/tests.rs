@@ -14,7 +14,8 @@ use crate::{
 
 const BACKUP: &[u8] = include_bytes!("../../bolt/testdata/etcd-3.5.1.snapshot");
 const OUTSIDE: &str = "--wal-dir=/log/a";
-const OPTIONS: RestoreOptions = RestoreOptions { skip_hash_check: false, bump: Some(1000) };
+const OPTIONS: RestoreOptions =
+    RestoreOptions { skip_hash_check: false, bump: Some(1000), stock: None };
 
 type Row = (Bucket, Vec<u8>, Vec<u8>);
 

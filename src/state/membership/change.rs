@@ -47,6 +47,15 @@ pub(crate) enum Change {
 /// Decodes a configuration change and validates it against the membership. A context that would
 /// make a Go member panic is rejected, identically on all our members.
 pub(crate) fn check(roster: &Roster, change: &ConfChange) -> Result<Change, ApiError> {
+    check_with_limit(roster, change, LEARNERS_MAX)
+}
+
+/// Like [`check`], with another limit on the number of learners.
+pub(super) fn check_with_limit(
+    roster: &Roster,
+    change: &ConfChange,
+    learners_max: usize,
+) -> Result<Change, ApiError> {
     let id = MemberId::new(change.node_id);
     let known = roster.members.get(&id);
     if roster.removed.contains(&id) {
@@ -63,7 +72,7 @@ pub(crate) fn check(roster: &Roster, change: &ConfChange) -> Result<Change, ApiE
             }
             check_urls(roster, &context.member)?;
             let learners = roster.members.values().filter(|member| member.is_learner).count();
-            if context.member.is_learner && learners >= LEARNERS_MAX {
+            if context.member.is_learner && learners >= learners_max {
                 return Err(ApiError::TooManyLearners);
             }
             Ok(Change::Add(context.member))

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use base::MemberId;
-use wire::raftpb::{ConfChange, ConfChangeType};
+use wire::raftpb::{ConfChange, ConfChangeType, ConfState};
 
 use super::{
-    Member,
-    change::{Change, check},
+    LEARNERS_MAX, Member,
+    change::{Change, check_with_limit},
     member::ChangeContext,
     roster::Roster,
 };
@@ -21,6 +21,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct Projection {
     roster: Roster,
+    has_no_learner_limit: bool,
 }
 
 impl Projection {
@@ -29,7 +30,25 @@ impl Projection {
     /// # Errors
     /// Fails if the store cannot be decoded.
     pub fn from_snapshot(v2_store: &[u8]) -> Result<Self, StateError> {
-        Ok(Self { roster: Roster::from_v2(&v2::Store::recover(v2_store)?)? })
+        Ok(Self { roster: Roster::from_v2(&v2::Store::recover(v2_store)?)?, ..Self::default() })
+    }
+
+    /// Starts from raft's configuration, which has only the IDs.
+    #[must_use]
+    pub fn from_conf_state(state: &ConfState) -> Self {
+        let mut projection = Self::default();
+        for id in state.voters.iter().chain(&state.learners) {
+            let (id, is_learner) = (MemberId::new(*id), state.learners.contains(id));
+            projection.roster.members.insert(id, Member { id, is_learner, ..Member::default() });
+        }
+        projection
+    }
+
+    /// Accepts any number of learners, as etcd 3.6 does with `--max-learners`. A learner that the
+    /// member rejected is never promoted, so the voters are exact either way.
+    #[must_use]
+    pub fn without_learner_limit(self) -> Self {
+        Self { has_no_learner_limit: true, ..self }
     }
 
     /// Applies a change.
@@ -37,7 +56,8 @@ impl Projection {
     /// # Errors
     /// Fails, without any effect, if a member would reject the change.
     pub fn follow(&mut self, change: &ConfChange) -> Result<(), ApiError> {
-        let change = check(&self.roster, change)?;
+        let learners_max = if self.has_no_learner_limit { usize::MAX } else { LEARNERS_MAX };
+        let change = check_with_limit(&self.roster, change, learners_max)?;
         let Roster { members, removed, .. } = &mut self.roster;
         match change {
             Change::Add(member) => {

@@ -26,7 +26,7 @@ use crate::{
             seed_log::{ImageFacts, Salvager, SeedLog},
             stage::check_space,
         },
-        scratch_member::ScratchMember,
+        scratch_member::{ScratchMember, stock::StockEtcd},
     },
     storage::transfer::digest,
 };
@@ -49,7 +49,8 @@ pub(crate) async fn image(
     is_accepted(host, name, attempt, choice)?;
     let site = Site::of(host, name, choice)?;
     site.is_allowed(host)?;
-    let member = ScratchMember::new(host, site.verified.clone(), "image");
+    let stock = StockEtcd::of(host, name).await?;
+    let member = ScratchMember::new(host, site.verified.clone(), "image").run_by(stock);
     let runtime = Handle::current();
     let made = match source(host, &site, choice) {
         Source::Snapshot(path) => tokio::task::spawn_blocking(move || {

@@ -1,7 +1,7 @@
 //! `Task::Stage`: fetches the image and restores it into a directory next to the current one. The
 //! old data is untouched, and the new directory is not started until it is installed.
 
-use std::{io, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use control::{
     Entry,
@@ -27,7 +27,7 @@ use crate::{
             fetch::{StageOrder, fetch},
             is_accepted,
         },
-        scratch_member::ScratchMember,
+        scratch_member::{ScratchMember, stock::StockEtcd},
     },
     storage::scratch::clear,
 };
@@ -57,7 +57,7 @@ pub(crate) async fn stage(
     if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
         return built.await;
     }
-    let verified = verify(host, &site, attempt);
+    let verified = verify(host, name, &site, attempt);
     // Every member of this host may be built at the same time.
     let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
     if check_space(&site, wanted.bytes.saturating_mul(at_once)).is_err() {
@@ -69,13 +69,30 @@ pub(crate) async fn stage(
 }
 
 /// Verifies the image by serving it from a temporary member, and commits the result.
-async fn verify(host: &Host, site: &Site, attempt: Attempt) -> Result<(), RecoveryError> {
-    let member = ScratchMember::new(host, site.verified.clone(), "image");
-    let (image, runtime) = (site.image.clone(), Handle::current());
-    let verified = tokio::task::spawn_blocking(move || member.verify(&image, &runtime)).await;
-    verified??;
+async fn verify(
+    host: &Host,
+    name: &str,
+    site: &Site,
+    attempt: Attempt,
+) -> Result<(), RecoveryError> {
+    let stock = StockEtcd::of(host, name).await?;
+    let member = ScratchMember::new(host, site.verified.clone(), "image").run_by(stock);
+    serve(member, site.image.clone()).await?;
     host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
     Ok(())
+}
+
+async fn serve(member: ScratchMember, image: PathBuf) -> Result<(), RecoveryError> {
+    let runtime = Handle::current();
+    Ok(tokio::task::spawn_blocking(move || member.verify(&image, &runtime)).await??)
+}
+
+/// Whether the node's binary is the seed's, with which the seed's host verifies the image.
+fn runs_as_seed(host: &Host, name: &str, choice: &Choice) -> Result<bool, RecoveryError> {
+    let (state, spec) = (host.control.state(), host.spec()?.ok_or(RecoveryError::NoSpec)?);
+    let seed = state.recovery.as_ref().and_then(|it| it.question.voters.get(&choice.seed));
+    let binary = |name: &str| spec.node(name).map(|node| node.binary.clone());
+    Ok(seed.is_some_and(|seed| binary(&seed.node) == binary(name)))
 }
 
 async fn build(
@@ -90,7 +107,12 @@ async fn build(
     let user = host.spec()?.and_then(|spec| spec.user.clone());
     let account = user.as_deref().map(Account::find).transpose()?;
     can_be_replaced(&site, wanted.bytes)?;
+    let stock = StockEtcd::of(host, name).await?;
     let image = fetch(host, &site, attempt, choice, wanted).await?;
+    if !runs_as_seed(host, name, choice)? {
+        let member = ScratchMember::new(host, site.verified.clone(), &format!("image-{name}"));
+        serve(member.run_by(stock.clone()), image.clone()).await?;
+    }
     let urls: Vec<String> = wanted
         .members
         .iter()
@@ -110,6 +132,7 @@ async fn build(
         "--mark-compacted".to_owned(),
     ];
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
+    arguments.extend(stock.as_ref().map(StockEtcd::restore_flag));
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {

@@ -1,0 +1,50 @@
+//! Keeps writes valid when changes to users and roles are applied a second time.
+//!
+//! etcd 3.3 and early 3.4 save the consistent index only together with a change of keys. Later
+//! changes to users and roles may already be in the database, and applying them again raises the
+//! auth revision again. Every following write would then be rejected for its old auth revision,
+//! although the cluster acknowledged it.
+
+use prost::Message;
+use state::{Machine, StateError};
+use wire::{etcdserverpb::InternalRaftRequest, raftpb::Entry};
+
+/// Tracks how far repeated changes have raised the auth revision.
+#[derive(Debug, Default)]
+pub(super) struct ReplayedAuth {
+    /// The database's auth revision. Zero if its consistent index is exact.
+    stored: u64,
+    drift: u64,
+}
+
+impl ReplayedAuth {
+    /// Must be called before any entry is applied.
+    pub(super) fn new(machine: &Machine) -> Self {
+        // The versions that record the term also record every applied index.
+        let is_exact = machine.consistent_term().get() > 0;
+        Self { stored: if is_exact { 0 } else { machine.auth.revision() }, drift: 0 }
+    }
+
+    /// Applies a normal entry.
+    pub(super) fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
+        let payload = entry.data.clone().filter(|_| self.stored > 0);
+        let request = payload.and_then(|payload| InternalRaftRequest::decode(payload).ok());
+        let Some(mut request) = request.filter(|request| request.v2.is_empty()) else {
+            return machine.apply(entry, &|_| false).map(drop);
+        };
+        let proposed_at = request.header.as_ref().map_or(0, |header| header.auth_revision);
+        let mut entry = entry.clone();
+        if let Some(header) = request.header.as_mut().filter(|_| proposed_at > 0 && self.drift > 0)
+        {
+            header.auth_revision = proposed_at.saturating_add(self.drift);
+            entry.data = Some(request.encode_to_vec().into());
+        }
+        let before = machine.auth.revision();
+        machine.apply(&entry, &|_| false)?;
+        // A change that was proposed at the stored revision or later cannot be in the database.
+        if proposed_at < self.stored {
+            self.drift += machine.auth.revision().saturating_sub(before);
+        }
+        Ok(())
+    }
+}

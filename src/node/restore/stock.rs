@@ -1,0 +1,104 @@
+//! Writes the database of a stock etcd member (`etcd-node restore --for-etcd`). See
+//! docs/decisions/0036-stock-directories-are-written-directly.md.
+//!
+//! The log and the `.snap` file are the same as for `etcd-node`. Keys, leases, users and alarms have
+//! one format from 3.3 to 3.7, so only the rows that describe the log and the versions differ.
+
+use std::{fmt, str::FromStr};
+
+use backend::{Backend, Bucket, WriteBatch};
+use datadir::{Layout, export, stock::NEWEST_KNOWN};
+use disk::{Disk, Open};
+use state::StateError;
+
+use super::{
+    RestoreError, disk_error,
+    version::{CLUSTER_VERSION, DOWNGRADE, STORAGE_VERSION},
+};
+
+/// The oldest minor version whose directory can be written.
+const OLDEST: u64 = 3;
+/// The first minor version that keeps the term and raft's configuration in the database.
+const WITH_TERM: u64 = 5;
+/// The first minor version that records a storage version.
+const WITH_STORAGE_VERSION: u64 = 6;
+
+/// A minor version of stock etcd, such as 3.5.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StockVersion {
+    minor: u64,
+}
+
+impl FromStr for StockVersion {
+    type Err = String;
+
+    /// Accepts `3.5` and `3.5.21`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let minor = text.strip_prefix("3.").and_then(|rest| rest.split('.').next()?.parse().ok());
+        let newest = NEWEST_KNOWN.1;
+        let minor = minor.filter(|minor| (OLDEST..=newest).contains(minor));
+        minor.map(|minor| Self { minor }).ok_or_else(|| {
+            format!(
+                "cannot write a data directory for etcd {text:?}: this build supports 3.{OLDEST} to 3.{newest}"
+            )
+        })
+    }
+}
+
+impl fmt::Display for StockVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "3.{}", self.minor)
+    }
+}
+
+impl StockVersion {
+    /// The changes that make a restored store what this version would have written. The cluster
+    /// version is left to the first leader, which knows the versions of all members.
+    fn rows(self) -> WriteBatch {
+        let mut batch = WriteBatch::default();
+        batch.delete(Bucket::Cluster, CLUSTER_VERSION);
+        batch.delete(Bucket::Cluster, DOWNGRADE);
+        if self.minor < WITH_TERM {
+            // These versions would never update the rows, and a later upgrade would trust them.
+            batch.delete(Bucket::Meta, "term".as_bytes());
+            batch.delete(Bucket::Meta, "confState".as_bytes());
+        }
+        if self.minor < WITH_STORAGE_VERSION {
+            batch.delete(Bucket::Meta, STORAGE_VERSION);
+        } else {
+            batch.put(Bucket::Meta, STORAGE_VERSION, format!("{self}.0"));
+        }
+        batch
+    }
+
+    /// Writes the content of `backend` to `member/snap/db`, and removes the backend's own file.
+    pub(super) fn convert(
+        self,
+        disk: &dyn Disk,
+        backend: &Backend,
+        at: &Layout,
+    ) -> Result<(), RestoreError> {
+        backend.write(self.rows()).and_then(|()| backend.flush()).map_err(StateError::from)?;
+        export::to_file(disk, &backend.view().map_err(StateError::from)?, &at.guard)?;
+        backend.close().map_err(StateError::from)?;
+        let synced = disk.open(&at.guard, Open::Write).and_then(|file| file.sync());
+        synced.map_err(disk_error("sync", &at.guard))?;
+        disk.remove_file(&at.store).map_err(disk_error("remove", &at.store))?;
+        disk.remove_empty_dir(&at.kv).map_err(disk_error("remove", &at.kv))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_versions_with_a_known_format_are_accepted() {
+        for (text, shown) in [("3.3", "3.3"), ("3.5.21", "3.5"), ("3.7.0-rc.1", "3.7")] {
+            assert_eq!(text.parse::<StockVersion>().unwrap().to_string(), shown);
+        }
+        for text in ["3.2", "3.8.0", "3.50", "4.5", "3", ""] {
+            assert!(text.parse::<StockVersion>().is_err(), "{text}");
+        }
+    }
+}
