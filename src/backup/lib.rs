@@ -35,6 +35,7 @@ mod retention;
 mod room;
 mod scratch;
 mod snapshot;
+mod storage_version;
 mod store;
 mod upload;
 
@@ -62,6 +63,7 @@ pub use snapshot::{
     SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
     seal_database,
 };
+pub use storage_version::check_storage_version;
 pub use store::{
     Backup, PIECE_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
 };

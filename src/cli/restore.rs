@@ -28,7 +28,7 @@ use wire::agentpb::{
 use self::{
     announce::{Target, announcement},
     source::{Readable, Source, check_room},
-    warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
+    warnings::{confirm_weaker_auth, lost_v2_keys, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
     chosen::{Request, TimeRule, Which, choose, choose_and_read, fault_lines},
@@ -242,6 +242,9 @@ impl<'a> Job<'a> {
             Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
             None => weaker_auth(&source, None, known),
         };
+        if !is_new && let Some(warning) = lost_v2_keys(agent, spec).await {
+            screen.error(warning);
+        }
         file.iter().for_each(|file| report_unknown_ttls(&*environment.disk, &file.file, screen));
         confirm_weaker_auth(auth_warning, arguments, screen)?;
         Ok((source, file))
@@ -405,7 +408,7 @@ fn check_time(
 
 /// Checks that a new cluster can be formed for the restore.
 async fn may_form(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> Result<(), Failure> {
-    form::is_possible(spec)?;
+    form::check_agents(agent, spec).await?;
     if is_needed(agent).await { Err(Failure::new(REFUSED, UNDER_WAY)) } else { Ok(()) }
 }
 

@@ -332,6 +332,9 @@ impl Host {
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
         let mut launch = spec::launch(spec, node, lineage, &self.settings.manager);
         launch.environment.extend(awaited_restore(&state));
+        if state.awaits_restore && node.binary != Binary::InTree {
+            launch.hide_from_clients();
+        }
         Ok(ShimOrder {
             node: node.name.clone(),
             run: 0,

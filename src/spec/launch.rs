@@ -2,6 +2,8 @@
 //! environment variables, which etcd 3.4, 3.5 and `etcd-node` all accept. The launch is recorded at
 //! each start, and a difference from the current spec is the reason for a restart.
 
+mod interim;
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -78,6 +80,9 @@ impl Launch {
     /// The differences from `wanted`, in a stable order. Empty exactly if the digests are equal.
     #[must_use]
     pub fn changes(&self, wanted: &Self) -> Vec<LaunchChange> {
+        if let Some(unhidden) = self.unhidden(wanted) {
+            return unhidden.changes(wanted);
+        }
         let mut changes = Vec::new();
         let mut differ = |kind, what: &str, from: Option<String>, to: Option<String>| {
             if from != to {

@@ -254,17 +254,28 @@ pub fn tool(program: &Path, arguments: &[String]) -> io::Result<Vec<u8>> {
 /// Like [`tool`] for a long-running command: returns at once, and writes the child's output to the
 /// file `output`.
 pub fn spawn_tool(program: &Path, arguments: &[String], output: &Path) -> io::Result<Child> {
+    spawn_tool_in(Path::new("/"), None, program, arguments, output)
+}
+
+/// Like [`spawn_tool`], in this working directory and as this account.
+pub fn spawn_tool_in(
+    directory: &Path,
+    account: Option<Account>,
+    program: &Path,
+    arguments: &[String],
+    output: &Path,
+) -> io::Result<Child> {
     let output =
         OpenOptions::new().create(true).write(true).truncate(true).mode(0o640).open(output)?;
     let mut command = Command::new(program);
     command
         .args(arguments)
         .env_clear()
-        .current_dir("/")
+        .current_dir(directory)
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
         .stderr(output);
-    in_own_session(&mut command, None);
+    in_own_session(&mut command, account);
     end_with_parent(&mut command);
     command.spawn()
 }

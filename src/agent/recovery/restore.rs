@@ -40,7 +40,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
     if !foreign.is_empty() {
         return Some(format!(
-            "cannot restore {}: a full restore needs an `etcd-node` with its member record, not stock etcd or a reinstalled host. Follow the manual procedure in docs/operations/stock-etcd.md, or use `restore --prefix` to recover single keys",
+            "cannot restore {}: the host has lost its member record, so it cannot show that the old cluster stays stopped. Bring back the other hosts, or restore into a new cluster (docs/operations/restore.md)",
             foreign.join(", ")
         ));
     }
@@ -115,7 +115,7 @@ mod tests {
             ),
             (
                 view(Conclusion::Wait, VoterClass::Amnesiac, &["n1: why"]),
-                "the manual procedure in docs/operations/stock-etcd.md",
+                "restore into a new cluster",
             ),
             (view(Conclusion::Wait, VoterClass::Live, &["n1: full", "n1: full"]), "n1: full"),
             (view(Conclusion::Restart, VoterClass::Unknown, &[]), "too few hosts"),

@@ -17,6 +17,8 @@ use crate::{
     variables,
 };
 
+/// The first control entry version whose agents restore stock etcd.
+const STOCK_VERSION: u32 = 14;
 const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
 
 /// Whether no cluster has served clients yet, according to an agent or else this machine's records.
@@ -125,17 +127,27 @@ pub(super) async fn find_agent(
     {
         return Err(none);
     }
-    is_possible(spec).map(|()| None)
+    Ok(None)
 }
 
-/// Refuses early unless every node runs `etcd-node`, the only binary that can be restored.
-pub(super) fn is_possible(spec: &ClusterSpec) -> Result<(), Failure> {
-    let Some(node) = spec.nodes.iter().find(|node| node.binary != Binary::InTree) else {
+/// Refuses to create a cluster of stock etcd on an agent that would open it to clients while it is
+/// still empty.
+pub(super) async fn check_agents(
+    agent: &mut AgentClient<Channel>,
+    spec: &ClusterSpec,
+) -> Result<(), Failure> {
+    if spec.nodes.iter().all(|node| node.binary == Binary::InTree) {
         return Ok(());
-    };
+    }
+    let status = connect::status(agent).await?;
+    let old = status.hosts.iter().filter(|host| (1..STOCK_VERSION).contains(&host.entry_version));
+    let old: Vec<&str> = old.map(|host| host.host.as_str()).collect();
+    if old.is_empty() {
+        return Ok(());
+    }
     let text = format!(
-        "nothing was changed: `restore` requires `etcd-node`, but {} uses a different binary. See docs/operations/stock-etcd.md for the manual procedure",
-        node.name
+        "nothing was changed: the agent on {} is too old to restore stock etcd; upgrade it first",
+        old.join(", ")
     );
     Err(Failure::new(REFUSED, text))
 }

@@ -109,7 +109,11 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
         let word = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
         let word =
             word.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
-        let store = host.place_of(&asked.node).map(|it| it.data_dir.join("member/kv"));
+        // A member cannot be rebuilt for a binary that is missing or has an unknown format.
+        let stock = super::scratch_member::stock::StockEtcd::of(host, &asked.node).await;
+        let store = if matches!(stock, Ok(Some(_))) { "member/snap" } else { "member/kv" };
+        let word = stock.map_err(|error| error.to_string()).and(word);
+        let store = host.place_of(&asked.node).map(|it| it.data_dir.join(store));
         let store_bytes = store.and_then(|store| disk::folder_bytes(&store).ok()).unwrap_or(0);
         voters.push(VoterPreview { member: *member, word, epoch, runs, store_bytes });
     }

@@ -7,7 +7,8 @@
 use std::{fmt, str::FromStr};
 
 use backend::{Backend, Bucket, WriteBatch};
-use datadir::{Layout, export, stock::NEWEST_KNOWN};
+use base::versions::{Capability, Release};
+use datadir::{Layout, export};
 use disk::{Disk, Open};
 use state::StateError;
 
@@ -16,30 +17,19 @@ use super::{
     version::{CLUSTER_VERSION, DOWNGRADE, STORAGE_VERSION},
 };
 
-/// The oldest minor version whose directory can be written.
-const OLDEST: u64 = 3;
-/// The first minor version that keeps the term and raft's configuration in the database.
-const WITH_TERM: u64 = 5;
-/// The first minor version that records a storage version.
-const WITH_STORAGE_VERSION: u64 = 6;
-
 /// A minor version of stock etcd, such as 3.5.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StockVersion {
-    minor: u64,
-}
+pub struct StockVersion(Release);
 
 impl FromStr for StockVersion {
     type Err = String;
 
     /// Accepts `3.5` and `3.5.21`.
     fn from_str(text: &str) -> Result<Self, String> {
-        let minor = text.strip_prefix("3.").and_then(|rest| rest.split('.').next()?.parse().ok());
-        let newest = NEWEST_KNOWN.1;
-        let minor = minor.filter(|minor| (OLDEST..=newest).contains(minor));
-        minor.map(|minor| Self { minor }).ok_or_else(|| {
+        let [oldest, .., newest] = Release::KNOWN;
+        Release::parse(text).filter(|it| Release::KNOWN.contains(it)).map(Self).ok_or_else(|| {
             format!(
-                "cannot write a data directory for etcd {text:?}: this build supports 3.{OLDEST} to 3.{newest}"
+                "cannot write a data directory for etcd {text:?}: this build supports {oldest} to {newest}"
             )
         })
     }
@@ -47,7 +37,7 @@ impl FromStr for StockVersion {
 
 impl fmt::Display for StockVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "3.{}", self.minor)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -58,15 +48,15 @@ impl StockVersion {
         let mut batch = WriteBatch::default();
         batch.delete(Bucket::Cluster, CLUSTER_VERSION);
         batch.delete(Bucket::Cluster, DOWNGRADE);
-        if self.minor < WITH_TERM {
+        if !self.0.can(Capability::RaftStateInBackend) {
             // These versions would never update the rows, and a later upgrade would trust them.
             batch.delete(Bucket::Meta, "term".as_bytes());
             batch.delete(Bucket::Meta, "confState".as_bytes());
         }
-        if self.minor < WITH_STORAGE_VERSION {
-            batch.delete(Bucket::Meta, STORAGE_VERSION);
-        } else {
+        if self.0.can(Capability::StorageVersion) {
             batch.put(Bucket::Meta, STORAGE_VERSION, format!("{self}.0"));
+        } else {
+            batch.delete(Bucket::Meta, STORAGE_VERSION);
         }
         batch
     }

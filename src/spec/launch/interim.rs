@@ -24,7 +24,8 @@ impl Launch {
         let port = value(LISTEN).split(',').find_map(port_of).unwrap_or(DEFAULT_PORT);
         let hash = Sha256::digest(format!("{} {}", value(TOKEN), value("ETCD_NAME")));
         // 127.128.0.1 to 127.255.255.254, away from the addresses that people configure.
-        let url = format!("http://127.{}.{}.{}:{port}", hash[0] | 0x80, hash[1], hash[2].clamp(1, 254));
+        let url =
+            format!("http://127.{}.{}.{}:{port}", hash[0] | 0x80, hash[1], hash[2].clamp(1, 254));
         for name in CLIENT_LISTENERS {
             if let Some(specified) = self.environment.remove(name) {
                 self.environment.insert(format!("{SPECIFIED}{name}"), specified);

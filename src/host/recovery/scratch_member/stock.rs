@@ -7,6 +7,7 @@ use std::{
     process::Child,
 };
 
+use base::versions::Release;
 use plan::Fact;
 use spec::Binary;
 use supervise::{
@@ -16,8 +17,6 @@ use supervise::{
 
 use crate::host::Host;
 
-/// The minor versions for which `etcd-node restore --for-etcd` writes a directory.
-const SUPPORTED: [&str; 5] = ["3.3", "3.4", "3.5", "3.6", "3.7"];
 /// The temporary member's client socket. Older versions accept only a name of the form HOST:PORT,
 /// which they create in the working directory.
 pub(super) const SOCKET: &str = "localhost:1";
@@ -28,8 +27,7 @@ pub(super) const DATA_DIR: &str = "data";
 #[derive(Debug, Clone)]
 pub(crate) struct StockEtcd {
     binary: PathBuf,
-    /// The minor version, such as `3.5`.
-    version: &'static str,
+    version: Release,
     account: Option<Account>,
 }
 
@@ -54,11 +52,12 @@ impl StockEtcd {
         if host.programs.is_ours(user, &binary).await == Some(true) {
             return Ok(None);
         }
-        let version = supported(&reported).ok_or_else(|| {
+        let [oldest, .., newest] = Release::KNOWN;
+        let version = Release::parse(&reported).filter(|it| Release::KNOWN.contains(it));
+        let version = version.ok_or_else(|| {
             io::Error::other(format!(
-                "{} is etcd {reported}, and this build writes data directories only for {}. Upgrade etcd-manager, or change `binary`",
-                binary.display(),
-                SUPPORTED.join(", ")
+                "{} is etcd {reported}, and this build writes data directories only for {oldest} to {newest}. Upgrade etcd-manager, or change `binary`",
+                binary.display()
             ))
         })?;
         Ok(Some(Self { binary, version, account: user.map(Account::find).transpose()? }))
@@ -89,25 +88,5 @@ impl StockEtcd {
             "--election-timeout=200".to_owned(),
         ];
         child::spawn_tool_in(home, account, &self.binary, &[common, &own].concat(), log)
-    }
-}
-
-fn supported(version: &str) -> Option<&'static str> {
-    let is_release =
-        |minor: &&str| version.strip_prefix(*minor).is_some_and(|it| it.starts_with('.'));
-    SUPPORTED.into_iter().find(is_release)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_known_minor_versions_are_supported() {
-        assert_eq!(supported("3.3.15"), Some("3.3"));
-        assert_eq!(supported("3.7.0-rc.1"), Some("3.7"));
-        for version in ["3.2.26", "3.8.0", "3.50.1", "13.5.1"] {
-            assert_eq!(supported(version), None, "{version}");
-        }
     }
 }
