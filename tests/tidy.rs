@@ -3,6 +3,8 @@
 
 #[path = "tidy/manual.rs"]
 mod manual;
+#[path = "tidy/wording.rs"]
+mod wording;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

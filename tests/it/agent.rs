@@ -26,7 +26,7 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids_or_null as member_pids},
     oracle::Version,
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(40);
@@ -93,7 +93,7 @@ fn second_agent_on_one_state_dir_is_refused() -> Result<()> {
     let folder = status["agent"]["state_dir"].as_str().context("state_dir")?;
     let said = managed.run(&["agent", "--state-dir", folder])?;
     assert_eq!(said.code, 7, "{said:?}");
-    ensure!(said.err.contains("another agent"), "{said:?}");
+    ensure!(said.err.contains(folder), "the error must name the directory: {said:?}");
     managed.ended(&["status", "--agent", &format!("{folder}/agent.sock")], 0)?;
     assert_eq!(agent_pid(&status)?, agent_pid(&managed.status()?)?);
     Ok(())
@@ -114,7 +114,7 @@ fn a_new_agent_waits_until_the_last_one_has_closed_the_control_log() -> Result<(
         let applied = scope.spawn(|| apply(&managed));
         wait::until_blocking(SOON, "the new agent waits", || {
             let log = std::fs::read_to_string(folder.join("agent.log"))?;
-            ensure!(log.contains("waiting for the previous agent"), "{log}");
+            ensure!(log.contains(phrases::agent::WAITING_FOR_PREVIOUS), "{log}");
             Ok::<_, anyhow::Error>(())
         })?;
         drop(held);
@@ -174,11 +174,11 @@ fn agent_without_certificates_exits_and_check_validates_its_config() -> Result<(
     let pki = managed.root().join("pki/hosts");
     std::fs::rename(pki.join("127.0.0.2"), pki.join("127.0.0.1"))?;
     let said = managed.ended(&check, 1)?;
-    ensure!(said.contains("not of the agent on 127.0.0.1"), "{said}");
+    ensure!(said.contains(&phrases::access::wrong_agent_certificate("127.0.0.1")), "{said}");
     managed.ended(&["pki", "issue", "127.0.0.1", "--renew", "--dir", "pki"], 0)?;
     managed.ended(&check, 0)?;
     std::fs::write(managed.root().join("agent.toml"), text.replace("host =", "hots ="))?;
     let said = managed.ended(&check, 3)?;
-    ensure!(said.contains("did you mean `host`?"), "{said}");
+    ensure!(said.contains(&phrases::agent::did_you_mean("host")), "{said}");
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids},
     oracle::{self, Kind, Version},
+    phrases,
 };
 
 fn members(status: &Value) -> Result<&Vec<Value>> {
@@ -228,13 +229,19 @@ fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
     let remedy = format!("`listen-peer-urls = [\"http://0.0.0.0:{port}\"]`");
     std::fs::write(managed.spec(), &bad)?;
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains("192.0.2.9 is not an address") && said.contains(&remedy), "{said}");
+    ensure!(
+        said.contains(&phrases::change::not_an_address("192.0.2.9")) && said.contains(&remedy),
+        "{said}"
+    );
     std::fs::write(managed.spec(), &good)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pid = managed.status()?["members"][0]["pid"].clone();
     std::fs::write(managed.spec(), &bad)?;
     let said = managed.ended(&["apply", "cluster.toml"], 1)?;
-    ensure!(said.contains("cannot apply its settings") && said.contains(&remedy), "{said}");
+    ensure!(
+        said.contains(phrases::change::CANNOT_APPLY_SETTINGS) && said.contains(&remedy),
+        "{said}"
+    );
     ensure!(managed.status()?["members"][0]["pid"] == pid, "its node runs on");
     Ok(())
 }

@@ -20,19 +20,17 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    ctl,
+    ctl, documents,
     manager::{Managed, kill_all, pids_or_null},
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    skip, wait,
+    phrases, skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 
 fn list(managed: &Managed) -> Result<Vec<Value>> {
-    let said = managed.run(&["backup", "list", "--output", "json"])?;
-    ensure!(said.code == 0, "{said:?}");
-    serde_json::from_str(&said.out).context("a list")
+    documents::rows(&managed.run(&["backup", "list", "--output", "json"])?, 0)
 }
 
 /// Waits until the newest backup is verified and has `keys` keys.
@@ -96,7 +94,7 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
     })?;
     if kind != Kind::Ours {
         let said = managed.ended(&["restore", "--dry-run"], 5)?;
-        ensure!(said.contains("not stock etcd"), "{said}");
+        ensure!(said.contains(phrases::restore::NOT_FOR_STOCK_ETCD), "{said}");
     }
     let status = managed.status()?;
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);
@@ -120,8 +118,8 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     let managed = Managed::new(3, "[backup]\nto = \"backups\"\n")?;
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..20)?;
-    let said = managed.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains("created: revision 21"), "{said}");
+    managed.ended(&["backup", "create"], 0)?;
+    assert_eq!(list(&managed)?[0]["revision"], 21);
     let newest = verified_with(&managed, 20)?;
     managed.ended(&["stop", "--agent"], 0)?;
     for node in ["n1", "n2", "n3"] {
@@ -133,9 +131,9 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     let from = managed.root().join("backups").display().to_string();
     managed.ended(&["backup", "export", "out.db", "--from", &from], 0)?;
     let said = managed.ended(&["backup", "export", "out.db"], 1)?;
-    ensure!(said.contains("already exists"), "{said}");
+    ensure!(said.contains(phrases::backup::EXPORT_EXISTS), "{said}");
     let said = managed.ended(&["backup", "export", "other.db", "--id", "2031"], 2)?;
-    ensure!(said.contains("there is no backup \"2031\""), "{said}");
+    ensure!(said.contains(&phrases::backup::no_such_backup(2031)), "{said}");
     let begin = ["recover", "--yes", "--accept-loss", "any", "--from-snapshot", "out.db"];
     managed.ended(&begin, 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
@@ -173,8 +171,8 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     let before = pids()?;
     wait::until_blocking(SOON, "the possible data loss is reported", || {
         let said = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
-        ensure!(said.contains("revision 22, 1 leases"), "{said}");
-        ensure!(said.contains("the restore is possible"), "{said}");
+        ensure!(said.contains(&phrases::restore::contents(22, 1)), "{said}");
+        ensure!(said.contains(phrases::restore::POSSIBLE), "{said}");
         Ok::<_, anyhow::Error>(())
     })?;
     let id = kept["id"].as_str().context("a name")?;
@@ -185,7 +183,7 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     managed.ended(&["restore", "--id", id], 5)?;
     managed.ended(&["restore", "--id", id, "--confirm", "other"], 5)?;
     let said = managed.ended(&["restore", "--confirm", "it"], 2)?;
-    ensure!(said.contains("already has the latest state"), "{said}");
+    ensure!(said.contains(phrases::restore::ALREADY_LATEST), "{said}");
     refuses_states_that_never_were(&managed)?;
     assert_eq!(pids()?, before, "nothing was touched");
     for round in 0..2 {
@@ -211,8 +209,7 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
         let left = |name: &str| name.starts_with("restore-");
         ensure!(!scratch.flatten().any(|it| it.file_name().to_str().is_some_and(left)));
         if round == 0 {
-            let archives = managed.ended(&["archives", "list"], 0)?;
-            ensure!(archives.contains("node n1") && archives.contains("node n3"), "R4: {archives}");
+            ensure_archived(&managed, &["n1", "n3"])?;
             wait::until_blocking(SOON, "the new cluster generation has a backup", || {
                 let status = managed.status()?;
                 let verified = status["backup"]["verified"].as_str().context("none")?;
@@ -231,12 +228,21 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     restored_elsewhere(&managed, id)
 }
 
+fn ensure_archived(managed: &Managed, nodes: &[&str]) -> Result<()> {
+    let archives = documents::rows(&managed.run(&["archives", "list", "--output", "json"])?, 0)?;
+    ensure!(nodes.iter().all(|node| documents::has_archive(&archives, node)), "R4: {archives:#?}");
+    Ok(())
+}
+
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
     let said = managed.ended(&["recover", "--dry-run"], 0)?;
-    ensure!(said.contains("no member has usable data") && said.contains("revision "), "{said}");
-    ensure!(said.contains("would restore this backup"), "{said}");
+    ensure!(
+        said.contains(phrases::recovery::NO_USABLE_DATA) && said.contains("revision "),
+        "{said}"
+    );
+    ensure!(said.contains(phrases::recovery::WOULD_RESTORE_BACKUP), "{said}");
     let json = managed.run(&["recover", "--dry-run", "--output", "json"])?;
-    ensure!(json.code == 5 && json.err.contains("no member has usable data"), "{json:?}");
+    ensure!(json.code == 5 && json.err.contains(phrases::recovery::NO_USABLE_DATA), "{json:?}");
     // An agent given by `--agent` may not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
     let said =
@@ -248,10 +254,10 @@ fn recovered_without_a_log(managed: &Managed) -> Result<()> {
 
 fn refuses_states_that_never_were(managed: &Managed) -> Result<()> {
     for (which, word) in [
-        (["--revision", "0"], "has that revision or an earlier one"),
-        (["--revision", "999"], "the last recorded revision of epoch 1 is "),
-        (["--at", "2020-01-01 00:00:00"], "had been taken by that time"),
-        (["--at", "2999-01-01 00:00"], "is in the future"),
+        (["--revision", "0"], phrases::restore::REVISION_TOO_OLD),
+        (["--revision", "999"], &phrases::restore::last_revision_of_epoch(1)),
+        (["--at", "2020-01-01 00:00:00"], phrases::restore::TIME_TOO_OLD),
+        (["--at", "2999-01-01 00:00"], phrases::restore::TIME_IN_FUTURE),
     ] {
         let said = managed.ended(&[&["restore", "--confirm", "it"][..], &which].concat(), 2)?;
         ensure!(said.contains(word), "{which:?}: {said}");
@@ -286,21 +292,26 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     damage(&copies[0])?;
     let id = copies[1]["id"].as_str().context("a name")?;
     let said = managed.ended(&["backup", "export", "out.db", "--id", id], 0)?;
-    ensure!(said.contains("used other files because of") && said.contains("one/it-"), "{said}");
+    ensure!(said.contains(phrases::backup::USED_OTHER_FILES) && said.contains("one/it-"), "{said}");
     damage(&copies[1])?;
     let said = managed.ended(&["backup", "export", "none.db", "--id", id], 1)?;
-    ensure!(said.contains("is damaged") && !managed.root().join("none.db").exists(), "{said}");
-    ensure!(managed.ended(&["backup", "list", "--read-data"], 1)?.contains("DAMAGED: "));
+    ensure!(
+        said.contains(phrases::backup::DAMAGED) && !managed.root().join("none.db").exists(),
+        "{said}"
+    );
+    let is_damaged = |row: &Value| row["id"] == id && row["damage"].is_string();
+    let read = managed.run(&["backup", "list", "--read-data", "--output", "json"])?;
+    assert_eq!(documents::rows(&read, 1)?.into_iter().filter(is_damaged).count(), 2, "{read:?}");
 
     managed.ended(&["apply"], 0)?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("one/it-") && said.contains("cannot be restored"), "{said}");
+    ensure!(said.contains("one/it-") && said.contains(phrases::backup::UNRESTORABLE), "{said}");
     let warned = managed.status()?["warnings"].to_string();
-    ensure!(warned.contains("cannot be restored"), "{warned}");
-    ensure!(managed.ended(&["backup", "list"], 0)?.contains("DAMAGED: "));
+    ensure!(warned.contains(phrases::backup::UNRESTORABLE), "{warned}");
+    ensure!(list(&managed)?.iter().any(is_damaged), "the damage must be recorded");
     OpenOptions::new().write(true).open(packed(&copies[0]))?.set_len(100)?;
     let shown = managed.ended(&["backup", "list"], 0)?;
-    ensure!(shown.contains("DAMAGED: its snapshot file has 100 bytes"), "{shown}");
+    ensure!(shown.contains(&phrases::backup::wrong_size(100)), "{shown}");
     Ok(())
 }
 
@@ -321,10 +332,10 @@ fn prune_works_without_an_agent() -> Result<()> {
         "keep-last = 1\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\n";
     managed.write_spec(&format!("{times}{none}"))?;
     let said = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
-    ensure!(said.contains("delete: no retention rule matches"), "{said}");
+    ensure!(said.contains(phrases::backup::PRUNED_BY_RETENTION), "{said}");
     assert_eq!(list(&managed)?.len(), before, "the command must not change the backups");
     let said = managed.ended(&["backup", "prune"], 0)?;
-    ensure!(said.contains("keep: manual backup less than a week old"), "{said}");
+    ensure!(said.contains(phrases::backup::KEPT_AS_MANUAL), "{said}");
     assert_eq!(list(&managed)?.len(), 2, "the last one, and that which was asked for");
     Ok(())
 }
@@ -336,10 +347,13 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
     let small = SmallDisk::mount(&managed.root().join("small"), "64m")?;
     managed.ended(&["apply"], 0)?;
     let said = managed.ended(&["backup", "create"], 1)?;
-    ensure!(said.contains(", but with errors: ") && said.contains("small/it-"), "{said}");
-    ensure!(said.contains("a reserve of 256.0 MiB"), "{said}");
+    ensure!(
+        said.contains(phrases::backup::CREATED_WITH_ERRORS) && said.contains("small/it-"),
+        "{said}"
+    );
+    ensure!(said.contains(&phrases::backup::reserve("256.0 MiB")), "{said}");
     let warned = managed.status()?["warnings"].to_string();
-    ensure!(warned.contains("with errors"), "{warned}");
+    ensure!(warned.contains(phrases::backup::WITH_ERRORS), "{warned}");
     ensure!(list(&managed)?.iter().all(|it| it["damage"].is_null()));
     drop(small);
     managed.ended(&["backup", "create"], 0)?;
@@ -352,19 +366,21 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
     wait::until_blocking(SOON, "a warning", || {
         let warned = managed.status()?["warnings"].to_string();
         ensure!(
-            warned.contains("a backup failed: ") && warned.contains("has disappeared"),
+            warned.contains(phrases::backup::FAILED)
+                && warned.contains(phrases::backup::DIRECTORY_GONE),
             "{warned}"
         );
         Ok::<_, anyhow::Error>(())
     })?;
     let said = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
-    ensure!(said.contains("Use `--no-backup` to restore"), "{said}");
+    ensure!(said.contains(phrases::restore::USE_NO_BACKUP), "{said}");
     // A spec with an unusable directory is rejected before any change.
     managed.write_spec("[backup]\nto = \"cluster.toml/backups\"\n")?;
     for command in ["plan", "apply"] {
         let said = managed.ended(&[command], 5)?;
         ensure!(
-            said.contains("[backup]: ") && said.contains("cluster.toml is not a directory"),
+            said.contains("[backup]: ")
+                && said.contains(&phrases::backup::not_a_directory("cluster.toml")),
             "{command}: {said}"
         );
     }
@@ -382,14 +398,16 @@ fn backups_survive_a_killed_sender_or_receiver() -> Result<()> {
         ctl::ok(Version::V35, &managed.urls()[0], &["put", &format!("k{number}"), &value])?;
     }
     let log = managed.root().join("data/agent/agent.log");
-    let sends = |text: &str| text.matches("receiving a snapshot from ").count();
+    let sends = |text: &str| text.matches(phrases::backup::RECEIVING_FROM).count();
     let begun = || {
         let before = sends(&fs::read_to_string(&log)?);
         wait::until_blocking(SOON, "one is under way", || {
             let text = fs::read_to_string(&log)?;
             ensure!(sends(&text) > before, "{text}");
-            let last = text.lines().rfind(|line| line.contains("receiving a snapshot from "));
-            let word = last.and_then(|line| line.split("snapshot from ").nth(1)?.split(':').next());
+            let last = text.lines().rfind(|line| line.contains(phrases::backup::RECEIVING_FROM));
+            let word = last.and_then(|line| {
+                line.split(phrases::backup::RECEIVING_FROM).nth(1)?.split(':').next()
+            });
             word.map(str::to_owned).context("a node")
         })
     };
@@ -432,7 +450,8 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     fs::rename(&there, &away)?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains("the pre-upgrade backup failed") && said.contains("has disappeared"),
+        said.contains(phrases::backup::PRE_UPGRADE_FAILED)
+            && said.contains(phrases::backup::DIRECTORY_GONE),
         "{said}"
     );
     let version =
@@ -441,11 +460,11 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     #[expect(clippy::disallowed_methods, reason = "the directory is mounted again")]
     fs::rename(&away, &there)?;
     let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains("created: revision 6"), "{said}");
+    ensure!(said.contains(&phrases::backup::created_at(6)), "{said}");
     assert_eq!(version(&managed)?, Version::V35.number());
     put(&managed, 5..7)?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("created: revision 8"), "{said}");
+    ensure!(said.contains(&phrases::backup::created_at(8)), "{said}");
     assert_eq!(list(&managed)?[0]["keys"], 7);
     Ok(())
 }
@@ -458,7 +477,7 @@ fn without_deltas_a_member_leaves_after_a_backup() -> Result<()> {
     verified_with(&managed, 0)?;
     put(&managed, 0..2)?;
     let said = managed.ended(&["member", "replace", "n3"], 0)?;
-    assert_eq!(said.matches("created: revision 3").count(), 1, "{said}");
+    assert_eq!(said.matches(&phrases::backup::created_at(3)).count(), 1, "{said}");
     Ok(())
 }
 
@@ -482,13 +501,13 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
     let id = backup["id"].as_str().context("an id")?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("its deltas end at revision 2:"), "{said}");
-    ensure!(managed.ended(&["events"], 0)?.contains(".delta.zst is damaged"));
+    ensure!(said.contains(&phrases::backup::deltas_end_at(2)), "{said}");
+    ensure!(managed.ended(&["events"], 0)?.contains(&phrases::backup::damaged(".delta.zst")));
     ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
     let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("-r3 to restore the latest state"), "{said}");
+    ensure!(said.contains(&phrases::backup::use_later_backup("-r3")), "{said}");
     let status = managed.status()?;
     ensure!(
         status["backup"]["verified"] == status["backup"]["id"],

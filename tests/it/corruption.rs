@@ -18,6 +18,7 @@ use crate::{
         http,
         manager::Managed,
         oracle::{self, Kind, Version},
+        phrases,
         ports::Port,
         wait,
     },
@@ -133,7 +134,8 @@ fn the_command_that_status_prints_replaces_the_member_and_clears_the_alarm() -> 
     assert_repaired(&managed, &before, 2, &[])?;
     let events = managed.ended(&["events"], 0)?;
     ensure!(
-        events.contains("differs from the majority's") && events.contains("alarm is cleared"),
+        events.contains(phrases::health::DIFFERS_FROM_MAJORITY)
+            && events.contains(phrases::health::ALARM_CLEARED),
         "{events}"
     );
     Ok(())
@@ -174,12 +176,13 @@ fn is_outvoted_and_replaced_unattended(kind: Kind) -> Result<()> {
     let created = managed.ended(&["backup", "create"], 0)?;
     let source = created
         .lines()
-        .rfind(|line| line.contains("receiving a snapshot from"))
+        .rfind(|line| line.contains(phrases::backup::RECEIVING_FROM))
         .context("a source")?;
-    ensure!(!source.contains(&format!("from n{}", victim + 1)), "{created}");
+    let from_victim = format!("{}n{}", phrases::backup::RECEIVING_FROM, victim + 1);
+    ensure!(!source.contains(&from_victim), "{created}");
     assert_repaired(&managed, &before, victim, &[ROOT])?;
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.contains("its store file's hash also differs"), "{events}");
+    ensure!(events.contains(phrases::health::STORE_HASH_DIFFERS), "{events}");
     let status = await_status(&managed, "the backup is verified", |it| {
         it["backup"]["verified"] == it["backup"]["id"]
     })?;
@@ -225,7 +228,12 @@ fn without_a_majority_nothing_is_replaced_and_no_backup_is_verified() -> Result<
         status["comparison"]["disputed"] == true && status["backup"]["failure"].is_string()
     })?;
     let warnings = status["warnings"].to_string();
-    for words in ["no hash has a majority", "n1: hash", "n2: hash", "no second member confirmed"] {
+    for words in [
+        phrases::health::NO_MAJORITY,
+        &phrases::health::hash_of("n1"),
+        &phrases::health::hash_of("n2"),
+        phrases::backup::NOT_CONFIRMED,
+    ] {
         ensure!(warnings.contains(words), "{words}: {warnings}");
     }
     assert_eq!(status["backup"]["verified"], before["backup"]["verified"]);
@@ -292,13 +300,13 @@ async fn a_member_that_fails_its_scrub_stops_and_restarts_with_a_sound_key_space
     victim.start_in(&[("EM_SCRUB_INTERVAL".to_owned(), "100ms".to_owned())])?;
     let log = || victim.process.as_ref().map(Process::log).unwrap_or_default();
     wait::until_blocking(READY, "a scrub passes", || {
-        log().contains("scrub passed").then_some(()).ok_or_else(log)
+        log().contains(phrases::node::SCRUB_PASSED).then_some(()).ok_or_else(log)
     })?;
-    ensure!(!log().contains("the last stop was unclean"), "a clean stop needs no check");
+    ensure!(!log().contains(phrases::node::UNCLEAN_STOP), "a clean stop needs no check");
     flip::value(&flip::store(Kind::Ours, &victim.data_dir()))?;
     let process = victim.process.as_mut().context("it was started")?;
     ensure!(process.wait(READY)?.code() == Some(1), "it must fail");
-    ensure!(process.log_tail().contains("failed its checksums"), "{}", process.log_tail());
+    ensure!(process.log_tail().contains(phrases::node::CHECKSUMS_FAILED), "{}", process.log_tail());
     victim.start()?;
     cluster.ready().await?;
     let found = cluster.nodes[2].api()?.get("k").await?;

@@ -16,10 +16,8 @@ use serde_json::Value;
 use crate::harness::{
     ctl::Said,
     manager::{Managed, pids},
-    oracle, wait,
+    oracle, phrases, wait,
 };
-
-const PROMPT: &str = "Type yes";
 
 /// Runs a command whose standard input is a terminal with `typed` waiting on it. Returns its exit
 /// status and its output.
@@ -49,14 +47,17 @@ fn on_terminal(managed: &Managed, arguments: &[&str], typed: &str) -> Result<(i3
 /// Checks that a command asks, and that it is refused after the answer `no`.
 fn declined(managed: &Managed, arguments: &[&str]) -> Result<String> {
     let (code, output) = on_terminal(managed, arguments, "no\n")?;
-    ensure!(code == 5 && output.contains(PROMPT), "{arguments:?}: {code}: {output}");
+    ensure!(
+        code == 5 && output.contains(phrases::change::PROMPT),
+        "{arguments:?}: {code}: {output}"
+    );
     Ok(output)
 }
 
 /// Checks that a command succeeds on a terminal after this number of questions.
 fn accepted(managed: &Managed, arguments: &[&str], questions: usize) -> Result<()> {
     let (code, output) = on_terminal(managed, arguments, "yes\nyes\nyes\n")?;
-    let asked = output.matches(PROMPT).count();
+    let asked = output.matches(phrases::change::PROMPT).count();
     ensure!(code == 0 && asked == questions, "{arguments:?}: {code}: {output}");
     Ok(())
 }
@@ -97,7 +98,10 @@ fn dangerous_changes_ask_on_a_terminal_and_nowhere_else() -> Result<()> {
     declined(&managed, &["member", "remove", "n3"])?;
     assert_eq!(fs::read_to_string(managed.spec())?, current);
     managed.write_spec_of(&[0, 1], "[log]\nkeep = 6\n")?;
-    ensure!(declined(&managed, &["apply"])?.contains("remove member n3"), "the plan is shown");
+    ensure!(
+        declined(&managed, &["apply"])?.contains(&phrases::change::remove_member("n3")),
+        "the plan is shown"
+    );
     managed.write_spec("")?;
     declined(&managed, &["apply"])?;
     let status = managed.status()?;
@@ -150,7 +154,7 @@ fn an_edit_is_reviewed_is_never_lost_and_overwrites_nothing() -> Result<()> {
     managed.write_spec("# mine\n[log]\nkeep = 7\n")?;
     let own = fs::read_to_string(managed.spec())?;
     use_editor(&mut managed, "sed -i 's/keep = 7/max-bytes = \"1MiB\"/'");
-    ensure!(managed.ended(&["edit", "--yes"], 0)?.contains("was not updated"));
+    ensure!(managed.ended(&["edit", "--yes"], 0)?.contains(phrases::change::FILE_NOT_UPDATED));
     assert_eq!(fs::read_to_string(managed.spec())?, own);
     Ok(())
 }
@@ -181,9 +185,9 @@ fn all_nodes_restart_with_the_leader_last_and_events_name_the_requester() -> Res
     let requests: Vec<_> = events.iter().filter(|event| event["kind"] == "request").collect();
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid())?.context("a user")?.name;
     let restarts = &requests[requests.len() - 3..];
-    for (event, what) in restarts.iter().zip(["restart n2", "restart n3", "restart n1"]) {
+    for (event, what) in restarts.iter().zip(["n2", "n3", "n1"].map(phrases::change::restart)) {
         assert_eq!(event["what"], what);
-        assert_eq!(event["requester"], format!("user {user} (claimed: sudo by alice)"));
+        assert_eq!(event["requester"], phrases::access::sudo_user(&user, "alice"));
     }
 
     managed.ended(&["stop", "n3"], 0)?;

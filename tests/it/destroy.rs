@@ -4,45 +4,49 @@
 use anyhow::{Context, Result, ensure};
 
 use crate::harness::{
-    ctl,
+    ctl, documents,
     manager::{Managed, pids},
     oracle::Version,
+    phrases,
 };
 
 #[test]
 fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("there is no cluster to destroy"), "{said}");
+    ensure!(said.contains(phrases::change::NOTHING_TO_DESTROY), "{said}");
     managed.ended(&["apply"], 0)?;
     let before = managed.status()?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "old"])?;
     // Nothing changes without the correct name.
     let said = managed.ended(&["destroy"], 5)?;
-    ensure!(said.contains("3 of 3 members healthy") && said.contains("--confirm NAME"), "{said}");
+    ensure!(
+        said.contains(&phrases::change::members_healthy(3, 3)) && said.contains("--confirm NAME"),
+        "{said}"
+    );
     managed.ended(&["destroy", "--confirm", "other"], 5)?;
     managed.ended(&["pause"], 0)?;
     let said = managed.ended(&["destroy", "--confirm", "it"], 5)?;
-    ensure!(said.contains("`etcd-manager resume` first"), "{said}");
+    ensure!(said.contains(phrases::change::RESUME_FIRST), "{said}");
     managed.ended(&["resume"], 0)?;
     assert_eq!(pids(&managed.status()?)?, pids(&before)?);
 
-    let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("destroyed; all data is archived"), "{said}");
-    let status = managed.ended(&["status", "--wide"], 0)?;
-    ensure!(
-        status.contains("cluster it (UUID ") && status.contains("was destroyed at"),
-        "{status}"
-    );
+    managed.ended(&["destroy", "--confirm", "it"], 0)?;
+    let status = managed.status()?;
+    let destroyed = &status["destroyed"];
+    ensure!(destroyed["cluster"] == "it" && destroyed["uuid"] == before["uuid"], "{status:#}");
+    let text = managed.ended(&["status", "--wide"], 0)?;
+    ensure!(text.contains(before["uuid"].as_str().context("uuid")?), "{text}");
     let nodes: Vec<_> =
         managed.processes()?.into_iter().filter(|(_, line)| line.contains("etcd-node")).collect();
     ensure!(nodes.is_empty(), "{nodes:?}");
-    let archives = managed.ended(&["archives", "list"], 0)?;
-    assert_eq!(archives.matches("the cluster was destroyed").count(), 3, "{archives}");
+    let archives = documents::rows(&managed.run(&["archives", "list", "--output", "json"])?, 0)?;
+    let reasons: Vec<_> = archives.iter().map(|archive| archive["reason"].as_str()).collect();
+    assert_eq!(reasons, [Some(phrases::storage::ARCHIVED_BY_DESTROY); 3], "{archives:#?}");
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.contains("destroyed the cluster"), "{events}");
+    ensure!(events.contains(phrases::change::DESTROYED), "{events}");
     let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains("there is no cluster to destroy"), "{said}");
+    ensure!(said.contains(phrases::change::NOTHING_TO_DESTROY), "{said}");
     managed.ended(&["stop"], 0)?;
 
     managed.ended(&["apply"], 0)?;

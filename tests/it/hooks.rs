@@ -9,6 +9,7 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids},
     oracle::Version,
+    phrases,
     ports::Port,
 };
 
@@ -46,7 +47,8 @@ fn hooks_surround_each_step_and_a_before_hook_can_veto_it() -> Result<()> {
     managed.write_spec(&spec(6000, "20s"))?;
     let said = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains("exited with status 7") && said.matches("still sends traffic").count() == 1,
+        said.contains(&phrases::change::hook_exited(7))
+            && said.matches("still sends traffic").count() == 1,
         "{said}"
     );
     assert_eq!(pids(&managed.status()?)?, before);
@@ -54,14 +56,17 @@ fn hooks_surround_each_step_and_a_before_hook_can_veto_it() -> Result<()> {
     write_hook(&managed, "before", "exec sleep 1000")?;
     managed.write_spec(&spec(6000, "300ms"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("timed out after 300ms"), "{said}");
+    ensure!(said.contains(&phrases::change::hook_timed_out("300ms")), "{said}");
     assert_eq!(pids(&managed.status()?)?, before);
     // A failing `after` hook is reported, but does not stop the change.
     write_hook(&managed, "before", TELL)?;
     write_hook(&managed, "after", "echo 'no mail'; exit 1")?;
     managed.write_spec(&spec(6000, "20s"))?;
     let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains("`after` hook failed") && said.contains("no mail"), "{said}");
+    ensure!(
+        said.contains(&phrases::change::hook_failed("after")) && said.contains("no mail"),
+        "{said}"
+    );
     ensure!(pids(&managed.status()?)?.iter().all(|pid| !before.contains(pid)));
     let told = std::fs::read_to_string(managed.root().join("told"))?;
     for name in ["n1", "n2", "n3"] {
@@ -93,7 +98,10 @@ fn hooks_surround_changes_of_membership_and_can_forbid_each() -> Result<()> {
     // No member is added until the hook allows it.
     write_hook(&managed, "before", &forbids("add-learner"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("`before` hook failed") && said.contains("not this week"), "{said}");
+    ensure!(
+        said.contains(&phrases::change::hook_failed("before")) && said.contains("not this week"),
+        "{said}"
+    );
     ensure!(listed(&managed)?.lines().count() == 1, "it was added all the same");
     // The same applies to promotion.
     write_hook(&managed, "before", &forbids("promote"))?;

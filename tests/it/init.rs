@@ -14,7 +14,7 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::harness::{manager::Managed, oracle, skip, wait};
+use crate::harness::{manager::Managed, oracle, phrases, skip, wait};
 
 const SOON: Duration = Duration::from_secs(40);
 
@@ -152,7 +152,7 @@ fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<
     agent.hear("WATCHDOG=1")?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0, "apply: {said:?}");
-    agent.hear("n1 runs (pid ")?;
+    agent.hear(&phrases::health::running("n1"))?;
     agent.hear("WATCHDOG=1")?;
     agent.signal(Signal::SIGTERM)?;
     agent.hear("STOPPING=1")?;
@@ -166,7 +166,7 @@ fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<
     // The next agent adopts the node, and stops it when the host's service stops.
     let mut agent = Notified::start(&managed)?;
     agent.hear("READY=1")?;
-    agent.hear("n1 runs (pid ")?;
+    agent.hear(&phrases::health::running("n1"))?;
     agent.signal(Signal::SIGUSR1)?;
     agent.hear("STOPPING=1")?;
     ensure!(agent.child.wait()?.success(), "a clean end");
@@ -194,7 +194,7 @@ fn the_nodes_of_a_host_are_stopped_with_an_agent_and_without() -> Result<()> {
 
     // The stop was not permanent, so the next agent starts the node.
     let mut agent = Notified::start(&managed)?;
-    agent.hear("n1 runs (pid ")?;
+    agent.hear(&phrases::health::running("n1"))?;
     agent.signal(Signal::SIGKILL)?;
     agent.child.wait()?;
     // An agent exits immediately on unreadable control state.
@@ -220,7 +220,7 @@ fn replacing_an_agent_keeps_its_node_running() -> Result<()> {
     managed.ended(&["agent", "--file", "cluster.toml"], 7)?;
     let mut agent = Notified::begin(&managed, &["--replace"])?;
     agent.hear("READY=1")?;
-    agent.hear("n1 runs (pid ")?;
+    agent.hear(&phrases::health::running("n1"))?;
     ensure!(running(&managed, "etcd-node")? == node, "the node was touched");
     // The new agent is not listed, because its command line does not name the directory.
     let agents = running(&managed, "etcd-manager agent")?;

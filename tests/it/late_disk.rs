@@ -9,7 +9,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Version},
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -47,12 +47,12 @@ fn a_node_starts_when_its_data_appears() -> Result<()> {
         format!("binary = {:?}\n", oracle::tool(Version::V35, "etcd")?.display().to_string());
     for binary in ["", &stock] {
         let managed = Managed::new(1, &format!("[defaults]\n{binary}"))?;
-        boot_without(&managed, "data/n1", "data/n1 is missing")?;
+        boot_without(&managed, "data/n1", &phrases::storage::missing("data/n1"))?;
     }
     Ok(())
 }
 
 #[test]
 fn an_agent_restarts_when_its_state_directory_appears() -> Result<()> {
-    boot_without(&Managed::new(1, "")?, "data", "no cluster yet")
+    boot_without(&Managed::new(1, "")?, "data", phrases::agent::NO_CLUSTER_YET)
 }

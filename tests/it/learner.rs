@@ -16,7 +16,7 @@ use crate::{
         ctl,
         manager::Managed,
         oracle::{self, Kind, Version},
-        wait,
+        phrases, wait,
     },
 };
 
@@ -72,7 +72,7 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
         Ok::<_, anyhow::Error>((frozen?, said?))
     })?;
     // `apply` timed out before the learner's limit, so the learner remains and is reported.
-    ensure!(said.code == 1 && said.err.contains("not promoted"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::change::NOT_PROMOTED), "{said:?}");
     wait::until_blocking(SOON, "the learner is reported as stalled", || {
         let seen = member(&managed, "n3")?;
         ensure!(seen["health"] == "unhealthy", "{seen:#}");
@@ -83,7 +83,7 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     // Another `apply` does not reset the learner's limit.
     let begun = Instant::now();
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("It was removed"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::change::LEARNER_REMOVED), "{said:?}");
     ensure!(begun.elapsed() < LIMIT, "the timeout was restarted: {:?}", begun.elapsed());
     ensure!(listed(&managed)? == 2, "it is no member any more");
     ensure!(kill(frozen, None).is_err(), "its process is gone");

@@ -11,7 +11,7 @@ use crate::{
         child::Process,
         cluster::{Cluster, Node, READY},
         oracle::Kind,
-        wait,
+        phrases, wait,
     },
 };
 
@@ -117,7 +117,7 @@ async fn a_lost_or_damaged_key_space_comes_from_another_member() -> Result<()> {
     cluster.nodes[1].start()?;
     let process = cluster.nodes[1].process.as_mut().context("it was started")?;
     ensure!(process.wait(READY)?.code() == Some(1), "it runs");
-    ensure!(process.log_tail().contains("check the disk"), "{}", process.log_tail());
+    ensure!(process.log_tail().contains(phrases::node::CHECK_DISK), "{}", process.log_tail());
     Ok(())
 }
 
@@ -140,7 +140,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_intact() -> Result<
         let logs = cluster.nodes[..2].iter().map(|node| node.process.as_ref().map(Process::log));
         let logs: Vec<_> = logs.flatten().collect();
         async move {
-            let asks = |log: &String| log.contains("copying the key space from another member");
+            let asks = |log: &String| log.contains(phrases::node::COPYING_KEY_SPACE);
             ensure!(logs.iter().all(asks), "not yet");
             Ok(())
         }
@@ -166,10 +166,7 @@ async fn lost_key_space_is_reported_if_all_peers_are_stock_etcd() -> Result<()> 
     let process = cluster.nodes[0].process.as_mut().context("it was started")?;
     ensure!(process.wait(READY)?.code() == Some(1), "it runs");
     let log = process.log_tail();
-    ensure!(
-        log.contains("no other member can provide its key space") && log.contains("404"),
-        "{log}"
-    );
+    ensure!(log.contains(phrases::node::NO_KEY_SPACE_SOURCE) && log.contains("404"), "{log}");
     let store = cluster.nodes[0].data_dir().join("member/kv/state.redb");
     ensure!(store.exists(), "nothing takes its place, so it stays there");
     Ok(())

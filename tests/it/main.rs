@@ -48,6 +48,7 @@ mod membership;
 mod metrics;
 mod mixed;
 mod node;
+mod outputs;
 mod pages;
 mod pause;
 mod pauses;

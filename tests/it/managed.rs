@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::harness::{
     cluster::{Cluster, READY},
     oracle::Kind,
-    wait,
+    phrases, wait,
 };
 
 fn manage(root: &Path, name: &str, data_dir: &Path) -> Result<Record> {
@@ -98,6 +98,6 @@ async fn a_managed_node_whose_record_cannot_be_written_stops_acknowledging() -> 
     }
     let ended = process.wait(Duration::from_secs(20))?;
     assert_eq!(ended.code(), Some(1), "{}", process.log_tail());
-    ensure!(process.log().contains("the record cannot be written"), "{}", process.log_tail());
+    ensure!(process.log().contains(phrases::node::RECORD_UNWRITABLE), "{}", process.log_tail());
     Ok(())
 }

@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    ctl,
+    ctl, documents,
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases,
     ports::Port,
 };
 
@@ -62,7 +63,10 @@ fn a_cluster_grows_moves_and_shrinks_by_commands_and_its_comments_stay() -> Resu
         &peer,
     ];
     let shown = done(&managed, &[&add[..], &["--dry-run"]].concat())?;
-    ensure!(shown.contains("+name = \"n4\"") && shown.contains("add n4 as a learner"), "{shown}");
+    ensure!(
+        shown.contains("+name = \"n4\"") && shown.contains(&phrases::change::add_learner("n4")),
+        "{shown}"
+    );
     assert_eq!(fs::read_to_string(managed.spec())?, first, "--dry-run writes nothing");
     let shown = done(&managed, &add)?;
     ensure!(shown.contains("+name = \"n4\""), "{shown}");
@@ -94,20 +98,23 @@ fn a_cluster_grows_moves_and_shrinks_by_commands_and_its_comments_stay() -> Resu
 fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
     let events = |arguments: &[&str]| -> Result<Vec<Value>> {
         let all = [&["events", "--output", "json"], arguments].concat();
-        done(managed, &all)?.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+        documents::events(&managed.run(&all)?)
     };
     let all = events(&[])?;
     let numbers: Vec<_> = all.iter().filter_map(|event| event["number"].as_u64()).collect();
     assert_eq!(numbers, (1..=u64::try_from(all.len())?).collect::<Vec<_>>());
-    let removal =
-        |event: &&Value| event["what"] == "remove member n4" && event["outcome"] == "done";
+    let step = phrases::change::remove_member("n4");
+    let removal = |event: &&Value| event["what"] == step && event["outcome"] == "done";
     let removal = all.iter().find(removal).context("the removal")?;
     assert_eq!(removal["kind"], "step");
-    assert_eq!(removal["why"], "it is no longer in the spec", "{removal}");
+    assert_eq!(removal["why"], phrases::change::NOT_IN_SPEC, "{removal}");
     ensure!(all.iter().any(|it| it["kind"] == "settled" && it["outcome"] == "reached"), "{all:?}");
     ensure!(events(&["--since", "2100-01-01T00:00:00Z"])?.is_empty());
     assert_eq!(events(&["--since", "1h"])?, all);
-    ensure!(done(managed, &["events"])?.contains("remove member n4: done"), "for people");
+    ensure!(
+        done(managed, &["events"])?.contains(&phrases::change::removed_member("n4")),
+        "for people"
+    );
     refused(managed, &["events", "--since", "soon"], 2, "10m")?;
     Ok(())
 }
@@ -126,19 +133,20 @@ fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<(
     assert_eq!(archive["at_is_about"], false);
     ensure!(archive["bytes"].as_u64() > Some(0), "{archive}");
     let reason = archive["reason"].as_str().context("reason")?;
-    assert_eq!(reason, "the node was removed from the spec");
+    assert_eq!(reason, phrases::storage::ARCHIVED_BY_REMOVAL);
     let name = archive["name"].as_str().context("name")?;
     let path = archive["path"].as_str().context("path")?;
     refused(managed, &["archives", "purge"], 2, "required")?;
     refused(managed, &["archives", "purge", "n9-1"], 2, "archives list")?;
     refused(managed, &["archives", "purge", name], 5, "--yes")?;
-    ensure!(done(managed, &["archives", "purge", "--keep", "1", "--yes"])?.contains("no archives"));
-    let young = ["archives", "purge", "--older-than", "1h", "--yes"];
-    ensure!(done(managed, &young)?.contains("no archives"));
+    for sparing in [["--keep", "1"], ["--older-than", "1h"]] {
+        let shown = done(managed, &[&["archives", "purge", "--yes"][..], &sparing].concat())?;
+        ensure!(!shown.contains(path) && list()?.len() == 1, "{sparing:?}: {shown}");
+    }
     ensure!(done(managed, &["archives", "purge", "--keep", "0", "--dry-run"])?.contains(path));
     assert_eq!(list()?.len(), 1);
     let said = done(managed, &["archives", "purge", name, "--yes"])?;
-    ensure!(said.contains(&format!("deleted {path}")), "{said}");
+    ensure!(said.contains(path), "{said}");
     ensure!(list()?.is_empty() && !std::path::Path::new(path).exists());
     Ok(())
 }
@@ -168,7 +176,7 @@ fn replaced_member_is_archived_for_etcd_node_and_stock_etcd() -> Result<()> {
         let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
         assert_eq!(kept, "kept\n1\n");
         let again = done(&managed, &["apply"])?;
-        ensure!(!again.contains("remove member"), "it is replaced once: {again}");
+        ensure!(!again.contains(phrases::change::REMOVE_MEMBER), "it is replaced once: {again}");
         assert_eq!(member(&managed.status()?, &leader)?["id"], *new);
     }
     Ok(())
@@ -177,24 +185,39 @@ fn replaced_member_is_archived_for_etcd_node_and_stock_etcd() -> Result<()> {
 #[test]
 fn invalid_changes_are_rejected_with_a_remedy_and_write_nothing() -> Result<()> {
     let managed = Managed::new(1, HEADER)?;
-    refused(&managed, &["member", "remove", "n7"], 2, "the nodes are n1")?;
-    refused(&managed, &["member", "add", "n1", "--host", "127.0.0.1"], 2, "already")?;
+    refused(&managed, &["member", "remove", "n7"], 2, " n1")?;
+    refused(
+        &managed,
+        &["member", "add", "n1", "--host", "127.0.0.1"],
+        2,
+        phrases::change::NODE_EXISTS,
+    )?;
     refused(&managed, &["member", "remove", "n1"], 5, "member add")?;
-    refused(&managed, &["member", "move", "n1"], 2, "nothing to change for n1")?;
+    refused(&managed, &["member", "move", "n1"], 2, &phrases::change::nothing_to_change("n1"))?;
     let port = managed.ports[0].0.number().to_string();
     let clash = ["member", "add", "n2", "--host", "127.0.0.1", "--client-port", &port];
     refused(&managed, &clash, 3, "E-SPEC-10")?;
-    refused(&managed, &["member", "add", "n2", "--host", "a b"], 3, "nothing was written")?;
+    refused(
+        &managed,
+        &["member", "add", "n2", "--host", "a b"],
+        3,
+        phrases::change::NOTHING_WRITTEN,
+    )?;
     refused(&managed, &["member", "add", "n2", "--host", "h", "--peer-port", "0"], 2, "peer-port")?;
     refused(&managed, &["member", "add", "n2", "--host", "h", "--peer-port", "99999"], 2, "65535")?;
     ensure!(!managed.root().join("data").exists(), "nothing was started");
     done(&managed, &["apply"])?;
-    refused(&managed, &["member", "replace", "n1"], 5, "only voter")?;
+    refused(&managed, &["member", "replace", "n1"], 5, phrases::change::ONLY_VOTER)?;
     done(&managed, &["member", "move", "n1", "--zone", "z1", "--no-apply"])?;
     ensure!(fs::read_to_string(managed.spec())?.contains("zone = \"z1\""));
     let draft = managed.root().join("cluster.toml.edit");
     fs::File::create(&draft)?;
-    refused(&managed, &["member", "move", "n1", "--zone", "z2", "--no-apply"], 1, "another edit")?;
+    refused(
+        &managed,
+        &["member", "move", "n1", "--zone", "z2", "--no-apply"],
+        1,
+        phrases::change::ANOTHER_EDIT,
+    )?;
     Ok(())
 }
 
@@ -217,6 +240,5 @@ fn both_members_of_two_are_replaced_in_one_apply() -> Result<()> {
     }
     ensure!(voters(&managed)?.len() == 2, "{said}");
     assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?, "kept\n1\n");
-    ensure!(done(&managed, &["plan"])?.contains("Nothing to do"));
-    Ok(())
+    documents::ensure_empty_plan(&managed)
 }

@@ -9,8 +9,9 @@ use nix::{
 };
 
 use crate::harness::{
+    documents,
     manager::{Managed, pids},
-    wait,
+    phrases, wait,
 };
 
 const CHANGED: &str = "[defaults.flags]\nsnapshot-count = 5000\n";
@@ -24,13 +25,19 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     ensure!(said.contains("moving racks") && said.contains("resume"), "{said}");
     managed.write_spec(CHANGED)?;
     let said = managed.ended(&["apply"], 6)?;
-    ensure!(said.contains("revision 2 is recorded") && said.contains("moving racks"), "{said}");
+    ensure!(
+        said.contains(&phrases::change::recorded(2)) && said.contains("moving racks"),
+        "{said}"
+    );
     for command in [["stop", "n1"], ["restart", "n1"]] {
         let said = managed.ended(&command, 5)?;
         ensure!(said.contains("moving racks"), "{said}");
     }
     let plan = managed.ended(&["plan"], 0)?;
-    ensure!(plan.contains("snapshot-count") && plan.contains("paused since"), "{plan}");
+    ensure!(
+        plan.contains("snapshot-count") && plan.contains(phrases::change::PAUSED_SINCE),
+        "{plan}"
+    );
     // The pause survives an agent restart.
     let agent = Pid::from_raw(i32::try_from(
         managed.status()?["agent"]["pid"].as_i64().context("the agent's pid")?,
@@ -43,7 +50,10 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     assert_eq!(status["spec_revision"], 2);
     assert_eq!(pids(&status)?, before, "nothing was restarted");
     let table = managed.ended(&["status"], 0)?;
-    ensure!(table.contains("paused since") && table.contains("still moving racks"), "{table}");
+    ensure!(
+        table.contains(phrases::change::PAUSED_SINCE) && table.contains("still moving racks"),
+        "{table}"
+    );
     // Supervision continues with the old settings, not those of the recorded spec.
     kill(Pid::from_raw(i32::try_from(before[0])?), Signal::SIGKILL)?;
     let revived = wait::until_blocking(Duration::from_secs(30), "n1 runs again", || {
@@ -63,8 +73,10 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     let after = pids(&managed.status()?)?;
     ensure!(after.iter().all(|pid| !before.contains(pid) && *pid != revived), "{after:?}");
     let said = managed.ended(&["resume"], 0)?;
-    ensure!(said.contains("was not paused"), "{said}");
-    let told = managed.ended(&["events"], 0)?;
-    ensure!(told.contains("moving racks") && told.contains("resumed"), "{told}");
+    ensure!(said.contains(phrases::change::NOT_PAUSED), "{said}");
+    let mut events = documents::events(&managed.run(&["events", "--output", "json"])?)?;
+    events.retain(|event| event["kind"] == "pause");
+    let reasons: Vec<_> = events.iter().filter_map(|event| event["why"].as_str()).collect();
+    assert_eq!(reasons, ["moving racks", "still moving racks", ""], "two pauses and one resume");
     Ok(())
 }

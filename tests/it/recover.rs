@@ -15,7 +15,7 @@ use crate::harness::{
     ctl, flip,
     manager::{Managed, kill_all, pids_or_null},
     oracle::{self, Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     put(&managed, "a")?;
     assert_eq!(dry_run(&managed, 0)?["verdict"], "serves");
     let said = managed.ended(&["recover", "cluster.toml"], 0)?;
-    ensure!(said.contains("No recovery is needed"), "{said}");
+    ensure!(said.contains(phrases::recovery::NOT_NEEDED), "{said}");
 
     strike(&managed, &["n2", "n3"])?;
     let shown = dry_run(&managed, 0)?;
@@ -73,19 +73,19 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     assert_eq!(classes, ["LIVE", "LOST", "LOST"], "{shown:#}");
     assert_eq!(shown["configurations"][0]["blocked"], true, "{shown:#}");
     let text = managed.ended(&["recover", "--dry-run"], 0)?;
-    assert_eq!(text.matches("this machine").count(), 3, "{text}");
+    assert_eq!(text.matches(phrases::recovery::THIS_MACHINE).count(), 3, "{text}");
     managed.ended(&["recover", "--lost", "n2,n3", "--dry-run"], 0)?;
     managed.ended(&["recover", "--lost", "n1,n2", "--dry-run"], 5)?;
     // Without a terminal or explicit confirmation, nothing changes.
     let status = managed.status()?;
     managed.ended(&["recover"], 5)?;
     let said = managed.ended(&["recover", "--yes"], 5)?;
-    ensure!(said.contains("log entries may be lost. Pass `--yes --accept-loss 9"), "{said}");
+    ensure!(said.contains(&phrases::recovery::accept_loss(9)), "{said}");
     assert_eq!(pids_or_null(&managed.status()?), pids_or_null(&status));
 
     let accepted = shown["loss"]["entries"].to_string();
     let said = managed.ended(&["recover", "--yes", "--accept-loss", &accepted], 0)?;
-    ensure!(said.contains("every node is healthy"), "{said}");
+    ensure!(said.contains(phrases::recovery::ALL_HEALTHY), "{said}");
     for endpoint in managed.urls() {
         let found = ctl::ok(Version::V35, &endpoint, &["get", "a"])?;
         ensure!(found.contains("kept"), "{endpoint}: {found}");
@@ -161,11 +161,11 @@ fn same_command_resumes_a_recovery_killed_at_any_step() -> Result<()> {
     let managed = Managed::new(3, "")?;
     managed.ended(&["apply"], 0)?;
     let steps = [
-        "requested by an operator",
-        "chosen: ",
-        "recovery image built",
-        "switched to epoch",
-        "installed for n1",
+        phrases::recovery::REQUESTED,
+        phrases::recovery::CHOSEN,
+        phrases::recovery::IMAGE_BUILT,
+        phrases::recovery::SWITCHED,
+        &phrases::recovery::installed_for("n1"),
     ];
     for (round, step) in steps.into_iter().enumerate() {
         put(&managed, &format!("k{round}"))?;
@@ -188,18 +188,22 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     put(&managed, "late")?;
     strike(&managed, &["n1", "n2", "n3"])?;
     let said = managed.ended(&ANY, 5)?;
-    ensure!(said.contains("- restore a backup") && said.contains("--from-snapshot"), "{said}");
+    ensure!(
+        said.contains(phrases::recovery::RESTORE_A_BACKUP) && said.contains("--from-snapshot"),
+        "{said}"
+    );
     let from = |file: &str, code: i32| {
         managed.ended(&[&ANY[..], &["--from-snapshot", file]].concat(), code)
     };
     from("nowhere.db", 2)?;
     let said = from("cluster.toml", 1)?;
     ensure!(
-        said.contains("the recovered database: /") && said.contains("aborted"),
+        said.contains(&phrases::recovery::bad_database("/"))
+            && said.contains(phrases::recovery::ABORTED),
         "it is no backup: {said}"
     );
     let said = from("backup.db", 0)?;
-    ensure!(said.contains("from snapshot /"), "{said}");
+    ensure!(said.contains(&phrases::recovery::from_snapshot("/")), "{said}");
     let found =
         ctl::ok(Version::V35, &managed.endpoints(), &["get", "", "--prefix", "-w", "json"])?;
     let found: Value = serde_json::from_str(&found)?;

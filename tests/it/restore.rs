@@ -17,7 +17,7 @@ use crate::harness::{
     cluster::{Cluster, Node},
     ctl::{self, Said},
     oracle::{self, Kind, Version},
-    skip, wait,
+    phrases, skip, wait,
 };
 
 #[expect(clippy::disallowed_methods, reason = "the tests start the programs under test")]
@@ -174,7 +174,10 @@ async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
             ours(&[flags(node, &node.data_dir()), vec![dir.display().to_string()]].concat())
         };
         let running = make(&new.nodes[0])?;
-        ensure!(running.code == 1 && running.err.contains("in use"), "{kind:?}: {running:?}");
+        ensure!(
+            running.code == 1 && running.err.contains(phrases::node::IN_USE),
+            "{kind:?}: {running:?}"
+        );
         for node in (0..3).filter(|node| *node != leader) {
             old.nodes[node].kill();
         }
@@ -250,23 +253,23 @@ fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
     fs::create_dir_all(at("wal"))?;
     let path = |name: &str| at(name).display().to_string();
     for (arguments, code, word) in [
-        (vec![dir("full"), backup.clone()], 1, "not empty"),
+        (vec![dir("full"), backup.clone()], 1, phrases::node::NOT_EMPTY),
         (vec![dir("a"), format!("--wal-dir={}", at("wal").display()), backup.clone()], 1, "exists"),
         (vec![dir("a"), path("damaged")], 1, "expected sha256"),
         (vec![dir("a"), path("bare")], 1, "snapshot missing hash"),
         (vec![dir("a"), "--skip-hash-check".to_owned(), path("short")], 1, "truncated"),
         (vec![dir("a"), path("absent")], 1, "open"),
-        (vec![dir("a"), path("full")], 1, "is not a member's data directory"),
+        (vec![dir("a"), path("full")], 1, phrases::node::NOT_MEMBER_DIRECTORY),
         (
             vec![dir("a"), "--source-wal-dir=x".to_owned(), backup.clone()],
             1,
-            "is not a data directory",
+            phrases::node::NOT_DATA_DIRECTORY,
         ),
         (vec![dir("a"), "--name=x".to_owned(), backup.clone()], 1, "couldn't find local name"),
         (vec![dir("a"), "--mark-compacted".to_owned(), backup.clone()], 2, "--bump-revision"),
         (vec![dir("a"), "--bump-revision=5".to_owned(), backup.clone()], 2, "--mark-compacted"),
         (vec![dir("a"), "--nope".to_owned(), backup.clone()], 2, "--nope"),
-        (vec![dir("a")], 2, "SOURCE is required"),
+        (vec![dir("a")], 2, &phrases::node::required("SOURCE")),
     ] {
         let said = ours(&arguments)?;
         ensure!(said.code == code && said.err.contains(word), "{arguments:?}: {said:?}");
@@ -275,7 +278,7 @@ fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
     let said = ours(&[dir("bare-one"), "--skip-hash-check".to_owned(), path("bare")])?;
     ensure!(said.code == 0, "{said:?}");
     let said = ours(&[dir("a"), "--skip-hash-check".to_owned(), path("bare-one/member/snap/db")])?;
-    ensure!(said.code == 1 && said.err.contains("use the data directory itself"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::node::USE_DATA_DIRECTORY), "{said:?}");
     let outside = format!("--wal-dir={}", at("wal-2").display());
     let said = ours(&[dir("two"), outside, backup])?;
     ensure!(said.code == 0, "{said:?}");

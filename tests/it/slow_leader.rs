@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{ctl, manager::Managed, oracle::Version, wait};
+use crate::harness::{ctl, manager::Managed, oracle::Version, phrases, wait};
 
 /// Two measurements, the observations that confirm them, and a margin.
 const LIMIT: Duration = Duration::from_secs(150);
@@ -38,11 +38,11 @@ fn leadership_moves_to_a_member_with_a_fast_disk() -> Result<()> {
     fs::write(switch(&slow), "")?;
 
     let mut has_warned = false;
-    let event = format!("slow disk: moved leadership from {slow}");
+    let event = phrases::health::slow_leader_moved(&slow);
     wait::until_blocking(LIMIT, &event, || {
         ctl::ok(Version::V35, &managed.endpoints(), &["put", "k", "v"])?;
         let status = managed.status()?;
-        has_warned |= status["warnings"].to_string().contains("on the leader delays every write");
+        has_warned |= status["warnings"].to_string().contains(phrases::health::SLOW_LEADER);
         ensure!(
             status["journal"].to_string().contains(&event) && leader(&status)? != slow,
             "{status:#}"

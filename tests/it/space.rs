@@ -14,7 +14,7 @@ use crate::harness::{
     manager::Managed,
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    skip, wait,
+    phrases, skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ async fn cured_by_itself(kind: Kind) -> Result<()> {
     .await?;
     wait::until_blocking(SOON, "the problem is reported", || {
         let texts = texts(&managed)?;
-        for part in ["defragmented in ", "cleared the NOSPACE alarm"] {
+        for part in [phrases::storage::DEFRAGMENTED_IN, phrases::storage::NOSPACE_CLEARED] {
             ensure!(texts.iter().any(|text| text.contains(part)), "{part}: {texts:#?}");
         }
         Ok::<_, anyhow::Error>(())
@@ -103,14 +103,13 @@ async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()
         Ok::<_, anyhow::Error>(())
     })?;
     let said = managed.ended(&["defrag", "--compact"], 1)?;
-    ensure!(said.contains("Live keys fill the quota"), "{said}");
+    ensure!(said.contains(phrases::storage::LIVE_KEYS_FILL_QUOTA), "{said}");
     let mut api = Api::lazy(&managed.urls()[0])?;
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k6".into(), prev_kv: false };
     api.kv.delete_range(range).await?;
     let said = managed.ended(&["defrag"], 1)?;
     ensure!(said.contains("etcd-manager defrag --compact"), "the history has them still: {said}");
-    let said = managed.ended(&["defrag", "--compact"], 0)?;
-    ensure!(said.contains("the cluster accepts writes again"), "{said}");
+    managed.ended(&["defrag", "--compact"], 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
 }
@@ -126,7 +125,8 @@ async fn defragmented_in_order(kind: Kind) -> Result<()> {
         // Stock etcd updates its free page count at the next write.
         ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
         let texts = texts(&managed)?;
-        let done = texts.iter().filter_map(|text| text.split_once(" defragmented"));
+        let separator = format!(" {}", phrases::storage::DEFRAGMENTED);
+        let done = texts.iter().filter_map(|text| text.split_once(&separator));
         let done: Vec<String> = done.map(|(node, _)| node.to_owned()).collect();
         ensure!(done.len() == 3, "{texts:#?}");
         Ok::<_, anyhow::Error>(done)
@@ -173,11 +173,11 @@ async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> 
     wait::until_blocking(SOON, "the node accepts writes, and the problem is reported", || {
         ctl::ok(Version::V35, &managed.urls()[0], &["put", "k", "v"])?;
         let notes = managed.status()?["notes"].to_string();
-        ensure!(notes.contains("too little for a ballast file of 64.0 MiB"), "{notes}");
+        ensure!(notes.contains(&phrases::storage::no_space_for_ballast("64.0 MiB")), "{notes}");
         Ok::<_, anyhow::Error>(())
     })?;
     let texts = texts(&managed)?;
-    ensure!(texts.iter().any(|text| text.contains("deleted its ballast file of 64.0 MiB")));
+    ensure!(texts.iter().any(|text| text.contains(&phrases::storage::ballast_deleted("64.0 MiB"))));
     drop(file);
     std::fs::remove_file(&filler)?;
     is_there(true)?;
@@ -194,11 +194,12 @@ async fn live_keys_filling_the_quota_are_reported_and_maintenance_resumes_after_
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
     let told = || {
         let notes = managed.status()?["notes"].to_string();
-        ensure!(notes.contains("Live keys fill the quota"), "{notes}");
+        ensure!(notes.contains(phrases::storage::LIVE_KEYS_FILL_QUOTA), "{notes}");
         Ok::<_, anyhow::Error>(())
     };
     wait::until_blocking(SOON, "the problem is reported", told)?;
-    let tried = texts(&managed)?.iter().filter(|it| it.contains("compacted to revision")).count();
+    let tried =
+        texts(&managed)?.iter().filter(|it| it.contains(phrases::storage::COMPACTED)).count();
     assert_eq!(tried, 1);
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k9".into(), prev_kv: false };
     Api::lazy(&managed.urls()[0])?.kv.delete_range(range).await?;
@@ -220,12 +221,12 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
     })?;
     ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
     let said = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
-    ensure!(said.contains("rejects writes. Run `etcd-manager defrag --compact`"), "{said}");
+    ensure!(said.contains(phrases::restore::REJECTS_WRITES), "{said}");
     let status = managed.status()?;
     ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
     assert_eq!(status["members"][0]["health"], "unhealthy");
     assert_eq!(status["advice"]["command"], "etcd-manager defrag --compact");
-    ensure!(managed.ended(&["status"], 0)?.contains("NO WRITES"));
+    ensure!(managed.ended(&["status"], 0)?.contains(phrases::health::NO_WRITES));
     managed.ended(&["defrag", "--compact"], 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::harness::{
     manager::{Managed, pids},
-    wait,
+    phrases, wait,
 };
 
 fn flags(count: u32) -> String {
@@ -31,12 +31,12 @@ fn rolling_restart_waits_for_its_window_but_starts_do_not() -> Result<()> {
     let before = pids(&managed.status()?)?;
     managed.write_spec(&(far_window()? + &flags(5000)))?;
     let plan = managed.ended(&["plan"], 0)?;
-    ensure!(plan.contains("waits for the maintenance window that opens at"), "{plan}");
+    ensure!(plan.contains(phrases::change::WAITS_FOR_WINDOW), "{plan}");
     let said = managed.ended(&["apply"], 6)?;
-    ensure!(said.contains("maintenance window that opens at"), "{said}");
+    ensure!(said.contains(phrases::change::WINDOW_OPENS), "{said}");
     let status = managed.status()?;
     assert_eq!(status["last"]["outcome"], "postponed", "{status}");
-    ensure!(status["notes"].to_string().contains("maintenance window"), "{status}");
+    ensure!(status["notes"].to_string().contains(phrases::change::WINDOW), "{status}");
     assert_eq!(pids(&status)?, before);
     // Explicit stops and starts ignore the window.
     managed.ended(&["stop", "n1"], 0)?;
@@ -93,7 +93,7 @@ fn postponed_steps_run_when_the_window_opens() -> Result<()> {
         )?;
         ensure!(SystemTime::now() >= opens, "before the window");
         let said = waits.join().ok().context("the thread of the apply that waits")??;
-        ensure!(SystemTime::now() >= opens && said.contains("waits"), "{said}");
+        ensure!(SystemTime::now() >= opens && said.contains(phrases::change::WAITS), "{said}");
         Ok(())
     })?;
     let after = [pids(&patient.status()?)?, pids(&brief.status()?)?];
@@ -108,10 +108,7 @@ fn apply_starts_no_step_after_its_deadline() -> Result<()> {
     let before = pids(&managed.status()?)?;
     managed.write_spec(&flags(5000))?;
     let said = managed.ended(&["apply", "--deadline", "1ms"], 6)?;
-    ensure!(
-        said.contains("the deadline has passed; remaining steps: ") && said.contains("n1"),
-        "{said}"
-    );
+    ensure!(said.contains(phrases::change::DEADLINE_PASSED) && said.contains("n1"), "{said}");
     assert_eq!(pids(&managed.status()?)?, before);
     // The spec can set the deadline too, and the option overrides it.
     managed.write_spec(&format!("[apply]\ndeadline = \"1ms\"\n{}", flags(5000)))?;
@@ -140,7 +137,10 @@ fn first_of_two_concurrent_applies_reports_being_superseded() -> Result<()> {
     })?;
     assert_eq!(second.code, 0, "{second:?}");
     assert_eq!(first.code, 6, "{first:?}");
-    ensure!(first.err.contains("superseded") && first.err.contains("revision 3"), "{first:?}");
+    ensure!(
+        first.err.contains(phrases::change::SUPERSEDED) && first.err.contains("revision 3"),
+        "{first:?}"
+    );
     for pid in pids(&managed.status()?)? {
         let environment = std::fs::read(format!("/proc/{pid}/environ"))?;
         let environment = String::from_utf8_lossy(&environment).into_owned();

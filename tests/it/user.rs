@@ -9,7 +9,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ fn flags(snapshot_count: u32) -> String {
 /// Without a user, membership changes fail. Restarts work only if etcd reveals the leader to
 /// anonymous clients.
 fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
-    let nobody = "the manager has no user";
+    let nobody = phrases::access::NO_USER;
     status_says(managed, nobody)?;
     managed.write_spec_of(&[0, 1, 2, 3], &spec(kind, "")?)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
@@ -79,7 +79,7 @@ fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &flags(7000))?)?;
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     if kind != Kind::Real34 {
-        ensure!(said.code == 1 && said.err.contains("while the leader is unknown"), "{said:?}");
+        ensure!(said.code == 1 && said.err.contains(phrases::access::LEADER_UNKNOWN), "{said:?}");
         managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
         done(managed, &["apply", "cluster.toml"])?;
     } else {
@@ -125,7 +125,7 @@ fn a_user_needs_the_role_root(
     let auth = format!("[auth]\nuser = \"ann\"\npassword-file = \"{}\"\n", file.display());
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &format!("{auth}{flags}"))?)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("\"ann\" lacks the role `root`"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(&phrases::access::lacks_root("ann")), "{said:?}");
     ctl::ok(version, &url, &["--user", USER, "user", "grant-role", "ann", "root"])?;
     done(managed, &["apply", "cluster.toml"])?;
     Ok(())
@@ -152,7 +152,10 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     managed.write_spec_of(&[0, 1, 2], &same)?;
     write_secret(&secret, "wrong\n", 0o600)?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("rejected user \"root\""), "{said:?}");
+    ensure!(
+        said.code == 1 && said.err.contains(&phrases::access::user_rejected("root")),
+        "{said:?}"
+    );
     write_secret(&secret, PASSWORD, 0o644)?;
     status_says(&managed, "chmod 600")?;
     write_secret(&secret, &format!("{PASSWORD}\n"), 0o600)?;

@@ -12,6 +12,7 @@ use crate::harness::{
     ctl::{self, Said},
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases,
     ports::Port,
     skip,
 };
@@ -34,7 +35,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     if !nix::unistd::Uid::effective().is_root() {
         let said = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
         assert_eq!(said.code, 1, "{said:?}");
-        ensure!(said.err.contains("could not be started"), "only root may: {said:?}");
+        ensure!(said.err.contains(phrases::health::CANNOT_START), "only root may: {said:?}");
         return Ok(());
     }
     let nobody = nix::unistd::User::from_name("nobody")?
@@ -111,7 +112,7 @@ fn unknown_user_is_rejected_before_the_node_is_stopped() -> Result<()> {
     let pid = pid_of(&managed.status()?["members"][0])?;
     managed.write_spec("[defaults]\nuser = \"no-such-user\"\n")?;
     let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains("user \"no-such-user\" does not exist"), "{said}");
+    ensure!(said.contains(&phrases::change::no_such_user("no-such-user")), "{said}");
     assert_eq!(pid_of(&managed.status()?["members"][0])?, pid);
     Ok(())
 }
@@ -142,7 +143,7 @@ fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     let mut apply = Command::new(manager);
     apply.args(["apply", "cluster.toml", "--timeout", "5s"]).current_dir(managed.root());
     let failed: Said = apply.output()?.into();
-    ensure!(failed.code == 1 && failed.err.contains("could not be started"), "{failed:?}");
+    ensure!(failed.code == 1 && failed.err.contains(phrases::health::CANNOT_START), "{failed:?}");
     let uuid = managed.status()?["uuid"].as_str().context("uuid")?.to_owned();
     let records = managed.root().join("data/agent-records").join(&uuid);
     let epochs = |node: &str| -> Result<(u64, u64)> {

@@ -9,6 +9,7 @@ use super::{apply, member_pids};
 use crate::harness::{
     manager::Managed,
     oracle::{self, Kind},
+    phrases,
 };
 
 /// Installs a program like a package manager: writes a new file and renames it over the old one.
@@ -32,7 +33,7 @@ fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
         apply(&managed)?;
         assert_eq!(before, member_pids(&managed.status()?), "the same file is no change");
         install(&oracle::server(second)?, &path)?;
-        let reason = format!("the binary at {} was replaced", path.display());
+        let reason = phrases::change::binary_replaced(path.display());
         let plan = managed.run(&["plan", "cluster.toml"])?;
         ensure!(plan.code == 0 && plan.out.matches(&reason).count() >= 3, "{plan:?}");
         let status = managed.status()?;
@@ -50,7 +51,7 @@ fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
             );
         }
         let plan = managed.run(&["plan", "cluster.toml"])?;
-        ensure!(!plan.out.contains("was replaced"), "done: {plan:?}");
+        ensure!(!plan.out.contains(phrases::change::BINARY_REPLACED), "done: {plan:?}");
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{apply, member_pids};
-use crate::harness::manager::Managed;
+use crate::harness::{manager::Managed, phrases};
 
 #[test]
 fn invalid_arguments_exit_with_2_and_change_nothing() -> Result<()> {
@@ -38,10 +38,13 @@ fn replacing_most_voters_at_once_exits_with_5_and_changes_nothing() -> Result<()
     managed.write_spec_of(&[3, 4, 5], "")?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     assert_eq!(said.code, 5, "{said:?}");
-    ensure!(said.err.contains("replaces 3 of 3 voters at once"), "{said:?}");
+    ensure!(said.err.contains(&phrases::change::replaces_voters(3, 3)), "{said:?}");
     let (plain, verbose) = (managed.run(&["plan"])?, managed.run(&["plan", "--verbose"])?);
     ensure!(plain.code == 5 && !plain.out.contains("R6"), "{plain:?}");
-    ensure!(verbose.code == 5 && verbose.out.contains("R6: the spec replaces"), "{verbose:?}");
+    ensure!(
+        verbose.code == 5 && verbose.out.contains(phrases::change::MASS_REPLACEMENT_RULE),
+        "{verbose:?}"
+    );
     managed.write_spec_of(&[0, 1, 2], "")?;
     apply(&managed)?;
     assert_eq!(member_pids(&managed.status()?), member_pids(&before), "nothing was restarted");

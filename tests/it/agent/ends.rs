@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::SOON;
-use crate::harness::{ctl::Said, manager::Managed, mount::SmallDisk, skip, wait};
+use crate::harness::{ctl::Said, manager::Managed, mount::SmallDisk, phrases, skip, wait};
 
 #[expect(clippy::disallowed_methods, reason = "the test writes its program")]
 fn program(managed: &Managed, script: &str) -> Result<String> {
@@ -37,7 +37,7 @@ fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
         "[defaults]\nbinary = \"{binary}\"\n[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"4s\"\n"
     ))?;
     let (said, _) = failed_apply(&managed, "failed")?;
-    for words in ["exit code 3", "out of cheese"] {
+    for words in [phrases::health::exit_code(3).as_str(), "out of cheese"] {
         ensure!(said.err.contains(words), "{words} in {said:?}");
     }
     let looping = wait::until_blocking(SOON, "a crash loop is reported", || {
@@ -47,7 +47,7 @@ fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
     })?;
     ensure!(looping["reason"].to_string().contains("out of cheese"), "{looping}");
     let table = managed.run(&["status", "--wide"])?;
-    for words in ["crash-loop", "exit code 3", "out of cheese"] {
+    for words in ["crash-loop", &phrases::health::exit_code(3), "out of cheese"] {
         ensure!(table.out.contains(words), "{words} in {table:?}");
     }
     Ok(())
@@ -60,8 +60,11 @@ fn a_full_disk_is_named_as_such() -> Result<()> {
     let managed = Managed::new(1, spec)?;
     let _disk = SmallDisk::mount(&managed.root().join("data").join("n1"), "256k")?;
     let (said, member) = failed_apply(&managed, "disk-full")?;
-    ensure!(said.err.contains("disk full"), "{said:?}");
-    ensure!(member["last_exit"]["remedy"].to_string().contains("free disk space"), "{member}");
+    ensure!(said.err.contains(phrases::storage::DISK_FULL), "{said:?}");
+    ensure!(
+        member["last_exit"]["remedy"].to_string().contains(phrases::storage::FREE_DISK_SPACE),
+        "{member}"
+    );
     Ok(())
 }
 
@@ -86,7 +89,10 @@ fn flag_rejected_by_the_node_is_reported_as_bad_configuration() -> Result<()> {
     let (said, _) = failed_apply(&managed, "bad-configuration")?;
     let status = managed.run(&["status", "--wide"])?.out;
     for told in [format!("{}{}", said.out, said.err), status] {
-        ensure!(told.contains("greater than") && !told.contains("is lost"), "{told}");
+        ensure!(
+            told.contains("greater than") && !told.contains(phrases::health::DATA_LOST),
+            "{told}"
+        );
     }
     Ok(())
 }

@@ -6,7 +6,9 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::{SOON, member_pids};
-use crate::harness::{child::Process, ctl, manager::Managed, oracle, oracle::Version, wait};
+use crate::harness::{
+    child::Process, ctl, manager::Managed, oracle, oracle::Version, phrases, wait,
+};
 
 /// Starts `apply`, and sends `signal` once its output contains `when`.
 fn interrupted(managed: &Managed, signal: Signal, when: &str) -> Result<(Option<i32>, String)> {
@@ -54,16 +56,16 @@ fn completes(managed: &Managed) -> Result<()> {
 #[test]
 fn a_first_apply_that_was_interrupted_is_completed_by_the_next() -> Result<()> {
     for (signal, when) in [
-        (Signal::SIGINT, "form a new cluster"),
-        (Signal::SIGKILL, "form a new cluster"),
-        (Signal::SIGINT, "wait until healthy"),
+        (Signal::SIGINT, phrases::change::FORM_CLUSTER),
+        (Signal::SIGKILL, phrases::change::FORM_CLUSTER),
+        (Signal::SIGINT, phrases::change::WAIT_UNTIL_HEALTHY),
     ] {
         let managed = Managed::new(3, "")?;
         let (code, log) = interrupted(&managed, signal, when)?;
         let wanted = if signal == Signal::SIGINT { Some(6) } else { None };
         assert_eq!(code, wanted, "{signal} {when}: {log}");
         ensure!(
-            code.is_none() || log.contains("interrupted"),
+            code.is_none() || log.contains(phrases::change::INTERRUPTED),
             "the log must report the interrupt: {log}"
         );
         completes(&managed)?;
@@ -79,7 +81,7 @@ fn an_interrupted_rolling_restart_finishes_its_step_and_then_holds() -> Result<(
     for (signal, count) in [(Signal::SIGINT, 5001), (Signal::SIGKILL, 5002)] {
         let before = member_pids(&managed.status()?);
         managed.write_spec(&format!("[defaults.flags]\nsnapshot-count = {count}\n"))?;
-        let (code, log) = interrupted(&managed, signal, "restart n")?;
+        let (code, log) = interrupted(&managed, signal, &phrases::change::restart("n"))?;
         ensure!(signal == Signal::SIGKILL || code == Some(6), "{code:?}: {log}");
         let held = wait::until_blocking(Duration::from_secs(30), "the agent holds", || {
             let status = managed.status()?;

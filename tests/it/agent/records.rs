@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 
 use super::{agent_pid, apply, pid_of};
-use crate::harness::{ctl, manager::Managed, oracle::Version, wait};
+use crate::harness::{ctl, manager::Managed, oracle::Version, phrases, wait};
 
 /// All files under `root`, with their contents.
 fn files(root: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
@@ -70,7 +70,11 @@ fn damaged_control_state_exits_with_8_and_changes_nothing() -> Result<()> {
     ] {
         let said = managed.run(&command)?;
         assert_eq!(said.code, 8, "{command:?}: {said:?}");
-        let causes = ["cannot read", "cannot parse", "is incomplete"];
+        let causes = [
+            phrases::agent::CANNOT_READ_STATE,
+            phrases::agent::CANNOT_PARSE_STATE,
+            phrases::agent::STATE_INCOMPLETE,
+        ];
         ensure!(causes.iter().any(|it| said.err.contains(it)), "it names the cause: {said:?}");
         ensure!(said.err.contains("control"), "it names the place: {said:?}");
     }

@@ -9,7 +9,7 @@ use nix::{
 };
 
 use super::{apply, healthy_when, pid_of};
-use crate::harness::{manager::Managed, wait};
+use crate::harness::{manager::Managed, phrases, wait};
 
 const QUICK: &str = "[supervise]\nbackoff-min = \"100ms\"\n";
 
@@ -43,8 +43,9 @@ fn a_killed_shim_is_replaced_under_its_running_node() -> Result<()> {
     assert_eq!(running_on(&managed, "n1")?, [node]);
     let shim = parent_of(node)?;
     kill(shim, Signal::SIGKILL)?;
-    let said =
-        |status: &serde_json::Value| status["journal"].to_string().contains("starting a new one");
+    let said = |status: &serde_json::Value| {
+        status["journal"].to_string().contains(phrases::health::NEW_SHIM)
+    };
     wait::until_blocking(super::SOON, "the agent attaches a new shim to the node", || {
         let status = managed.status()?;
         ensure!(said(&status), "{}", status["journal"]);
@@ -114,7 +115,7 @@ fn a_node_that_ignores_sigterm_is_killed_after_the_stop_timeout() -> Result<()> 
     assert_eq!(member["state"], "stopped", "{member}");
     assert_eq!(member["last_exit"]["cause"], "stopped");
     let text = member["last_exit"]["text"].to_string();
-    ensure!(text.contains("did not stop in time and was killed"), "{text}");
+    ensure!(text.contains(phrases::health::KILLED_AFTER_TIMEOUT), "{text}");
     ensure!(running_on(&managed, "n1")?.is_empty(), "it is gone");
     let said = managed.run(&["start", "n1"])?;
     assert_eq!(said.code, 0, "{said:?}");

@@ -6,12 +6,12 @@ use anyhow::{Result, ensure};
 use disk::RealDisk;
 
 use super::{SOON, list, put};
-use crate::harness::{manager::Managed, wait};
+use crate::harness::{manager::Managed, phrases, wait};
 
 /// Generates a key in the spec's directory, and returns its public key.
 pub(super) fn keygen(managed: &Managed, name: &str) -> Result<String> {
     let said = managed.run(&["backup", "keygen", name])?;
-    ensure!(said.code == 0 && said.err.contains("outside the cluster's hosts"), "{said:?}");
+    ensure!(said.code == 0 && said.err.contains(phrases::backup::STORE_KEY_ELSEWHERE), "{said:?}");
     ensure!(fs::metadata(managed.root().join(name))?.permissions().mode() & 0o777 == 0o600);
     Ok(said.out.trim().to_owned())
 }
@@ -48,7 +48,7 @@ fn key_loss_is_reported_and_nothing_is_written_without_a_key() -> Result<()> {
     disk::replace(&RealDisk, &file, &keys[1])?;
     encrypted_to(&managed, &new)?;
     let notes = managed.status()?["notes"].to_string();
-    ensure!(notes.contains(&format!("needs the private key for {old}")), "{notes}");
+    ensure!(notes.contains(&phrases::backup::needs_private_key(&old)), "{notes}");
     disk::replace(&RealDisk, &file, &keys.concat())?;
     wait::until_blocking(SOON, "a state of before the new key", || {
         managed.ended(&["backup", "export", "out.db", "--revision", "3"], 0)
@@ -56,6 +56,6 @@ fn key_loss_is_reported_and_nothing_is_written_without_a_key() -> Result<()> {
 
     fs::remove_file(&file)?;
     let said = managed.ended(&["backup", "create"], 5)?;
-    ensure!(said.contains("key file"), "{said}");
+    ensure!(said.contains(phrases::backup::KEY_FILE), "{said}");
     Ok(())
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use wire::etcdserverpb::PutRequest;
 
 use super::{SOON, list};
-use crate::harness::{api::Api, manager::Managed, wait};
+use crate::harness::{api::Api, manager::Managed, phrases, wait};
 
 const VALUE: usize = 500_000;
 
@@ -65,13 +65,13 @@ async fn a_node_is_replaced_while_it_is_backed_up() -> Result<()> {
         let source = wait::until_blocking(SOON, "a follower sends its snapshot", || {
             let log = std::fs::read_to_string(managed.root().join("data/agent/agent.log"))?;
             let source = log.lines().rev().find_map(|line| {
-                line.split("receiving a snapshot from ").nth(1)?.split(':').next()
+                line.split(phrases::backup::RECEIVING_FROM).nth(1)?.split(':').next()
             });
             Ok::<_, anyhow::Error>(source.context("no source yet")?.to_owned())
         })?;
         managed.ended(&["member", "replace", &source], 0)?;
         let taken = taking.join().map_err(|_panicked| anyhow::anyhow!("it panicked"))??;
-        ensure!(taken.contains("created: revision "), "{taken}");
+        ensure!(taken.contains(phrases::backup::CREATED), "{taken}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = managed.status()?;

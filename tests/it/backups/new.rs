@@ -13,7 +13,7 @@ use crate::harness::{
     ctl, http,
     manager::Managed,
     oracle::{Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 fn kept(managed: &Managed) -> Result<usize> {
@@ -47,15 +47,20 @@ async fn new_cluster_is_restored_from_an_etcdctl_backup_directory() -> Result<()
         save("saved", &["--with-v3"])?;
         save("empty", if version == Version::V34 { &[] } else { &["--with-v3=false"] })?;
         let said = new.ended(&["restore", "--from-snapshot", "empty", "--confirm", "it"], 2)?;
-        ensure!(said.contains("with --with-v3"), "{said}");
-        for (folder, code, word) in [("empty", 1, "with --with-v3"), ("saved", 0, "revision 21")] {
+        ensure!(said.contains(phrases::restore::NEEDS_WITH_V3), "{said}");
+        for (folder, code, word) in
+            [("empty", 1, phrases::restore::NEEDS_WITH_V3), ("saved", 0, "revision 21")]
+        {
             let (to, from) = (new.root().join(format!("{folder}.node")), new.root().join(folder));
             let arguments = [format!("--data-dir={}", to.display()), from.display().to_string()];
             let said = crate::restore::ours(&arguments)?;
             ensure!(said.code == code && format!("{said:?}").contains(word), "{said:?}");
         }
         let said = new.ended(&["restore", "--from-snapshot", "saved", "--dry-run"], 0)?;
-        ensure!(said.contains("Cluster it does not exist yet"), "no agent is needed: {said}");
+        ensure!(
+            said.contains(&phrases::restore::cluster_is_new("it")),
+            "no agent is needed: {said}"
+        );
         new.ended(&["restore", "--from-snapshot", "saved", "--confirm", "it"], 0)?;
         assert_eq!(kept(&new)?, 20, "{version:?}");
     }
@@ -72,7 +77,7 @@ async fn restore_from_a_killed_members_directory_replays_its_wal() -> Result<()>
     let new = Managed::new(1, "")?;
     let dir = old.nodes[0].data_dir().display().to_string();
     let said = new.ended(&["restore", "--from-snapshot", &dir, "--confirm", "it"], 0)?;
-    ensure!(said.contains("later entries from its WAL"), "{said}");
+    ensure!(said.contains(phrases::restore::APPLIES_WAL), "{said}");
     assert_eq!(kept(&new)?, 20);
     Ok(())
 }
@@ -90,7 +95,7 @@ fn failed_restore() -> Result<(Managed, Managed)> {
     let (_, peer) = new.ports.first().context("a node")?;
     let _taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
     let said = new.ended(&["restore", "--confirm", "it", "--timeout", "3s"], 1)?;
-    ensure!(said.contains("run the same command to resume"), "{said}");
+    ensure!(said.contains(phrases::restore::RESUMABLE), "{said}");
     Ok((old, new))
 }
 
@@ -100,7 +105,7 @@ async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()>
     let (_old, new) = failed_restore()?;
     new.ended(&["stop", "--agent"], 0)?;
     let said = new.ended(&["apply"], 0)?;
-    ensure!(said.contains("serves no keys until"), "{said}");
+    ensure!(said.contains(phrases::restore::SERVES_NO_KEYS), "{said}");
     let status = new.status()?;
     ensure!(status["awaits_restore"] == true && status["converged"] == false, "{status:#}");
     let url = &new.urls()[0];
@@ -117,13 +122,13 @@ async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()>
     for (call, refusal) in refusals.into_iter().enumerate() {
         let refusal = refusal.with_context(|| format!("call {call} is refused"))?;
         assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
-        ensure!(refusal.message().contains("waiting for a backup"), "{refusal}");
+        ensure!(refusal.message().contains(phrases::node::AWAITS_RESTORE), "{refusal}");
     }
     for (path, code) in [("/health", 503), ("/readyz", 503), ("/livez", 200)] {
         assert_eq!(http::request("GET", url, path)?.code, code, "{path}");
     }
     let said = new.run(&["backup", "create"])?;
-    ensure!(said.code != 0 && said.err.contains("serves no keys until"), "{said:?}");
+    ensure!(said.code != 0 && said.err.contains(phrases::restore::SERVES_NO_KEYS), "{said:?}");
     new.ended(&["restore", "--confirm", "it"], 0)?;
     assert_eq!(kept(&new)?, 20);
     assert_eq!(new.status()?["awaits_restore"], false);
@@ -146,7 +151,7 @@ fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()>
     let managed = Managed::new(1, "[defaults.environment]\nEM_AWAITS_RESTORE = \"c0ffee\"\n")?;
     managed.ended(&["apply"], 0)?;
     let log = managed.ended(&["logs", "n1"], 0)?;
-    ensure!(log.contains("belongs to cluster c0ffee"), "{log}");
+    ensure!(log.contains(&phrases::node::restore_is_for("c0ffee")), "{log}");
     put(&managed, 0..1)?;
     assert_eq!(kept(&managed)?, 1);
     Ok(())
@@ -171,7 +176,7 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
     new.ended(&restore, 0)?;
     put(&new, 20..25)?;
     let said = new.ended(&restore, 5)?;
-    ensure!(said.contains("has already been restored"), "{said}");
+    ensure!(said.contains(phrases::restore::ALREADY_RESTORED), "{said}");
     assert_eq!(kept(&new)?, 25);
     new.ended(&[&restore[..], &["--again"]].concat(), 0)?;
     assert_eq!(kept(&new)?, 20);
@@ -205,12 +210,13 @@ fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
     old.ended(&["apply"], 0)?;
     put(&old, 0..3)?;
     old.ended(&["backup", "create"], 0)?;
-    ensure!(!old.ended(&["plan"], 0)?.contains("earlier cluster"));
+    ensure!(!old.ended(&["plan"], 0)?.contains(phrases::backup::EARLIER_CLUSTER));
     old.ended(&["stop", "--agent"], 0)?;
     let shared = format!("[backup]\nto = \"{}\"\n", old.root().join("backups").display());
     let new = Managed::new(1, &shared)?;
     let advice = |output: &str| {
-        let command = output.split("run `etcd-manager ").nth(1).and_then(|it| it.split('`').next());
+        let command =
+            output.split(phrases::change::RUN_COMMAND).nth(1).and_then(|it| it.split('`').next());
         command.map(str::to_owned).with_context(|| format!("a restore command in {output}"))
     };
     let planned = advice(&new.ended(&["plan"], 0)?)?;
@@ -229,7 +235,9 @@ fn api_v2_is_a_warning_because_backups_lack_its_keys() -> Result<()> {
         )
     };
     let managed = Managed::new(1, &spec(true))?;
-    let warns = |command: &[&str]| anyhow::Ok(managed.ended(command, 0)?.contains("only v3 keys"));
+    let warns = |command: &[&str]| {
+        anyhow::Ok(managed.ended(command, 0)?.contains(phrases::backup::ONLY_V3_KEYS))
+    };
     ensure!(warns(&["plan"])?, "without an agent");
     managed.ended(&["apply"], 0)?;
     ensure!(warns(&["plan"])? && warns(&["status", "--wide"])? && warns(&["backup", "create"])?);

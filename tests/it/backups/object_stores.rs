@@ -15,6 +15,7 @@ use crate::harness::{
     manager::{Managed, kill_all},
     netns::Network,
     oracle::Version,
+    phrases,
     s3::{S3, SECRET},
     skip, wait,
 };
@@ -71,7 +72,7 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     ensure!(said.contains(&safe) && said.contains("--key-file"), "{said}");
     s3.fail("flip")?;
     let said = new.ended(&restore, 1)?;
-    ensure!(said.contains("-r6 is damaged"), "{said}");
+    ensure!(said.contains(&phrases::backup::damaged("-r6")), "{said}");
     s3.fail("")?;
     new.ended(&restore, 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
@@ -88,15 +89,17 @@ fn missing_permission_is_reported_before_the_spec_is_accepted() -> Result<()> {
         s3.fail(&format!("deny {right}"))?;
         let said = managed.ended(&["plan"], 5)?;
         ensure!(
-            said.contains(&format!("s3://one: cannot {right} objects: AccessDenied")),
+            said.contains(&phrases::backup::operation_failed("s3://one", right, "AccessDenied")),
             "{said}"
         );
     }
     s3.fail("deny delete")?;
     let said = managed.ended(&["plan"], 0)?;
-    ensure!(said.contains("s3://one: deletion is denied, so pruning is left to"), "{said}");
+    ensure!(said.contains(&phrases::backup::deletion_denied("s3://one")), "{said}");
     s3.fail("")?;
-    for (secret, told) in [("guessed", "SignatureDoesNotMatch"), ("", "has no credentials")] {
+    for (secret, told) in
+        [("guessed", "SignatureDoesNotMatch"), ("", phrases::backup::NO_CREDENTIALS)]
+    {
         s3.write_credentials(secret)?;
         let said = managed.ended(&["apply"], 5)?;
         ensure!(said.contains(told) && !said.contains("guessed"), "{said}");
@@ -107,7 +110,7 @@ fn missing_permission_is_reported_before_the_spec_is_accepted() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     s3.fail("flip")?;
     let said = managed.ended(&["backup", "verify"], 1)?;
-    ensure!(said.contains("cannot be restored: s3://one/it-"), "{said}");
+    ensure!(said.contains(&phrases::backup::unrestorable("s3://one/it-")), "{said}");
     s3.fail("")?;
     reaches(&managed, "s3://one", 1)
 }
@@ -121,10 +124,13 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
     s3.fail("hang")?;
     put(&managed, 0..3)?;
     reaches(&managed, "s3://two", 4)?;
-    status_has(&managed, "/warnings", "s3://one: no answer within")?;
+    status_has(&managed, "/warnings", &phrases::backup::no_answer("s3://one"))?;
     s3.fail("down")?;
     let said = managed.ended(&["backup", "create"], 1)?;
-    ensure!(said.contains("not yet uploaded to s3://one: ServiceUnavailable"), "{said}");
+    ensure!(
+        said.contains(&phrases::backup::not_uploaded("s3://one", "ServiceUnavailable")),
+        "{said}"
+    );
     managed.ended(&["backup", "export", "out.db"], 0)?;
     s3.fail("")?;
     managed.ended(&["backup", "create"], 0)?;
@@ -174,14 +180,17 @@ fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
     let s3 = S3::with_scheme("https", "127.0.0.1")?;
     let managed = Managed::new(1, &table(&s3, "'s3://one'"))?;
     let said = managed.ended(&["plan"], 5)?;
-    ensure!(said.contains("s3://one: cannot list") && said.contains("UnknownIssuer"), "{said}");
+    ensure!(
+        said.contains(&phrases::backup::cannot_list("s3://one")) && said.contains("UnknownIssuer"),
+        "{said}"
+    );
     ensure!(said.contains("AWS_CA_BUNDLE"), "{said}");
     let lines = fs::read_to_string(s3.credentials())? + "AWS_CA_BUNDLE=" + &s3.file("cert.pem");
     disk::replace(&RealDisk, s3.credentials().as_ref(), lines.as_bytes())?;
     managed.ended(&["plan"], 0)?;
     ensure!(s3.calls()?.contains("delete /one/probe-") && managed.processes()?.is_empty());
     let said = managed.ended(&["backup", "list"], 0)?;
-    ensure!(said.contains("s3://one has no backup"), "{said}");
+    ensure!(said.contains(&phrases::backup::store_is_empty("s3://one")), "{said}");
     Ok(())
 }
 
@@ -259,11 +268,14 @@ fn a_bucket_that_needs_checksums_and_holds_foreign_and_archived_objects_works() 
 
     s3.fail(&format!("archive {first}"))?;
     let said = managed.ended(&["backup", "list", "--from", url], 1)?;
-    ensure!(said.contains("restore the object from its archive tier"), "{said}");
+    ensure!(said.contains(phrases::backup::IN_ARCHIVE_TIER), "{said}");
     put(&managed, 0..1)?;
     managed.ended(&["backup", "create"], 0)?;
-    status_has(&managed, "/warnings", &format!("skipped backup {first}"))?;
+    status_has(&managed, "/warnings", &phrases::backup::skipped_backup(&first))?;
     let said = managed.ended(&["backup", "export", "out.db", "--from", url], 0)?;
-    ensure!(said.contains("skipped the key") && said.contains(" and 1 more"), "{said}");
+    ensure!(
+        said.contains(phrases::backup::SKIPPED_KEY) && said.contains(&phrases::backup::and_more(1)),
+        "{said}"
+    );
     Ok(())
 }

@@ -13,13 +13,12 @@ use crate::harness::{
     manager::Managed,
     netns::Network,
     oracle::Version,
-    skip,
+    phrases, skip,
     store_servers::{Azurite, S3_DOMAIN, SeaweedFs},
     wait,
 };
 
 const NO_BODY: &str = "Accept: */*\r\n\r\n";
-const LEFT_TO_LIFECYCLE: &str = "pruning is left to the bucket's lifecycle rules";
 
 /// An unstarted cluster that keeps only its latest backups in a store.
 fn cluster(url: &str, credentials: &str) -> Result<Managed> {
@@ -56,7 +55,7 @@ fn an_s3_bucket_with_object_lock_takes_backups_and_gives_them_back() -> Result<(
     s3.send("PUT", "/locked?object-lock", &format!("{NO_BODY}{lock}"))?;
     let (url, credentials) = ("s3://locked/etcd", s3.credentials("admin"));
     let plan = cluster(url, &credentials)?.ended(&["plan"], 0)?;
-    ensure!(plan.contains("the bucket is versioned"), "{plan}");
+    ensure!(plan.contains(phrases::backup::BUCKET_VERSIONED), "{plan}");
     round_trip(url, &credentials).map(drop)
 }
 
@@ -86,9 +85,9 @@ fn soak_the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<
         let plan = wait::until_blocking(SOON, "the policy applies", || {
             cluster(&url, &credentials)?.ended(&["plan"], 0)
         })?;
-        assert_eq!(plan.contains(LEFT_TO_LIFECYCLE), !may_delete, "{plan}");
+        assert_eq!(plan.contains(phrases::backup::LEFT_TO_LIFECYCLE), !may_delete, "{plan}");
         let (_, said) = round_trip(&url, &credentials)?;
-        ensure!(said.contains("skipped the key \"etcd/a\\tb\""), "{said}");
+        ensure!(said.contains(&phrases::backup::skipped_key("etcd/a\\tb")), "{said}");
     }
     Ok(())
 }
@@ -120,11 +119,11 @@ fn soak_an_azure_container_works_with_a_key_and_with_a_signature_that_cannot_del
     azure.put("key//foreign")?;
     let variable = format!("AZURE_STORAGE_CONNECTION_STRING=\"{}\"", azure.connection_string(None));
     let (_, said) = round_trip("az://one/key", &variable)?;
-    ensure!(said.contains("skipped the key \"key//\""), "{said}");
+    ensure!(said.contains(&phrases::backup::skipped_key("key//")), "{said}");
 
     let credentials = azure.connection_string(Some("rwlc"));
     let plan = cluster("az://one/signature", &credentials)?.ended(&["plan"], 0)?;
-    ensure!(plan.contains(LEFT_TO_LIFECYCLE), "{plan}");
+    ensure!(plan.contains(phrases::backup::LEFT_TO_LIFECYCLE), "{plan}");
     let (managed, _) = round_trip("az://one/signature", &credentials)?;
     managed.ended(&["backup", "create"], 0)?;
     status_has(&managed, "/backup/uploads/0/deletion_denied", "true")?;

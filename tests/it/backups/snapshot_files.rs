@@ -11,6 +11,7 @@ use crate::{
         ctl,
         manager::Managed,
         oracle::{Kind, Version},
+        phrases,
     },
     restore::{inspect, ours, run},
 };
@@ -31,9 +32,9 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
     }
 
     for (file, advice) in [
-        ("copied", "add --skip-hash-check"),
-        ("copied-packed", "add --skip-hash-check"),
-        ("short", "is truncated"),
+        ("copied", phrases::restore::ADD_SKIP_HASH_CHECK),
+        ("copied-packed", phrases::restore::ADD_SKIP_HASH_CHECK),
+        ("short", phrases::restore::TRUNCATED),
     ] {
         let said = managed.ended(&["restore", "--dry-run", "--from-snapshot", file], 2)?;
         ensure!(said.contains(advice), "{said}");

@@ -15,6 +15,7 @@ use crate::{
         manager::Managed,
         mount::SmallDisk,
         oracle::{self, Kind, Version},
+        phrases,
         ports::Port,
         skip, wait,
     },
@@ -30,7 +31,7 @@ fn verifies_and_restores(kind: Kind) -> Result<()> {
     old.ended(&["apply"], 0)?;
     put(&old, 0..4)?;
     let said = old.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains("has the same keys as the cluster had"), "never compacted: {said}");
+    ensure!(said.contains(phrases::backup::SAME_KEYS), "never compacted: {said}");
     // The hash treats a deletion at the compacted revision specially.
     ctl::ok(Version::V35, &old.endpoints(), &["del", "k3"])?;
     ctl::ok(Version::V35, &old.endpoints(), &["compaction", "--physical", "6"])?;
@@ -129,14 +130,14 @@ fn verification_that_cannot_run_is_reported_and_marks_no_damage() -> Result<()> 
     managed.ended(&["apply"], 0)?;
     wait::until_blocking(SOON, "the failure is reported", || {
         let warnings = managed.status()?["warnings"].to_string();
-        ensure!(warnings.contains("could not verify backup"), "{warnings}");
+        ensure!(warnings.contains(phrases::backup::CANNOT_VERIFY), "{warnings}");
         let page = http::request("GET", &port.url(), "/metrics")?.body;
         let is_set = |line: &str| line.contains("backup_unverifiable") && line.ends_with(" 1");
         ensure!(page.lines().any(is_set), "{page}");
         anyhow::Ok(())
     })?;
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.contains("could not be verified"), "{events}");
+    ensure!(events.contains(phrases::backup::NOT_VERIFIED), "{events}");
     ensure!(list(&managed)?.iter().all(|it| it["damage"].is_null()));
     fs::remove_dir(obstacle)?;
     managed.ended(&["backup", "verify"], 0)?;
@@ -163,9 +164,11 @@ fn verification_works_in_a_scratch_directory_that_is_a_link_into_an_overlay() ->
     let verified = symlink(Path::new("merged"), at("link"))
         .context("create a link")
         .and_then(|()| managed.ended(&["apply"], 0))
-        .and_then(|_| managed.ended(&["backup", "create"], 0));
+        .and_then(|_| managed.ended(&["backup", "create"], 0))
+        .and_then(|_| list(&managed));
     umount2(&at("merged"), MntFlags::MNT_DETACH)?;
-    ensure!(verified?.contains("is verified"));
+    let backups = verified?;
+    ensure!(backups.iter().any(|backup| backup["verified_ms"].is_u64()), "{backups:#?}");
     Ok(())
 }
 

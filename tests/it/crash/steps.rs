@@ -15,6 +15,7 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     note,
     oracle::Kind,
+    phrases,
     promise::{broken, ensure_kept},
     soak, wait,
 };
@@ -92,7 +93,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
 async fn kept(node: &Node) -> Result<usize> {
     let log = node.process.as_ref().map(Process::log).unwrap_or_default();
     // redb panics if its file is inconsistent.
-    if log.contains("failed to start the member") || log.contains("panicked") {
+    if log.contains(phrases::node::START_FAILED) || log.contains("panicked") {
         return Ok(0);
     }
     let mut api = node.api()?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::events;
 use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, joined},
-    http,
+    http, phrases,
     release::Release,
     wait,
 };
@@ -30,7 +30,9 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
     }
     let asked = format!("{}:2378", hosts.host(leader));
     let events = events(&hosts.run(&["events", "--output", "json", "--agent", &asked])?)?;
-    for what in ["revision 1", "converge", "move leadership from n15 to n16", "paused"] {
+    for what in
+        ["revision 1", "converge", &phrases::change::move_leadership("n15", "n16"), "paused"]
+    {
         let event = events.iter().find(|it| it["what"].as_str().unwrap().starts_with(what));
         let requester = event.and_then(|event| event["requester"].as_str()).unwrap_or_default();
         ensure!(requester.starts_with("certificate") && requester.contains("ann"), "{event:?}");

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::SOON;
-use crate::harness::{hosts::Hosts, manager::Managed, oracle, wait};
+use crate::harness::{documents, hosts::Hosts, manager::Managed, oracle, phrases, wait};
 
 /// The arguments of the command on the last line.
 fn next_command(text: &str) -> Result<Vec<&str>> {
@@ -70,8 +70,9 @@ fn soak_a_removed_host_refers_to_a_remaining_one() -> Result<()> {
     ensure!(status["quorum"]["tolerance"].as_i64() >= Some(0), "{status:#}");
     let text = hosts.run_at(17, &["status", "--agent", &socket])?.out;
     ensure!(!text.to_lowercase().contains("quorum"), "{text}");
-    let said = hosts.run(&next_command(&text)?)?;
-    ensure!(said.out.contains("2 of 2 voters healthy"), "{said:?}");
+    let advised = [next_command(&text)?, vec!["--output", "json"]].concat();
+    let status = documents::parse(&hosts.run(&advised)?, 0)?;
+    ensure!(status["quorum"]["voters"] == 2 && status["quorum"]["healthy"] == 2, "{status:#}");
     Ok(())
 }
 
@@ -86,7 +87,10 @@ fn soak_the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
     }
     let text = wait::until_blocking(SOON, "the loss is seen", || {
         let text = hosts.run_at(15, &["status"])?.out;
-        ensure!(text.contains("NO QUORUM") && next_command(&text)?[0] == "recover", "{text}");
+        ensure!(
+            text.contains(phrases::health::NO_QUORUM) && next_command(&text)?[0] == "recover",
+            "{text}"
+        );
         anyhow::Ok(text)
     })?;
     assert_eq!(text.matches("10.0.34.16").count(), 2, "its row and one problem: {text}");

@@ -10,7 +10,7 @@ use crate::{
         api::Api,
         cluster::{Cluster, Node, READY},
         oracle::Kind,
-        wait,
+        phrases, wait,
     },
     lease,
 };
@@ -73,7 +73,7 @@ async fn idle_connections_to_either_port_are_evicted_for_new_clients() -> Result
         }
         new_clients_are_served(node).await?;
     }
-    ensure!(log_of(node)?.contains("too many connections"));
+    ensure!(log_of(node)?.contains(phrases::node::TOO_MANY_CONNECTIONS));
     drop(idle);
     Ok(())
 }

@@ -17,7 +17,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{log_of, others_are_served_by, raw};
-use crate::harness::{cluster::Cluster, oracle::Kind};
+use crate::harness::{cluster::Cluster, oracle::Kind, phrases};
 
 const MIB: usize = 1024 * 1024;
 const GRPC: &str = "application/grpc";
@@ -100,7 +100,8 @@ async fn loses_its_connection(window: u32, calls: fn(&mut Client)) -> Result<()>
     })
     .await?;
     let log = log_of(&cluster.nodes[0])?;
-    let said: Vec<&str> = log.lines().filter(|line| line.contains("too much memory")).collect();
+    let said: Vec<&str> =
+        log.lines().filter(|line| line.contains(phrases::node::TOO_MUCH_MEMORY)).collect();
     ensure!(said.len() == 1 && said[0].contains("127.0.0.2"), "{log}");
     Ok(())
 }
@@ -147,7 +148,7 @@ async fn renewals_behind_unread_responses_hit_the_memory_limit() -> Result<()> {
         ends.join_next().await.context("a connection")??
     })
     .await?;
-    ensure!(log_of(&cluster.nodes[0])?.contains("too much memory"));
+    ensure!(log_of(&cluster.nodes[0])?.contains(phrases::node::TOO_MUCH_MEMORY));
     Ok(())
 }
 
@@ -199,7 +200,7 @@ async fn streams_after_a_large_event_hit_the_memory_limit() -> Result<()> {
     ensure!(streams.len() > 20, "{} streams", streams.len());
     let first = tokio::time::timeout(Duration::from_secs(40), streams[0].message()).await?;
     ensure!(first.is_err(), "{first:?}");
-    ensure!(log_of(&cluster.nodes[0])?.contains("too much memory"));
+    ensure!(log_of(&cluster.nodes[0])?.contains(phrases::node::TOO_MUCH_MEMORY));
     Ok(())
 }
 
@@ -232,6 +233,6 @@ async fn finished_and_cancelled_calls_release_their_memory() -> Result<()> {
         ensure!(replies.message().await?.is_some_and(|reply| reply.created));
     }
     let log = log_of(&cluster.nodes[0])?;
-    ensure!(!log.contains("too much memory"), "{log}");
+    ensure!(!log.contains(phrases::node::TOO_MUCH_MEMORY), "{log}");
     Ok(())
 }

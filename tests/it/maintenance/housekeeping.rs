@@ -12,7 +12,7 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl,
     oracle::{Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 /// Changes a byte of the first row of a stopped member's key space.
@@ -122,7 +122,7 @@ async fn a_member_with_other_data_that_starts_first_does_not_bar_the_majority() 
     cluster.nodes[0].start()?;
     cluster.nodes[1].start()?;
     cluster.ready().await?;
-    ensure!(logged(&cluster, 0, "no majority contradicts this member") == 1);
+    ensure!(logged(&cluster, 0, phrases::node::NOT_CONTRADICTED) == 1);
     Ok(())
 }
 

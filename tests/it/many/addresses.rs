@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Hosts, joined},
-    oracle, wait,
+    oracle, phrases, wait,
 };
 
 fn member(status: &Value, node: &str) -> Result<Value> {
@@ -71,7 +71,7 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
     for (looks, answer) in [
         (&["status"][..], "n16"),
         (&["spec"], "name = \"n16\""),
-        (&["events"], "formed the cluster"),
+        (&["events"], phrases::change::FORMED),
         (&["env", "n16"], "ETCD_NAME='n16'"),
         (&["flags", "n16"], "--snapshot-count"),
         (&["logs", "n16", "-n", "1000"], "ready to serve client requests"),
@@ -151,7 +151,7 @@ fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     hosts.start_agent(16)?;
     let ask = ["member", "move", "n16", "--host", "10.0.34.26", "--timeout", "90s"];
     let said = hosts.run(&ask)?;
-    ensure!(said.code == 5 && said.err.contains("is another name for"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::change::HOST_ALIAS), "{said:?}");
     let said = hosts.run(&[&ask[..], &["--keep-data"]].concat())?;
     ensure!(said.code == 0, "{said:?}");
     let status = hosts.await_converged(15)?;
@@ -174,7 +174,10 @@ fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result
         }
         let ask = ["member", "move", "n15", "--host", "10.0.34.18", "--timeout", "20s"];
         let said = hosts.run(&ask)?;
-        ensure!(said.code == 5 && said.err.contains("not empty"), "off: {is_off}: {said:?}");
+        ensure!(
+            said.code == 5 && said.err.contains(phrases::storage::NOT_EMPTY),
+            "off: {is_off}: {said:?}"
+        );
     }
     let status = hosts.status_of(16)?;
     ensure!(status["spec_revision"] == 1 && status["quorum"]["voters"] == 3, "{status:#}");
@@ -193,14 +196,17 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     let load = hosts.load();
     hosts.power_off(17)?;
     let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.19", "--timeout", "60s"])?;
-    ensure!(said.code == 5 && said.err.contains("10.0.34.19 is unreachable"), "{said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(&phrases::change::unreachable("10.0.34.19")),
+        "{said:?}"
+    );
     let said =
         hosts.run(&["member", "move", "n17", "--host", "10.0.34.18", "--timeout", "120s"])?;
     ensure!(said.code == 0, "{said:?}");
     are_healthy(&hosts.await_converged(15)?, 3)?;
     hosts.start_agent(17)?;
     let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.17", "--timeout", "60s"])?;
-    ensure!(said.code == 5 && said.err.contains("cannot create the member"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::change::CANNOT_CREATE_MEMBER), "{said:?}");
     hosts.kill_agent(17);
     hosts.start_agent(19)?;
     let said =
@@ -239,7 +245,7 @@ fn agents_may_listen_on_all_addresses() -> Result<()> {
     hosts.begin_agent(16)?;
     wait::until_blocking(SOON, "the required setting is reported", || {
         let said = hosts.log_of(16);
-        ensure!(said.contains("no interface of this host has 192.0.2.7"), "{said}");
+        ensure!(said.contains(&phrases::agent::no_such_interface("192.0.2.7")), "{said}");
         ensure!(said.contains("set `listen = \"0.0.0.0:2378\"`"), "{said}");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -285,14 +291,15 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
         if host == "10.0.34.18" {
             wait::until_blocking(SOON, "the host's agent is removed from the group", || {
                 let notes = hosts.status_of(15)?["notes"].to_string();
-                ensure!(!notes.contains("has not left the control group"), "{notes}");
+                ensure!(!notes.contains(phrases::agent::HOST_STILL_IN_GROUP), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;
             // The node's old record does not match its new member.
             hosts.start_agent(17)?;
             wait::until_blocking(SOON, "the host's agent learns that it was removed", || {
-                let notes = hosts.status_of(17)?["notes"].to_string();
-                ensure!(notes.contains("was removed from the control group"), "{notes}");
+                let status = hosts.status_of(17)?;
+                ensure!(status["removed"] == true, "{status:#}");
+                let notes = status["notes"].to_string();
                 ensure!(!notes.contains("member remove"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{documents, hosts::Hosts, phrases, wait};
 
 const AGENT: [&str; 2] = ["--agent", "10.0.34.16:2378"];
 
@@ -42,7 +42,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
         Ok::<_, anyhow::Error>(found)
     })?;
     for (archive, host) in found.iter().zip(0..) {
-        ensure!(archive["reason"] == "the cluster was destroyed", "{archive}");
+        ensure!(archive["reason"] == phrases::storage::ARCHIVED_BY_DESTROY, "{archive}");
         let node = archive["node"].as_str().unwrap_or_default();
         let on = archive["host"].as_str().unwrap_or_default();
         ensure!(on == node.replace('n', "10.0.34."), "{host}: {archive}");
@@ -55,24 +55,32 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     hosts.shows = Some(hosts.person("bob"));
     ensure!(list(&hosts)?.len() == 3, "a reader can list the archives");
     let said = hosts.run(&purge)?;
-    ensure!(said.code == 5 && said.err.contains("requires role operator"), "{said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(&phrases::access::requires_role("operator")),
+        "{said:?}"
+    );
     hosts.shows = Some(hosts.person("ann"));
     for folder in ["/etc", "/etc/archive/../../etc"] {
         let said = hosts.run(&[&["archives", "list", "--folder", folder][..], &AGENT].concat())?;
-        ensure!(said.code == 4 && said.err.contains("is not named"), "{said:?}");
+        ensure!(
+            said.code == 4 && said.err.contains(phrases::storage::FOREIGN_DIRECTORY),
+            "{said:?}"
+        );
     }
     ensure!(fs::exists(&path)?);
     let said = hosts.run(&purge)?;
-    ensure!(said.code == 0 && said.out.contains(&format!("deleted {path}")), "{said:?}");
-    ensure!(said.out.contains("on 10.0.34.15: "), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(&path), "{said:?}");
+    ensure!(said.out.contains("10.0.34.15"), "{said:?}");
     ensure!(!fs::exists(&path)? && list(&hosts)?.len() == 2);
 
     hosts.kill_agent(17);
-    let said = hosts.run(&["archives", "list", "--all-hosts"])?;
-    ensure!(said.code == 4 && said.err.contains("10.0.34.17"), "{said:?}");
-    ensure!(said.out.contains("node n16") && !said.out.contains("node n17"), "{said:?}");
+    let said = hosts.run(&["archives", "list", "--all-hosts", "--output", "json"])?;
+    ensure!(said.err.contains("10.0.34.17"), "{said:?}");
+    let reached = documents::rows(&said, 4)?;
+    let is_listed = |node| documents::has_archive(&reached, node);
+    ensure!(is_listed("n16") && !is_listed("n17"), "{said:?}");
     // On the host itself no agent is needed.
-    let said = hosts.run(&["archives", "list"])?;
-    ensure!(said.code == 0 && said.out.contains("node n17"), "{said:?}");
+    let local = documents::rows(&hosts.run(&["archives", "list", "--output", "json"])?, 0)?;
+    ensure!(documents::has_archive(&local, "n17"), "{local:#?}");
     Ok(())
 }

@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::{SOON, etcdctl, flags};
 use crate::harness::{
-    ctl,
+    ctl, documents,
     hosts::{Hosts, joined},
     manager::Managed,
-    oracle,
+    oracle, phrases,
     s3::S3,
     wait,
 };
@@ -56,9 +56,9 @@ fn every_host_gets_a_copy_from_any_leader_agent() -> Result<()> {
     for number in &all {
         let agent = format!("{}:2378", hosts.host(*number));
         let said = hosts.run(&["backup", "create", "--agent", &agent])?;
-        ensure!(said.code == 0 && said.out.contains("created: revision"), "{said:?}");
+        ensure!(said.code == 0 && said.out.contains(phrases::backup::CREATED), "{said:?}");
         let said = hosts.run(&["backup", "verify", "--agent", &agent])?;
-        ensure!(said.code == 0 && said.out.contains("is verified"), "{said:?}");
+        ensure!(said.code == 0 && said.out.contains(phrases::backup::VERIFIED), "{said:?}");
     }
     Ok(())
 }
@@ -81,7 +81,10 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
     };
     hosts.power_off(17)?;
     let said = restore(&hosts)?;
-    ensure!(said.code == 6 && said.err.contains("waits for 10.0.34.17"), "{said:?}");
+    ensure!(
+        said.code == 6 && said.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
+        "{said:?}"
+    );
     ensure!(etcdctl(&hosts, &["get", "kept"])?.contains("yes"));
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;
@@ -143,9 +146,10 @@ fn next_leader_agent_continues_uploading() -> Result<()> {
     hosts.kill_agent(leader);
     etcdctl(&hosts, &["put", "after", "yes"])?;
     wait::until_blocking(SOON, "the object store has the backup", || {
-        let said =
-            hosts.run(&["backup", "list", "--from", "s3://one", "--credentials-file", &file])?;
-        ensure!(said.out.contains("up to revision 3 "), "{said:?}");
+        let list =
+            ["backup", "list", "--output=json", "--from=s3://one", "--credentials-file", &file];
+        let backups = documents::rows(&hosts.run(&list)?, 0)?;
+        ensure!(backups.iter().any(|backup| backup["reaches_revision"] == 3), "{backups:#?}");
         anyhow::Ok(())
     })
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 #[test]
 fn most_voters_at_once_are_not_replaced() -> Result<()> {
@@ -18,7 +18,7 @@ fn most_voters_at_once_are_not_replaced() -> Result<()> {
     hosts.write_spec(&flags(5000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--agent", "10.0.34.15:2378"])?;
     ensure!(said.code == 5, "{said:?}");
-    ensure!(said.err.contains("replaces 2 of 3 voters at once"), "{said:?}");
+    ensure!(said.err.contains(&phrases::change::replaces_voters(2, 3)), "{said:?}");
     hosts.numbers = vec![15, 16, 17];
     hosts.write_spec(&flags(5000))?;
     hosts.apply()?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 fn member<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     let mut members = status["members"].as_array().context("members")?.iter();
@@ -36,10 +36,10 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
         Ok::<_, anyhow::Error>(status)
     })?;
     ensure!(member(&status, "n15")?["pid"] != member(&before, "n15")?["pid"], "a new process");
-    ensure!(status["notes"].to_string().contains("no quorum"), "{status:#}");
+    ensure!(status["control_quorum_lost"] == true, "{status:#}");
     let agent = "10.0.34.15:2378";
     let said = hosts.run(&["restart", "n15", "--agent", agent])?;
-    ensure!(said.code == 9 && said.err.contains("no quorum"), "{said:?}");
+    ensure!(said.code == 9, "{said:?}");
     hosts.start_agent(16)?;
     wait::until_blocking(SOON, "two of three serve", || {
         let status = hosts.status_of(16)?;
@@ -85,17 +85,11 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
         }
         let fenced = member(&status, "n15")?;
         ensure!(fenced["pid"].is_null() && fenced["state"] == "held", "{fenced}");
-        ensure!(
-            status["notes"].to_string().contains("fenced by an unfinished recovery"),
-            "{status:#}"
-        );
+        ensure!(status["notes"].to_string().contains(phrases::recovery::FENCED), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&["start", "n15", "--timeout", "3s"])?;
-    ensure!(
-        said.code == 1 && said.err.contains("fenced by an unfinished recovery"),
-        "R3: {said:?}"
-    );
+    ensure!(said.code == 1 && said.err.contains(phrases::recovery::FENCED), "R3: {said:?}");
     record.write(&fence)?;
     let said = hosts.run(&["start", "n15"])?;
     ensure!(said.code == 0, "once it is given up: {said:?}");

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::SOON;
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 /// R17: a machine that was rolled back as a whole cannot know what it missed.
 #[test]
@@ -25,7 +25,10 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
         let status = hosts.status_of(15)?;
         for at in [0, 1] {
             let reason = status["members"][at]["reason"].to_string();
-            ensure!(reason.contains("the agents on 10.0.34.17 are unreachable"), "{status:#}");
+            ensure!(
+                reason.contains(&phrases::agent::hosts_unreachable("10.0.34.17")),
+                "{status:#}"
+            );
             ensure!(status["members"][at]["pid"].is_null(), "{status:#}");
         }
         Ok::<_, anyhow::Error>(())
@@ -63,6 +66,6 @@ fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     let log = hosts.log_of(15);
-    ensure!(log.contains("n15: stopped because the host's service is stopping"), "{log}");
+    ensure!(log.contains(&phrases::health::stopped_with_service("n15")), "{log}");
     Ok(())
 }

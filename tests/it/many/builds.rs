@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Build, Hosts},
-    netns,
+    netns, phrases,
     release::Release,
     wait,
 };
@@ -90,9 +90,12 @@ fn everything_works(
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
         let out = ok(hosts, build, &["events", "--agent", &asked])?;
         // Each build words the events that it applies.
-        ensure!(out.contains("leads from term") || out.contains("leader agent in term"), "{out}");
+        ensure!(
+            out.contains("leads from term") || out.contains(phrases::agent::LEADER_ELECTED),
+            "{out}"
+        );
         let said = hosts.run_at_socket(number, build, &["status"])?;
-        ensure!(said.code == 0 && said.out.contains(" of 3 agents "), "{said:?}");
+        ensure!(said.code == 0 && said.out.contains(&phrases::agent::of_agents(3)), "{said:?}");
         let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &asked])?;
         ensure!(out.contains("two builds"), "{out}");
         for other in [earlier, this] {
@@ -215,17 +218,20 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
         let code = if number == earlier { 3 } else { 5 };
         ensure!(said.code == code, "{number}: {said:?}");
         let host = netns::address(earlier);
-        let is_named = said.err.contains(&host) && said.err.contains("upgrade them first");
+        let is_named = said.err.contains(&host) && said.err.contains(phrases::agent::UPGRADE_FIRST);
         ensure!(code == 3 || is_named, "{said:?}");
     }
     let words = ["destroy", "cluster.toml", "--confirm", "many", "--agent", &agent(this)];
     let said = hosts.run(&words)?;
     let is_named = said.err.contains(&netns::address(earlier));
-    ensure!(said.code == 5 && is_named && said.err.contains("upgrade them first"), "{said:?}");
+    ensure!(
+        said.code == 5 && is_named && said.err.contains(phrases::agent::UPGRADE_FIRST),
+        "{said:?}"
+    );
     let said = hosts.run(&["defrag", "--agent", &agent(this)])?;
     // The release's nodes do not support the call either.
     let (code, why) = match hosts.leader()? == earlier {
-        true => (5, "upgrade them first"),
+        true => (5, phrases::agent::UPGRADE_FIRST),
         false => (1, "Defragment is not served by this version"),
     };
     ensure!(said.code == code && said.err.contains(why), "{said:?}");
@@ -244,7 +250,8 @@ fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
     let before = pids(&hosts.status_of(asked)?);
     for command in ["plan", "apply"] {
         let said = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
-        let is_named = said.err.contains("upgrade them first") && said.err.contains("10.0.34.");
+        let is_named =
+            said.err.contains(phrases::agent::UPGRADE_FIRST) && said.err.contains("10.0.34.");
         ensure!(said.code == 5 && is_named, "{command}: {said:?}");
     }
     assert_eq!(pids(&hosts.status_of(asked)?), before, "nothing was touched");
@@ -260,7 +267,7 @@ fn backups_and_defragmentation_work(hosts: &Hosts, (earlier, this): (u8, u8)) ->
         let out = ok(hosts, Build::This, &["backup", "create", "--agent", &agent(creator)])?;
         ensure!(out.contains(": revision "), "{out}");
         let out = ok(hosts, Build::This, &["backup", "verify", "--agent", &agent(verifier)])?;
-        ensure!(out.contains("is verified"), "{out}");
+        ensure!(out.contains(phrases::backup::VERIFIED), "{out}");
         ok(hosts, Build::This, &["defrag", "--agent", &agent(creator)])?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 
 use super::flags;
-use crate::harness::{child::Process, hosts::Hosts};
+use crate::harness::{child::Process, hosts::Hosts, phrases};
 
 /// Number of consecutive spec changes.
 const APPLIES: u32 = 20;
@@ -38,7 +38,7 @@ fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Resul
     assert_eq!(hosts.leader()?, leader);
     for host in &hosts.numbers {
         let log = hosts.log_of(*host);
-        ensure!(!log.contains("no longer the leader"), "{host}: {log}");
+        ensure!(!log.contains(phrases::agent::NO_LONGER_LEADER), "{host}: {log}");
     }
     Ok(())
 }

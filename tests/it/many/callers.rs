@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 /// The outcome of a call.
 type Answer = Result<(), Status>;
@@ -98,21 +98,21 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     denied(
         "post",
         &answers[0].1,
-        "belongs to 10.0.34.16, but the caller's certificate is for 10.0.34.17",
+        &phrases::access::certificate_mismatch("10.0.34.16", "10.0.34.17"),
     )?;
     for (call, answer) in &answers[1..] {
-        denied(call, answer, "from 10.0.34.17, but lists only other hosts")?;
+        denied(call, answer, &phrases::access::lists_other_hosts("10.0.34.17"))?;
     }
     let (made_up, honest, looked) = hosts.call(own(), 15, move |to| async move {
         let made_up = post(to.clone(), group, 4711).await;
         Ok((made_up, post(to.clone(), group, seventeen).await, look(to, group).await))
     })?;
-    denied("post", &made_up, "is not in this group of agents")?;
+    denied("post", &made_up, phrases::access::NOT_IN_GROUP)?;
     ensure!(honest.is_ok() && looked.is_ok(), "its own: {honest:?} {looked:?}");
     // A user's certificate authorizes none of these calls.
     let person = (hosts.person("ann"), "client");
     let answer = hosts.call(person, 15, move |to| async move { Ok(look(to, group).await) })?;
-    denied("look", &answer, "requires role agent")?;
+    denied("look", &answer, &phrases::access::requires_role("agent"))?;
     hosts.await_converged(16)?;
     Ok(())
 }
@@ -158,7 +158,7 @@ fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
         ])
     })?;
     for (call, answer) in among.iter().chain(&asked) {
-        denied(call, answer, "the agent of 10.0.34.18 is not in this group of agents")?;
+        denied(call, answer, &phrases::access::agent_not_in_group("10.0.34.18"))?;
     }
     hosts.await_converged(15)?;
     Ok(())

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 /// R15: agents whose clocks are hours apart create and change a cluster, and each reports which
 /// clock is wrong.
@@ -25,12 +25,16 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
                 let status = hosts.status_of(asked)?;
                 let notes = status["notes"].to_string();
                 ensure!(
-                    notes.contains("the clock of 10.0.34.16 is 2h behind the other hosts"),
+                    notes.contains(&phrases::agent::clock_differs("10.0.34.16", "2h", "behind")),
                     "{notes}"
                 );
                 Ok::<_, anyhow::Error>(status)
             })?;
-        assert_eq!(status["notes"].to_string().matches("the clock of").count(), 1, "{status:#}");
+        assert_eq!(
+            status["notes"].to_string().matches(phrases::agent::CLOCK_OF).count(),
+            1,
+            "{status:#}"
+        );
         let ahead = |at: usize| status["hosts"][at]["clock_ahead_ms"].as_i64();
         let own = usize::from(asked - 15);
         ensure!(ahead(own).is_none(), "{asked}: {status:#}");
@@ -42,7 +46,7 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     hosts.write_spec(&flags(6000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     ensure!(said.code == 0, "{said:?}");
-    ensure!(format!("{said:?}").contains("the clock of 10.0.34.16"), "{said:?}");
+    ensure!(format!("{said:?}").contains(&phrases::agent::clock_of("10.0.34.16")), "{said:?}");
     hosts.kill_agent(16);
     hosts.wrong_clock = None;
     hosts.start_agent(16)?;
@@ -68,7 +72,8 @@ fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -
     wait::until_blocking(SOON, "the cause is reported", || {
         let log = hosts.log_of(17);
         ensure!(
-            log.contains("is not valid before") && log.contains("Check this host's clock"),
+            log.contains(phrases::access::NOT_YET_VALID)
+                && log.contains(phrases::agent::CHECK_CLOCK),
             "{log}"
         );
         Ok::<_, anyhow::Error>(())

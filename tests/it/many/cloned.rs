@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{SOON, flags, pids};
 use crate::harness::{
     hosts::{Hosts, copy_folder},
-    wait,
+    phrases, wait,
 };
 
 fn await_status(hosts: &Hosts, number: u8, text: &str) -> Result<Value> {
@@ -44,17 +44,17 @@ fn a_clone_is_refused_until_it_is_reset() -> Result<()> {
     hosts.write_spec(&flags(5000))?;
     let apply = hosts.run(&["apply", "--timeout", "5s"])?;
     ensure!(apply.code != 0, "{apply:?}");
-    is_undisturbed(&await_status(&hosts, 15, "so it may be a clone")?)?;
+    is_undisturbed(&await_status(&hosts, 15, phrases::agent::MAY_BE_CLONE)?)?;
 
     hosts.start_agent(17)?;
-    let status = await_status(&hosts, 18, "this machine is a clone of 10.0.34.17")?;
+    let status = await_status(&hosts, 18, &phrases::agent::clone_of("10.0.34.17"))?;
     let advice = status["advice"]["text"].as_str().context("advice")?;
     for dir in [hosts.state_dir(18), hosts.data_dir(17)] {
         ensure!(advice.contains(&dir.display().to_string()), "{advice}");
     }
     let refused = hosts.run(&["restart", "n17", "--agent", &super::agent(18)])?;
-    ensure!(refused.code == 5 && refused.err.contains("is a clone"), "{refused:?}");
-    is_undisturbed(&await_status(&hosts, 15, "this machine is a clone of 10.0.34.17")?)?;
+    ensure!(refused.code == 5 && refused.err.contains(phrases::agent::IS_CLONE), "{refused:?}");
+    is_undisturbed(&await_status(&hosts, 15, &phrases::agent::clone_of("10.0.34.17"))?)?;
 
     hosts.kill_agent(18);
     hosts.lose_state(18)?;

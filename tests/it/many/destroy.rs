@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::{SOON, flags, pids};
 use crate::harness::{
     hosts::{Hosts, joined},
-    note, wait,
+    note, phrases, wait,
 };
 
 const DESTROY: [&str; 5] = ["destroy", "cluster.toml", "--confirm", "many", "--timeout"];
@@ -26,7 +26,7 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
     })?;
     hosts.kill_agent(17);
     let said = hosts.run(&destroy("8s"))?;
-    ensure!(said.code == 1 && format!("{said:?}").contains("timed out"), "{said:?}");
+    ensure!(said.code == 1 && format!("{said:?}").contains(phrases::change::TIMED_OUT), "{said:?}");
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before), "nothing was touched");
 

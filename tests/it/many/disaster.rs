@@ -16,11 +16,12 @@ use wire::etcdserverpb::RangeRequest;
 
 use super::{SOON, agent, pids};
 use crate::harness::{
+    documents,
     hosts::{Hosts, OPERATOR, joined},
     mount::SmallDisk,
     netns, note,
     oracle::{self, Version},
-    wait,
+    phrases, wait,
 };
 
 /// A spec with automatic recovery after a short delay.
@@ -168,16 +169,21 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
         ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
     }
     let place = report["built"]["n15"]["installed"].as_str().unwrap_or_default();
-    let backup = place.rsplit(" is in ").next().unwrap_or_default();
+    let backup = place.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
     let revision = backed_up(std::path::Path::new(backup)).with_context(|| report.to_string())?;
     ensure!(revision >= before, "a backup of all that was there: {revision} of {before}");
     let after = put(hosts, 16, 100..101)?;
     ensure!(after > before + 1_000_000_000, "{after}");
     let text = hosts.run(&["report", "--agent", &agent(17)])?;
     note(&text.out);
-    for word in
-        ["completed", "decision", "possibly lost: at most", "old data of", "timeline", "  lost  "]
-    {
+    for word in [
+        phrases::recovery::COMPLETED,
+        phrases::recovery::DECISION,
+        phrases::recovery::POSSIBLY_LOST,
+        phrases::recovery::OLD_DATA,
+        phrases::recovery::TIMELINE,
+        phrases::recovery::VOTER_LOST,
+    ] {
         ensure!(text.out.contains(word), "{word}: {text:?}");
     }
     Ok(())
@@ -217,7 +223,10 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
     })?;
     assert_eq!(now["cluster_id"], before["cluster_id"], "the cluster ID must not change");
     let told = now["notes"].to_string();
-    ensure!(told.contains("the database of n17 was corrupt"), "its disk may fail: {told}");
+    ensure!(
+        told.contains(&phrases::health::database_was_corrupt("n17")),
+        "its disk may fail: {told}"
+    );
     ensure!(!told.contains("n16"), "that of n16 was removed, not damaged: {told}");
     for number in [15, 16, 17] {
         assert_eq!(read(&hosts, number)?.0.len(), 50);
@@ -259,15 +268,19 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     let said = wait::until_blocking(SOON, "the remedy is reported", || {
         let said = hosts.run(&dry)?;
         ensure!(said.code == 9, "{said:?}");
-        ensure!(said.out.contains("  intact  ") && said.out.contains("  unknown  "), "{said:?}");
+        ensure!(
+            said.out.contains(phrases::recovery::VOTER_INTACT)
+                && said.out.contains(phrases::recovery::VOTER_UNKNOWN),
+            "{said:?}"
+        );
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.out.contains("- start the agent on 10.0.34.16"), "{said:?}");
+    ensure!(said.out.contains(&phrases::recovery::start_agent_on("10.0.34.16")), "{said:?}");
     let json = hosts.run(&[&dry[..], &["--output", "json"]].concat())?;
     let json: Value = serde_json::from_str(&json.out)?;
     assert_eq!((&json["verdict"], &json["voters"][0]["class"]), (&"wait".into(), &"LIVE".into()));
     let said = hosts.run(&["recover", "--yes", "--agent", &agent(15)])?;
-    ensure!(said.code == 9 && said.err.contains("nothing was changed"), "{said:?}");
+    ensure!(said.code == 9, "{said:?}");
     let status = hosts.status_of(15)?;
     assert_eq!(pids(&status)[0], pids(&before)[0], "its node runs on");
     hosts.start_agent(16)?;
@@ -275,7 +288,7 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     hosts.await_converged(16)?;
     let healthy = pids(&hosts.status_of(16)?);
     let said = hosts.run(&["recover", "--yes"])?;
-    ensure!(said.code == 0 && said.out.contains("the cluster has a quorum"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(phrases::recovery::HAS_QUORUM), "{said:?}");
     assert_eq!(pids(&hosts.status_of(16)?), healthy, "no node was stopped for it");
     assert_eq!(read(&hosts, 17)?.0.len(), 50);
     Ok(())
@@ -310,8 +323,11 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "the program's failure is reported", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("a quorum is impossible without the hosts of n17"), "{said:?}");
-        ensure!(said.out.contains("cannot confirm that 10.0.34.17 is powered off"), "{said:?}");
+        ensure!(said.out.contains(&phrases::recovery::quorum_needs_hosts_of("n17")), "{said:?}");
+        ensure!(
+            said.out.contains(&phrases::recovery::power_off_unconfirmed("10.0.34.17")),
+            "{said:?}"
+        );
         ensure!(said.out.contains("output: no switch"), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -343,24 +359,34 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
     strike(&hosts, &[16, 17], wipe)?;
     wait::until_blocking(SOON, "the problem is reported", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("a quorum is impossible"), "{said:?}");
-        ensure!(said.out.contains("`etcd-manager recover` to recover manually"), "{said:?}");
+        ensure!(said.out.contains(phrases::recovery::QUORUM_IMPOSSIBLE), "{said:?}");
+        ensure!(said.out.contains(phrases::recovery::RECOVER_MANUALLY), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = hosts.run(&["recover", "--dry-run", "--agent", &agent(16)])?;
-    ensure!(said.code == 0 && said.out.contains("from the log of n15"), "{said:?}");
+    let dry_run = ["recover", "--dry-run", "--output", "json", "--agent", &agent(16)];
+    let plan = documents::parse(&hosts.run(&dry_run)?, 0)?;
+    ensure!(plan["verdict"] == "choose" && plan["seed"] == "n15", "{plan:#}");
     let lost = ["recover", "--confirm-lost", "10.0.34.16", "--yes"];
     let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
     let unknown = ["recover", "--confirm-lost", "10.0.34.99", "--yes"];
     let said = hosts.run(&unknown)?;
-    ensure!(said.code == 2 && said.err.contains("the nodes are on: 10.0.34.15, "), "{said:?}");
+    ensure!(
+        said.code == 2 && said.err.contains(&phrases::recovery::known_hosts("10.0.34.15")),
+        "{said:?}"
+    );
     let said = hosts.run(&["recover"])?;
-    ensure!(said.code == 5 && said.err.contains("without a terminal"), "no terminal: {said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(phrases::change::NO_TERMINAL),
+        "no terminal: {said:?}"
+    );
     let said = hosts.run(&["recover", "--yes"])?;
-    ensure!(said.code == 5 && said.err.contains("log entries may be lost"), "{said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(phrases::recovery::ENTRIES_MAY_BE_LOST),
+        "{said:?}"
+    );
     let said = hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?;
-    ensure!(said.code == 0 && said.out.contains("every node is healthy"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(phrases::recovery::ALL_HEALTHY), "{said:?}");
     comes_back(&hosts, before)
 }
 
@@ -380,18 +406,22 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     // No agent or node runs on that host, but the machine still responds.
     let lost = ["recover", "--confirm-lost", "10.0.34.17", "--dry-run", "--agent", &agent(15)];
     let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
     hosts.network.cut(17)?;
-    let said = hosts.run(&lost)?;
-    ensure!(said.code == 0 && said.out.contains("10.0.34.17       host lost"), "{said:?}");
+    let plan = documents::parse(&hosts.run(&[&lost[..], &["--output", "json"]].concat())?, 0)?;
+    let is_fenced = |voter: &Value| voter["host"] == "10.0.34.17" && voter["class"] == "FENCED";
+    ensure!(plan["voters"].as_array().is_some_and(|all| all.iter().any(is_fenced)), "{plan:#}");
     hosts.network.heal(17)?;
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &agent(15)];
     let said = wait::until_blocking(SOON, "the agents of 15 and 16 recover the cluster", || {
         let said = hosts.run(&recover)?;
-        ensure!(said.code == 6 && said.err.contains("waits for 10.0.34.17"), "{said:?}");
+        ensure!(
+            said.code == 6 && said.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
+            "{said:?}"
+        );
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.out.contains("n17 is unreachable"), "{said:?}");
+    ensure!(said.out.contains(&phrases::change::unreachable("n17")), "{said:?}");
     assert_eq!(read(&hosts, 16)?.0.len(), 60, "with two members");
     hosts.start_agent(17)?;
     let status = wait::until_blocking(SOON * 2, "the third has come back", || {
@@ -403,8 +433,9 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     let (pairs, revision) = read(&hosts, 17)?;
     assert_eq!(pairs.len(), 60);
     ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
-    let archives = hosts.run(&["archives", "list", "--agent", &agent(17)])?;
-    ensure!(archives.out.contains("node n17"), "R4: {archives:?} {status:#}");
+    let list = ["archives", "list", "--output", "json", "--agent", &agent(17)];
+    let archives = documents::rows(&hosts.run(&list)?, 0)?;
+    ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");
     Ok(())
 }
 
@@ -429,12 +460,12 @@ fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()
         "the cluster ID must not change: {status:#}"
     );
     let said = hosts.run(&["events", "--agent", &agent(15)])?;
-    ensure!(said.out.contains("automatic replacement"), "{said:?}");
+    ensure!(said.out.contains(phrases::recovery::AUTOMATIC_REPLACEMENT), "{said:?}");
     hosts.await_converged(15)?;
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "an operator is asked to act", || {
         let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains("`etcd-manager apply` to replace it again"), "{said:?}");
+        ensure!(said.out.contains(phrases::recovery::REPLACE_AGAIN), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.apply()?;

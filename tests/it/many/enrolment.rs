@@ -7,7 +7,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{hosts::OPERATOR, wait};
+use crate::harness::{hosts::OPERATOR, phrases, wait};
 use site::Site;
 
 const APPLY: &str = "etcd-manager apply --timeout 90s";
@@ -123,8 +123,9 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
     site.join(0, 15)?;
     for machine in [15, OPERATOR] {
         let findings = diagnose(&site, machine)?;
-        let advises_apply =
-            |it: &Value| it["remedy"].to_string().contains("`etcd-manager apply` on the");
+        let advises_apply = |it: &Value| {
+            it["remedy"].to_string().contains(phrases::agent::APPLY_ON_OPERATOR_MACHINE)
+        };
         ensure!(!findings.is_empty() && findings.iter().all(advises_apply), "{findings:#?}");
     }
     site.expect(0, OPERATOR, APPLY)?;
@@ -145,14 +146,15 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
         anyhow::Ok(())
     })?;
     let events = site.expect(0, OPERATOR, "etcd-manager events")?.out;
-    let names_admin = |line: &str| line.contains("create a backup") && line.contains("admin");
+    let names_admin =
+        |line: &str| line.contains(phrases::backup::REQUESTED) && line.contains("admin");
     ensure!(events.lines().any(names_admin), "{events}");
 
     site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
     site.expect(0, 15, "etcd-manager join --again <pki/tokens/10.0.34.15.token")?;
     let as_ann = "--cert ann/client.pem --key ann/client-key.pem --cacert pki/ca/ca.pem";
     let said = site.expect(5, OPERATOR, &format!("{APPLY} {as_ann}"))?;
-    ensure!(said.err.contains("rejected your certificate"), "{said:?}");
+    ensure!(said.err.contains(phrases::access::CERTIFICATE_REJECTED), "{said:?}");
     site.expect(0, OPERATOR, APPLY).map(drop)
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use super::{SOON, flags};
 use crate::harness::{
     hosts::{Hosts, joined},
-    wait,
+    phrases, wait,
 };
 
 #[test]
@@ -28,7 +28,7 @@ fn only_equal_spec_files_on_all_hosts_bootstrap_automatically() -> Result<()> {
     }
     wait::until_blocking(SOON, "the difference is reported", || {
         let log = hosts.log_of(15);
-        if log.contains("the spec file on 10.0.34.17 differs") { Ok(()) } else { Err(log) }
+        if log.contains(&phrases::agent::spec_differs("10.0.34.17")) { Ok(()) } else { Err(log) }
     })?;
     assert_eq!(hosts.status_of(15)?["spec_revision"], 0, "nothing may have been started");
     hosts.write_own_spec(17, &flags(5000))?;
@@ -58,7 +58,7 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
     // A change of permissions is not an edit, but makes the agent reread the file.
     File::open(hosts.own_spec(17))?.set_permissions(Permissions::from_mode(0o600))?;
     hosts.write_own_spec(15, &flags(5500))?;
-    let refused = "it may undo newer changes";
+    let refused = phrases::agent::STALE_SPEC_FILE;
     wait::until_blocking(SOON, "the edit of an old file is refused", || {
         let status = hosts.status_of(16)?;
         ensure!(status["notes"].to_string().contains(refused), "{status:#}");
@@ -70,7 +70,7 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
     let verb = ["member", "move", "n15", "--zone", "a", "--file", &file, "--agent", &agent];
     let said = hosts.run(&verb)?;
     ensure!(
-        said.code == 5 && said.err.contains("may undo newer changes"),
+        said.code == 5 && said.err.contains(phrases::agent::STALE_SPEC_FILE),
         "nor is it by a command: {said:?}"
     );
     // Once the file matches the active spec, it may be edited again.
@@ -119,7 +119,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
     File::create(hosts.own_spec(15))?.write_all(&text.as_bytes()[..half])?;
     wait::until_blocking(SOON, "the removal of a member is reported", || {
         let status = hosts.status_of(16)?;
-        let told = "removes n17 from the cluster; it is applied once";
+        let told = &phrases::agent::spec_file_removes("n17");
         ensure!(status["notes"].to_string().contains(told), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
@@ -127,7 +127,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
     writer.write_all(&text.as_bytes()[..half])?;
     wait::until_blocking(SOON, "the agent sees that it is being written", || {
         let log = hosts.log_of(15);
-        if log.contains("is open for writing") { Ok(()) } else { Err(log) }
+        if log.contains(phrases::agent::SPEC_FILE_OPEN) { Ok(()) } else { Err(log) }
     })?;
     writer.write_all(&text.as_bytes()[half..])?;
     drop(writer);
@@ -172,7 +172,7 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     let said =
         hosts.run(&["member", "move", "n16", "--zone", "b", "--file", &file, "--agent", &agent])?;
     ensure!(
-        said.code == 0 && said.err.contains("is at revision 2, but revision 8 is applied"),
+        said.code == 0 && said.err.contains(&phrases::agent::spec_file_behind(2, 8)),
         "{said:?}"
     );
     ensure!(said.out.contains("-snapshot-count = 6000\n+snapshot-count = 5700"), "{said:?}");
@@ -192,7 +192,7 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     hosts.write_own_spec(97, &flags(6000))?;
     edited(&std::fs::read_to_string(&file)?)?;
     let said = hosts.run(&verb)?;
-    ensure!(said.code == 5 && said.err.contains("may undo newer changes"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::agent::STALE_SPEC_FILE), "{said:?}");
     of_two_edits_at_once_none_undoes_the_other(hosts)
 }
 
@@ -214,7 +214,7 @@ fn of_two_edits_at_once_none_undoes_the_other(hosts: &Hosts) -> Result<()> {
             let is_in_force = text.contains(&format!("zone = \"{zone}\""));
             ensure!(is_in_force == (said.code != 5), "{zone}: {said:?}\n{text}");
             ensure!(
-                said.code != 5 || said.err.contains("was reverted; run the command again"),
+                said.code != 5 || said.err.contains(phrases::change::EDIT_REVERTED),
                 "{said:?}"
             );
         }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, soak, wait};
+use crate::harness::{hosts::Hosts, phrases, soak, wait};
 
 /// The host and role of each agent in a status.
 fn agents(status: &Value) -> Vec<(String, String)> {
@@ -140,7 +140,7 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     hosts.start_agent(old)?;
     wait::until_blocking(SOON, "the log reports the finding", || {
         let log = hosts.log_of(old);
-        ensure!(log.contains("restored from an old copy"), "{log}");
+        ensure!(log.contains(phrases::agent::STATE_FROM_OLD_COPY), "{log}");
         Ok::<_, anyhow::Error>(())
     })?;
     wait::until_blocking(SOON, "the agent rejoins the group with a new identity", || {

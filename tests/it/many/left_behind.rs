@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use super::{SOON, agent, pids, succession::undecided};
 use crate::harness::{
     hosts::{Hosts, OPERATOR},
-    note, wait,
+    note, phrases, wait,
 };
 
 fn formed(count: u8) -> Result<Hosts> {
@@ -97,11 +97,14 @@ fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
     }
     stopped(&hosts)?;
     let said = hosts.run(&["start", "--agent", &agent(16)])?;
-    ensure!(said.code == 5 && said.err.contains("was recovered without this host"), "{said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(phrases::agent::RECOVERED_WITHOUT_HOST),
+        "{said:?}"
+    );
     wait::until_blocking(SOON, "the other one knows", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
-        ensure!(notes.contains("It may hold changes that exist nowhere else"), "{status:#}");
+        ensure!(notes.contains(phrases::agent::MAY_HOLD_UNIQUE_CHANGES), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     for number in [16, 17] {
@@ -111,10 +114,7 @@ fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
     stopped(&hosts).context("after a restart too")?;
     let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(16)])?;
     note(&format!("{}{}", said.out, said.err));
-    ensure!(
-        said.code == 0 && said.err.contains("this agent is joining the newer group"),
-        "{said:?}"
-    );
+    ensure!(said.code == 0 && said.err.contains(phrases::agent::JOINING_NEWER_GROUP), "{said:?}");
     hosts.await_converged(15)?;
     let said = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
     ensure!(said.out.contains("n16") && said.out.contains("n17"), "{said:?}");
@@ -126,7 +126,7 @@ fn stopped(hosts: &Hosts) -> Result<()> {
         let status = hosts.status_of(16)?;
         ensure!(status["quorum"]["healthy"] == 0, "{status:#}");
         let notes = status["notes"].to_string();
-        ensure!(notes.contains("both sides have served clients"), "{status:#}");
+        ensure!(notes.contains(phrases::agent::BOTH_SIDES_SERVED), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })
 }
@@ -164,10 +164,7 @@ fn one_of_two_recovered_halves_steps_down() -> Result<()> {
     })?;
     let [ends, stays] = [stopped, 1 - stopped].map(|half: usize| halves[half][0]);
     let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(ends)])?;
-    ensure!(
-        said.code == 0 && said.err.contains("this agent is joining the newer group"),
-        "{said:?}"
-    );
+    ensure!(said.code == 0 && said.err.contains(phrases::agent::JOINING_NEWER_GROUP), "{said:?}");
     let status = hosts.await_converged(stays)?;
     ensure!(status["quorum"]["healthy"] == 4, "{status:#}");
     Ok(())

@@ -12,7 +12,7 @@ use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Hosts, joined},
     manager::processes_of,
-    wait,
+    phrases, wait,
 };
 
 /// Forms a cluster and writes a spec that needs a rolling restart. Also returns the status, the
@@ -43,7 +43,7 @@ fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     await_first_step(&hosts, &before, leader)?;
     hosts.kill_agent(other);
     let said = joined(apply)?;
-    ensure!(said.code == 1 && said.err.contains("lost the connection to the agent"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::agent::CONNECTION_LOST), "{said:?}");
     hosts.start_agent(other)?;
     wait::until_blocking(SOON, "the request completes", || {
         let status = hosts.status_of(leader)?;
@@ -64,7 +64,7 @@ fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()
     let [(pid, _)] = processes.as_slice() else { anyhow::bail!("one command: {processes:?}") };
     kill(Pid::from_raw(*pid), Signal::SIGINT)?;
     let said = joined(apply)?;
-    ensure!(said.code == 6 && said.err.contains("interrupted"), "{said:?}");
+    ensure!(said.code == 6 && said.err.contains(phrases::change::INTERRUPTED), "{said:?}");
     let held = wait::until_blocking(SOON, "the leader agent holds the change", || {
         let status = hosts.status_of(leader)?;
         ensure!(status["last"]["outcome"] == "held", "{status:#}");

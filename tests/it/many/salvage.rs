@@ -24,7 +24,7 @@ use super::{
 };
 use crate::harness::{
     hosts::{Build, Hosts, joined},
-    note,
+    note, phrases,
     release::Release,
     s3::S3,
     wait,
@@ -115,10 +115,10 @@ fn remove_deltas(hosts: &Hosts, revisions: RangeInclusive<i64>) -> Result<()> {
 fn await_question(hosts: &Hosts) -> Result<(String, Vec<String>)> {
     let reason = wait::until_blocking(SOON * 2, "the recovery asks", || {
         let events = hosts.run(&["events", "--agent", &agent(15)])?;
-        let line = events.out.lines().find(|line| line.contains("needs a decision"));
+        let line = events.out.lines().find(|line| line.contains(phrases::recovery::NEEDS_DECISION));
         line.map(str::to_owned).with_context(|| format!("{events:?}"))
     })?;
-    let (_, command) = reason.split_once("run `etcd-manager ").context("a command")?;
+    let (_, command) = reason.split_once(phrases::change::RUN_COMMAND).context("a command")?;
     let (command, _) = command.split_once('`').context("the end of the command")?;
     let command = command.split(' ').map(str::to_owned).collect();
     Ok((reason, command))
@@ -154,14 +154,14 @@ fn deltas_on_other_hosts_supply_the_writes_that_the_survivor_missed() -> Result<
     let text = hosts.run(&["report", "--agent", &agent(16)])?.out;
     note(&text);
     for part in [
-        "\nrecovered: up to revision",
-        ", written by 20",
-        "\nknown lost: ",
-        "\npossibly lost: at most",
+        phrases::recovery::RECOVERED_UP_TO,
+        phrases::recovery::KNOWN_LOST,
+        phrases::recovery::POSSIBLY_LOST,
     ] {
-        ensure!(text.contains(part), "{part:?} in {text}");
+        ensure!(text.lines().any(|line| line.starts_with(part)), "{part:?} in {text}");
     }
-    assert_eq!(text.matches("restorable up to revision").count(), 3, "{text}");
+    ensure!(text.contains(&phrases::recovery::written_by(20)), "{text}");
+    assert_eq!(text.matches(phrases::recovery::RESTORABLE_UP_TO).count(), 3, "{text}");
     Ok(())
 }
 
@@ -208,10 +208,7 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
     remove_deltas(&hosts, before + 1..=missing)?;
     hosts.start_agent(17)?;
     let (reason, command) = await_question(&hosts)?;
-    ensure!(
-        reason.contains(&format!("no usable file continues from revision {before}")),
-        "{reason}"
-    );
+    ensure!(reason.contains(&phrases::recovery::gap_after(before)), "{reason}");
     let evidence = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
     let evidence: Value = serde_json::from_str(&evidence.out)?;
     assert_eq!(evidence["expected_revision"], before, "{evidence:#}");
@@ -362,7 +359,7 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
         hosts.start_agent(17)?;
         let reason;
         (reason, command) = await_question(&hosts)?;
-        ensure!(reason.contains("users, roles or authentication were changed"), "{reason}");
+        ensure!(reason.contains(phrases::recovery::AUTH_CHANGED), "{reason}");
         let refused = hosts.run(&["recover", "--yes", "--accept-loss", "100000"])?;
         ensure!(refused.code == 5 && refused.err.contains("--accept-loss any"), "{refused:?}");
         Ok(())
@@ -392,14 +389,17 @@ fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -
     let from = agent(15);
     let evidence = wait::until_blocking(SOON, "a recovery is possible", || {
         let evidence = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
-        ensure!(evidence.code == 0 && evidence.out.contains("from the log of n15"), "{evidence:?}");
+        ensure!(
+            evidence.code == 0 && evidence.out.contains(&phrases::recovery::from_log_of("n15")),
+            "{evidence:?}"
+        );
         Ok(evidence.out)
     })?;
-    ensure!(evidence.contains("an older version runs on 10.0.34.17"), "{evidence}");
+    ensure!(evidence.contains(&phrases::recovery::older_agent_on("10.0.34.17")), "{evidence}");
     let output = hosts.run(&["recover", "--yes", "--accept-loss", "10000", "--agent", &from])?;
     ensure!(output.code == 0, "{output:?}");
     let report = hosts.run(&["report", "--agent", &from])?.out;
-    ensure!(report.contains("not used because an agent ran an older version"), "{report}");
+    ensure!(report.contains(phrases::recovery::DELTAS_UNUSED), "{report}");
     let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
     ensure!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
     Ok(())

@@ -10,7 +10,7 @@ use tls::authority::{Authority, Purpose, Request};
 use tokio::sync::oneshot;
 
 use super::{SOON, callers::greet, flags};
-use crate::harness::{hosts::Hosts, netns, wait};
+use crate::harness::{hosts::Hosts, netns, phrases, wait};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378"];
@@ -24,7 +24,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     hosts.shows = Some(hosts.person("bob"));
     let said = hosts.run(&STATUS)?;
     ensure!(
-        said.code == 0 && said.out.contains("converged"),
+        said.code == 0 && said.out.contains(phrases::change::CONVERGED),
         "a reader can read the status: {said:?}"
     );
     let said = hosts.run(&["plan", "cluster.toml", "--agent", "10.0.34.16:2378"])?;
@@ -32,10 +32,10 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     for call in [&APPLY[..], &["restart", "n15", "--agent", "10.0.34.15:2378"]] {
         let said = hosts.run(call)?;
         ensure!(
-            said.code == 5 && said.err.contains("role reader"),
+            said.code == 5 && said.err.contains(&phrases::access::has_role("reader")),
             "and changes nothing: {said:?}"
         );
-        ensure!(said.err.contains("requires role operator"), "{said:?}");
+        ensure!(said.err.contains(&phrases::access::requires_role("operator")), "{said:?}");
     }
     hosts.shows = None;
     let said = hosts.run(&STATUS)?;
@@ -74,7 +74,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     let pid = hosts.node_pid(17)?;
     wait::until_blocking(SOON, "the file is named", || {
         let log = hosts.log_of(17);
-        ensure!(log.contains("other agents cannot reach this one") && log.contains("agent.pem"));
+        ensure!(log.contains(phrases::access::UNREACHABLE_BY_AGENTS) && log.contains("agent.pem"));
         Ok::<_, anyhow::Error>(())
     })?;
     fs::rename(&aside, &lost)?;
@@ -105,7 +105,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     })?;
     let dir = hosts.pki().display().to_string();
     let said = hosts.run(&["pki", "issue", "--renew", "--expiring", "--dir", &dir])?;
-    let renewed = said.out.matches("renewed").count();
+    let renewed = said.out.matches(phrases::access::RENEWED).count();
     ensure!(said.code == 0 && renewed == 1, "one of all: {said:?}");
     ensure!(said.out.contains(&format!("hosts/{host}/ to {host}")), "{said:?}");
     let status = hosts.await_converged(17)?;
@@ -180,7 +180,7 @@ fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
             hosts.certify(&["rotate", "drop", "--carried"])?;
             wait::until_blocking(SOON, "connections that use the old CA are closed", || {
                 let log = hosts.log_of(17);
-                ensure!(log.contains("is no longer trusted"), "{log}");
+                ensure!(log.contains(phrases::access::NO_LONGER_TRUSTED), "{log}");
                 Ok::<_, anyhow::Error>(())
             })
         };
@@ -220,7 +220,10 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
     hosts.shows = Some(hosts.person("bob"));
     let said = hosts.run(&plan)?;
     ensure!(said.out.contains("x15") && said.out.contains("x16"), "new nodes are in it: {said:?}");
-    ensure!((said.out + &said.err).contains("one who may apply the spec"), "versions are not");
+    ensure!(
+        (said.out + &said.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
+        "versions are not"
+    );
     ensure!(!root.join("ran").exists(), "nothing was run for a reader");
     hosts.shows = Some(hosts.person("ann"));
     let said = hosts.run(&plan)?;

@@ -9,7 +9,7 @@ use super::{SOON, disaster, etcdctl, flags, pids};
 use crate::harness::{
     hosts::Hosts,
     oracle::{self, Version},
-    wait,
+    phrases, wait,
 };
 
 fn lose_all(hosts: &mut Hosts, lose: impl Fn(&mut Hosts, u8) -> Result<()>) -> Result<()> {
@@ -60,7 +60,8 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     ensure!(apply.code != 0, "{apply:?}");
     let status = hosts.run_at(15, &["status", "--wide"])?.out;
     ensure!(
-        status.contains("has a quorum and is serving") && status.contains("etcd-manager adopt"),
+        status.contains(phrases::health::UNMANAGED_AND_SERVING)
+            && status.contains("etcd-manager adopt"),
         "{status}"
     );
     let after = take_back(&hosts, &before)?;
@@ -112,7 +113,10 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     hosts.start_agent(17)?;
     hosts.write_spec(&format!("[defaults]\nbinary = \"{}\"\n", stock.display()))?;
     let dry_run = hosts.run(&["adopt", "--stopped", "--dry-run"])?;
-    ensure!(dry_run.code == 5 && dry_run.err.contains("not the kind of etcd"), "{dry_run:?}");
+    ensure!(
+        dry_run.code == 5 && dry_run.err.contains(phrases::change::WRONG_KIND_OF_ETCD),
+        "{dry_run:?}"
+    );
     hosts.write_spec(&flags(5000))?;
     assert_eq!(take_back(&hosts, &before)?["uuid"], before["uuid"]);
     assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
@@ -147,7 +151,7 @@ fn an_agent_whose_state_directory_disappears_exits_and_leaves_its_node_running()
         ensure!(hosts.is_dead(17));
         Ok(())
     })?;
-    ensure!(hosts.log_of(17).contains("was removed or replaced"), "{}", hosts.log_of(17));
+    ensure!(hosts.log_of(17).contains(phrases::agent::REMOVED_OR_REPLACED), "{}", hosts.log_of(17));
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before));
     Ok(())

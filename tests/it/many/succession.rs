@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, agent, flags, pids};
-use crate::harness::{ctl::Said, hosts::Hosts, note, wait};
+use crate::harness::{ctl::Said, hosts::Hosts, note, phrases, wait};
 
 /// Waits until the given agent reports that there is no majority.
 pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
@@ -24,8 +24,8 @@ pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
 fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     for number in numbers {
         wait::until_blocking(SOON, "no agent is the leader", || {
-            let notes = hosts.status_of(*number)?["notes"].to_string();
-            ensure!(notes.contains("the agents have no quorum"), "{notes}");
+            let status = hosts.status_of(*number)?;
+            ensure!(status["control_quorum_lost"] == true, "{status:#}");
             Ok::<_, anyhow::Error>(())
         })?;
     }
@@ -66,11 +66,11 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(15)])?;
     ensure!(said.code == 9, "{said:?}");
     let said = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
-    ensure!(said.code == 5 && said.err.contains("without a terminal"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::change::NO_TERMINAL), "{said:?}");
     let said = recover_group(&hosts, &["--agent", &agent(19)])?;
-    ensure!(said.err.contains("the control group is recovered"), "{said:?}");
+    ensure!(said.err.contains(phrases::agent::GROUP_RECOVERED), "{said:?}");
     let again = hosts.run(&["control", "recover", "--agent", &agent(17)])?;
-    ensure!(again.code == 0 && again.out.contains("nothing to recover"), "{again:?}");
+    ensure!(again.code == 0 && again.out.contains(phrases::agent::NOTHING_TO_RECOVER), "{again:?}");
     // An agent gets its vote independently of taking its node over, and reports no pid until then.
     wait::until_blocking(SOON, "the same processes are supervised again", || {
         let status = hosts.status_of(17)?;
@@ -98,7 +98,10 @@ fn last_host_of_three_continues_after_confirmation() -> Result<()> {
     let one = ["control", "recover", "--yes", "--agent", &own, "--confirm-lost", "10.0.34.16"];
     let both = [&one[..], &["--confirm-lost", "10.0.34.17"]].concat();
     let said = hosts.run(&both)?;
-    ensure!(said.code == 5 && said.err.contains("is not lost"), "machines run: {said:?}");
+    ensure!(
+        said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST),
+        "machines run: {said:?}"
+    );
     hosts.network.cut(16)?;
     hosts.network.cut(17)?;
     let said = hosts.run(&one)?;
@@ -109,7 +112,7 @@ fn last_host_of_three_continues_after_confirmation() -> Result<()> {
     note(&format!("{}{}", said.out, said.err));
     ensure!(said.code == 0, "{said:?}");
     let again = hosts.run(&both)?;
-    ensure!(again.code == 0 && again.out.contains("nothing to recover"), "{again:?}");
+    ensure!(again.code == 0 && again.out.contains(phrases::agent::NOTHING_TO_RECOVER), "{again:?}");
     let lost = ["--confirm-lost", "10.0.34.16", "--confirm-lost", "10.0.34.17"];
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &own];
     let said = hosts.run(&[&recover[..], &lost].concat())?;
@@ -149,7 +152,7 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     wait::until_blocking(SOON, "the other group is reported", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
-        let told = "It is harmless, and the spec does not list it";
+        let told = phrases::agent::OLD_GROUP_HARMLESS;
         ensure!(notes.contains(told), "{notes}");
         Ok::<_, anyhow::Error>(())
     })
@@ -172,7 +175,7 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     }
     undecided(&hosts, 17)?;
     let said = recover_group(&hosts, &[])?;
-    ensure!(said.err.contains("the control group is recovered"), "{said:?}");
+    ensure!(said.err.contains(phrases::agent::GROUP_RECOVERED), "{said:?}");
     assert_eq!(pids(&hosts.await_converged(16)?), before, "no node was touched");
     Ok(())
 }
@@ -187,7 +190,7 @@ fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
         hosts.await_converged(17)?;
         wait::until_blocking(SOON, "all agents vote", || {
             let said = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
-            ensure!(said.out.matches("answers: ").count() == 3, "{said:?}");
+            ensure!(said.out.matches(phrases::agent::ANSWERS).count() == 3, "{said:?}");
             Ok(())
         })?;
         for (number, delay_ms) in [(15, round * 450), (16, 0)] {

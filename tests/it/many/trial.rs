@@ -10,7 +10,7 @@ use super::{SOON, flags, pids};
 use crate::harness::{
     hosts::{Hosts, joined},
     manager::kill_all,
-    wait,
+    phrases, wait,
 };
 
 fn update(canary: u8, count: u32, soak: &str) -> String {
@@ -94,7 +94,7 @@ impl OnTrial {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next leader agent continues", || {
             let said = self.hosts.run(&["events"])?;
-            let goes_on = format!("resume the restart of n{}", self.canary);
+            let goes_on = phrases::change::resume_restart(format!("n{}", self.canary));
             ensure!(said.out.contains(&goes_on), "{said:?}");
             Ok::<_, anyhow::Error>(())
         })
@@ -132,7 +132,7 @@ fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Res
         assert_eq!(runs_with(&hosts, number)?, "6000", "n{number}");
     }
     let kept = hosts.run(&["events"])?;
-    ensure!(kept.out.contains("new configuration confirmed"), "{kept:?}");
+    ensure!(kept.out.contains(phrases::change::CONFIRMED), "{kept:?}");
     let at = hosts.numbers.iter().position(|it| *it == canary).context("its place")?;
     assert_eq!(pids(&status)[at], tried[at], "it was not restarted for that");
     joined(apply)

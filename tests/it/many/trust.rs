@@ -14,7 +14,7 @@ use super::{SOON, flags, pids};
 use crate::harness::{
     hosts::Hosts,
     oracle::{self, Kind},
-    wait,
+    phrases, wait,
 };
 
 const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378"];
@@ -31,7 +31,7 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
         fs::copy(own.join(file), own.join(format!("kept-{file}")))?;
         fs::copy(other.join(file), own.join(file))?;
     }
-    let told = "agent on 10.0.34.17: cannot use the new certificates";
+    let told = &phrases::access::new_certificates_unusable("10.0.34.17");
     let says = |wanted: bool| {
         wait::until_blocking(SOON, "the status reports the current certificates", || {
             let status = hosts.status_of(15)?;
@@ -40,7 +40,7 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
         })
     };
     says(true)?;
-    let words = "not issued for the agent on 10.0.34.17";
+    let words = &phrases::access::not_issued_for("agent", "10.0.34.17");
     wait::until_blocking(SOON, "the log gives the cause", || {
         let log = hosts.log_of(17);
         ensure!(log.lines().any(|line| line.contains("ERROR") && line.contains(words)), "{log}");
@@ -93,7 +93,7 @@ fn tls_to_a_plain_text_agent_gets_a_specific_error() -> Result<()> {
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
     hosts.shows = Some(hosts.person("ann"));
     let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains("the server uses plain text"), "{said:?}");
+    ensure!(said.code == 4 && said.err.contains(phrases::access::PLAIN_TEXT_SERVER), "{said:?}");
     hosts.shows = None;
     hosts.apply()?;
     Ok(())
@@ -111,7 +111,8 @@ fn changed_ca_bundle_restarts_stock_etcd_one_node_at_a_time() -> Result<()> {
         hosts.certify(phase)?;
         let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
         ensure!(said.code == 0, "{phase:?}: {said:?}");
-        let restarts = said.out.lines().filter(|line| line.contains("CA certificates")).count();
+        let restarts =
+            said.out.lines().filter(|line| line.contains(phrases::change::CA_CHANGED)).count();
         let now = pids(&hosts.await_converged(15)?);
         let changed = now.iter().zip(&last).filter(|(now, last)| now != last).count();
         let expected = if rolls { 3 } else { 0 };

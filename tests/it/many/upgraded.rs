@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{SOON, agent, flags};
 use crate::harness::{
+    documents,
     hosts::{Build, Hosts, joined},
     note,
     release::Release,
@@ -42,9 +43,8 @@ const CHANGES: [(&str, Edit); 8] = [
 
 /// The number of step events that a host's agent reports.
 fn steps(hosts: &Hosts, number: u8) -> Result<usize> {
-    let said = hosts.run(&["events", "--agent", &agent(number)])?;
-    ensure!(said.code == 0, "{said:?}");
-    Ok(said.out.lines().filter(|line| line.contains("  step  ")).count())
+    let output = hosts.run(&["events", "--output", "json", "--agent", &agent(number)])?;
+    Ok(documents::events(&output)?.iter().filter(|event| event["kind"] == "step").count())
 }
 
 /// Waits until all members serve, except the `stopped` ones. One of those may run again, because an

@@ -5,7 +5,7 @@ use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt};
 use anyhow::{Result, ensure};
 
 use super::{SOON, etcdctl, flags};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 /// A learner accepts no logins, and the agent of a new host has no token yet.
 #[test]
@@ -30,12 +30,16 @@ fn a_new_host_joins_while_authentication_is_on_if_it_has_the_password() -> Resul
     let add = ["member", "add", "n18", "--host", "10.0.34.18"];
     wait::until_blocking(SOON, "the agents have logged in, and miss a password", || {
         let said = hosts.run(&[&add[..], &["--dry-run"]].concat())?;
-        let told = "cannot create the member on 10.0.34.18: cannot read the password of the manager's user \"root\": /etc/secret: No such file";
+        let told = &phrases::access::password_unreadable(
+            "10.0.34.18",
+            "root",
+            "/etc/secret: No such file",
+        );
         ensure!(said.out.contains(told), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let said = hosts.run(&add)?;
-    ensure!(said.code == 5 && said.err.contains("nothing was written"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(phrases::change::NOTHING_WRITTEN), "{said:?}");
     give_password(&hosts, 18)?;
     let said = hosts.run(&add)?;
     ensure!(said.code == 0, "{said:?}");

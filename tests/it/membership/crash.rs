@@ -19,7 +19,7 @@ use crate::{
         cluster::{Cluster, Node, READY},
         grow::Standing,
         oracle::Kind,
-        soak, wait,
+        phrases, soak, wait,
     },
 };
 
@@ -127,11 +127,11 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
 
 /// The log messages at which a joining member is killed.
 const MOMENTS: [&str; 5] = [
-    "starting an etcd-node",
-    "joining a cluster",
-    "receiving a snapshot",
-    "applying the leader's snapshot",
-    "applied the leader's snapshot",
+    phrases::node::STARTING,
+    phrases::node::JOINING,
+    phrases::node::RECEIVING_SNAPSHOT,
+    phrases::node::APPLYING_SNAPSHOT,
+    phrases::node::APPLIED_SNAPSHOT,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

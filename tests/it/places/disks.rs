@@ -7,11 +7,11 @@ use disk::{Disk, RealDisk};
 
 use super::{edit, spec};
 use crate::harness::{
-    ctl,
+    ctl, documents,
     manager::{self, Managed},
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    skip, wait,
+    phrases, skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -64,8 +64,7 @@ fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 2)?;
     ensure!(!home.join("member").exists(), "the data must have been archived");
-    ensure!(managed.ended(&["plan", "cluster.toml"], 0)?.contains("Nothing to do"));
-    Ok(())
+    documents::ensure_empty_plan(&managed)
 }
 
 #[test]
@@ -90,7 +89,11 @@ fn stock_etcd_is_not_created_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     fs::create_dir_all(&kept)?;
     edit(&managed, Kind::Real34, &[("n1", format!("wal-dir = \"{}\"", log.display()))])?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
-    ensure!(said.contains("is a mount point") && said.contains("change `data-dir`"), "{said}");
+    ensure!(
+        said.contains(phrases::storage::MOUNT_POINT)
+            && said.contains(phrases::storage::CHANGE_DATA_DIR),
+        "{said}"
+    );
     ensure!(kept.is_dir() && log.join("lost+found").is_dir());
     let below = log.join("n1");
     edit(&managed, Kind::Real34, &[("n1", format!("wal-dir = \"{}\"", below.display()))])?;
@@ -109,7 +112,10 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
     let disk = SmallDisk::mount(&inside, "1g")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let said = managed.ended(&["member", "replace", "n2", "--timeout", "20s"], 5)?;
-    ensure!(said.contains("is mounted inside it") && said.contains("`wal-dir`"), "{said}");
+    ensure!(
+        said.contains(phrases::storage::MOUNTED_INSIDE) && said.contains("`wal-dir`"),
+        "{said}"
+    );
     all_vote(&managed, 3)?;
     managed.ended(&["stop", "n2"], 0)?;
     // Simulate remounting the disk elsewhere, with its contents.
@@ -134,7 +140,7 @@ fn no_cluster_is_formed_on_a_dangling_symlink() -> Result<()> {
     fs::create_dir_all(managed.root().join("data"))?;
     std::os::unix::fs::symlink(&real, &link)?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
-    ensure!(said.contains("a broken symbolic link"), "{said}");
+    ensure!(said.contains(phrases::storage::BROKEN_LINK), "{said}");
     ensure!(!managed.root().join("data/n1").exists(), "nothing is half-done");
     fs::create_dir_all(&real)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
@@ -186,7 +192,8 @@ fn member_stays_if_its_data_cannot_be_archived() -> Result<()> {
     for change in ["replace", "remove"] {
         let said = managed.ended(&["member", change, "n2", "--timeout", "20s"], 5)?;
         ensure!(
-            said.contains("cannot be archived") && said.contains("nothing was written"),
+            said.contains(phrases::storage::CANNOT_ARCHIVE)
+                && said.contains(phrases::change::NOTHING_WRITTEN),
             "{said}"
         );
         ensure!(fs::read_to_string(&file)? == spec, "the next command must not carry it out");
@@ -204,7 +211,7 @@ fn failed_apply_reports_that_the_edit_remains() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let said = managed.ended(&["member", "replace", "n2", "--timeout", "1ms"], 1)?;
-    ensure!(said.contains("cluster.toml still contains this edit"), "{said}");
+    ensure!(said.contains(&phrases::change::edit_remains("cluster.toml")), "{said}");
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 3)
 }
@@ -219,7 +226,7 @@ fn disk_swapped_under_a_running_node_is_reported() -> Result<()> {
     let pids = manager::pids(&managed.status()?)?;
     let disk = fresh_disk(&managed.root().join("data/n2"))?;
     let said = managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 1)?;
-    ensure!(said.contains("has been removed or emptied"), "{said}");
+    ensure!(said.contains(phrases::storage::REMOVED_OR_EMPTIED), "{said}");
     drop(disk);
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     ensure!(manager::pids(&managed.status()?)? == pids, "it ran on");
@@ -263,7 +270,8 @@ fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
     wait::until_blocking(SOON, "the restart has failed", || {
         let member = managed.status()?["members"][0].clone();
         let reason = member["reason"].to_string();
-        let is_told = reason.contains("disk full") && reason.contains("the restart failed");
+        let is_told = reason.contains(phrases::storage::DISK_FULL)
+            && reason.contains(phrases::health::RESTART_FAILED);
         ensure!(member["state"] == "backing-off" && is_told, "{member:#}");
         Ok::<_, anyhow::Error>(())
     })?;

@@ -16,7 +16,7 @@ use super::{
     rotation::{more, write_on},
     *,
 };
-use crate::harness::{ctl, ctl::Said, manager::Managed, oracle, oracle::Version};
+use crate::harness::{ctl, ctl::Said, manager::Managed, oracle, oracle::Version, phrases};
 
 const MANAGED: &str = "[tls]\nmode = \"managed\"\n";
 
@@ -55,7 +55,7 @@ fn nothing_starts_before_the_certificates_are_good() -> Result<()> {
     let said = managed.run(&["apply"])?;
     ensure!(said.code == 5 && said.err.contains("server-key.pem"), "{said:?}");
     let said = managed.run(&["pki", "show", "--spec", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.out.contains("unusable"), "{said:?}");
+    ensure!(said.code == 1 && said.out.contains(phrases::access::UNUSABLE), "{said:?}");
     done(&managed, &["pki", "issue", "127.0.0.1", "--renew", "--spec", "cluster.toml"])?;
     done(&managed, &["apply"])?;
     Ok(())

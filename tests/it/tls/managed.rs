@@ -12,6 +12,7 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids},
     oracle::Version,
+    phrases,
 };
 
 const SOON: Duration = Duration::from_secs(30);
@@ -88,7 +89,10 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
     std::fs::rename(&lost, lost.with_extension("aside"))?;
     managed.write_spec(&format!("{tls}[defaults.flags]\nsnapshot-count = 4321\n"))?;
     let said = managed.ended(&["apply"], 1)?;
-    ensure!(said.contains("cannot apply its settings") && said.contains("n2.pem"), "{said}");
+    ensure!(
+        said.contains(phrases::change::CANNOT_APPLY_SETTINGS) && said.contains("n2.pem"),
+        "{said}"
+    );
     let after = pids(&managed.status()?)?;
     let is_same = |at: usize| before[at] == after[at];
     ensure!([0, 1, 2].map(is_same) == [false, true, false], "{before:?} {after:?}");
@@ -125,7 +129,10 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
     wait::until_blocking(life + SOON, "the node is unhealthy", || {
         let member = managed.status()?["members"][1].clone();
         ensure!(member["health"] == "unhealthy", "{member:#}");
-        ensure!(member["reason"].to_string().contains("n2.pem expired"), "{member:#}");
+        ensure!(
+            member["reason"].to_string().contains(&phrases::access::expired("n2.pem")),
+            "{member:#}"
+        );
         Ok::<_, anyhow::Error>(())
     })?;
     managed.write_spec(&format!("{tls}[defaults.flags]\nsnapshot-count = 4321\n"))?;

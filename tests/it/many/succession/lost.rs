@@ -16,7 +16,7 @@ use super::super::{
 use crate::harness::{
     ctl::Said,
     hosts::{Hosts, OPERATOR, joined},
-    note, oracle, wait,
+    note, oracle, phrases, wait,
 };
 
 /// Runs the manager on the operator's machine, in an empty directory, and types one line at its terminal.
@@ -54,7 +54,7 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     assert_eq!(run(&hosts, &["--lost", "n15,n99"])?.code, 2);
     for name in ["n15", "10.0.34.15"] {
         let said = run(&hosts, &["--lost", name, "--yes", "--accept-loss", "any"])?;
-        ensure!(said.code == 5 && said.err.contains("is not lost"), "{said:?}");
+        ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
     }
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
@@ -62,7 +62,7 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
     note(&format!("{}{}", said.out, said.err));
     ensure!(said.code == 0, "{said:?}");
-    ensure!(said.err.contains("new control group"), "{said:?}");
+    ensure!(said.err.contains(phrases::agent::NEW_GROUP), "{said:?}");
     ensure!(said.out.contains("member move n16 --host"), "{said:?}");
     assert_eq!(read(&hosts, 17)?.0.len(), 10);
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
@@ -97,9 +97,9 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     let declined = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "no")?;
     ensure!(declined.code == 5, "{declined:?}");
     let said = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
-    ensure!(said.err.contains("is starting control group"), "nothing changed before: {said:?}");
+    ensure!(said.err.contains(phrases::agent::STARTING_GROUP), "nothing changed before: {said:?}");
     let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
-    ensure!(said.code == 0 && !said.err.contains("new control group"), "{said:?}");
+    ensure!(said.code == 0 && !said.err.contains(phrases::agent::NEW_GROUP), "{said:?}");
     let again = expect("recover --lost n15,n16 --yes --accept-loss any", 0)?;
     assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
     for line in again.out.lines().filter_map(|line| line.strip_prefix("  etcd-manager ")) {

@@ -1,0 +1,31 @@
+//! Messages of `restore`.
+
+use std::fmt::Display;
+
+pub(crate) const NOT_FOR_STOCK_ETCD: &str = "not stock etcd";
+pub(crate) const POSSIBLE: &str = "the restore is possible";
+pub(crate) const ALREADY_LATEST: &str = "already has the latest state";
+pub(crate) const REVISION_TOO_OLD: &str = "has that revision or an earlier one";
+pub(crate) const TIME_TOO_OLD: &str = "had been taken by that time";
+pub(crate) const TIME_IN_FUTURE: &str = "is in the future";
+pub(crate) const USE_NO_BACKUP: &str = "Use `--no-backup` to restore";
+pub(crate) const NEEDS_WITH_V3: &str = "with --with-v3";
+pub(crate) const APPLIES_WAL: &str = "later entries from its WAL";
+pub(crate) const RESUMABLE: &str = "run the same command to resume";
+pub(crate) const SERVES_NO_KEYS: &str = "serves no keys until";
+pub(crate) const ALREADY_RESTORED: &str = "has already been restored";
+pub(crate) const ADD_SKIP_HASH_CHECK: &str = "add --skip-hash-check";
+pub(crate) const TRUNCATED: &str = "is truncated";
+pub(crate) const REJECTS_WRITES: &str = "rejects writes. Run `etcd-manager defrag --compact`";
+
+pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
+    format!("revision {revision}, {leases} leases")
+}
+
+pub(crate) fn last_revision_of_epoch(epoch: impl Display) -> String {
+    format!("the last recorded revision of epoch {epoch} is ")
+}
+
+pub(crate) fn cluster_is_new(name: impl Display) -> String {
+    format!("Cluster {name} does not exist yet")
+}
